@@ -3,15 +3,17 @@
 //! ```text
 //! proxy ─ client ─▶ the Rust client, without the interpreter
 //! local object ─ object ─▶ the built-in objects, as on replicas
-//! replica ─ socket ─▶ worker ─▶ an object of a Python class
+//! replica ─ socket ─▶ worker ─┬─▶ driver ─▶ an object of a Python class
+//! unit test ─ local_driver ───┘
 //! ```
 //!
-//! Each module is a thin layer: it converts values (`value`), releases the interpreter, calls Rust
-//! code, and raises exceptions.
+//! Apart from `driver`, each module is a thin layer: it converts values (`value`), releases the
+//! interpreter, calls Rust code, and raises exceptions.
 
 mod cli;
 mod client;
 mod compat;
+mod driver;
 mod durations;
 mod exceptions;
 mod exit;
@@ -19,6 +21,7 @@ mod format1;
 mod gather;
 mod history_page;
 mod interface;
+mod local_driver;
 mod loop_calls;
 mod native_method;
 mod object;
@@ -41,6 +44,10 @@ mod _concoord {
     #[pymodule_export]
     use super::compat::compat_release;
     #[pymodule_export]
+    use super::driver::functions::Running;
+    #[pymodule_export]
+    use super::driver::runner::KeptParts;
+    #[pymodule_export]
     use super::exit::{before_fork, close_all};
     #[pymodule_export]
     use super::format1::convert_old_object;
@@ -48,6 +55,8 @@ mod _concoord {
     use super::gather::Gather;
     #[pymodule_export]
     use super::history_page::{OtherReplicas, history_page};
+    #[pymodule_export]
+    use super::local_driver::LocalDriver;
     #[pymodule_export]
     use super::loop_calls::LoopCalls;
     #[pymodule_export]
@@ -59,7 +68,7 @@ mod _concoord {
     #[pymodule_export]
     use super::value::{decode, decode_event, encode, plain_json};
     #[pymodule_export]
-    use super::worker::{Notes, Records, Worker, first_token, running_caller};
+    use super::worker::Worker;
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -69,6 +78,8 @@ mod _concoord {
         module.add("SOURCE_BYTES_MAX", concoord_protocol::limits::SOURCE_BYTES_MAX)?;
         module.add("FINGERPRINT_BYTES_MAX", concoord_protocol::limits::FINGERPRINT_BYTES_MAX)?;
         module.add("POLL_WAIT_SECONDS", concoord_protocol::message::POLL_WAIT_MAX.as_secs_f64())?;
+        module.add("TRANSACTION_CALLS_MAX", concoord_protocol::limits::TRANSACTION_CALLS_MAX)?;
+        module.add("FIRST_TIMER_NUMBER", super::driver::functions::FIRST_TIMER_NUMBER)?;
         module.add("JSON_MARK", concoord_protocol::json_mark::JSON_MARK)?;
         let classes: Vec<_> = concoord_protocol::builtin::class_names().collect();
         module.add("BUILTIN_CLASSES", classes)?;

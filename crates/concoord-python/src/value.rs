@@ -153,15 +153,13 @@ pub(crate) fn to_python<'py>(py: Python<'py>, value: &Value) -> PyResult<Bound<'
     Decoder::Lenient.object(py, value)
 }
 
-/// Converts the arguments of a call for a Python function. `first` precedes them.
+/// Converts the arguments of a call for a Python function.
 pub(crate) fn arguments_to_python<'py>(
     py: Python<'py>,
-    first: Option<Bound<'py, PyAny>>,
     arguments: &Arguments,
 ) -> PyResult<(Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>)> {
-    let others = arguments.positional.iter().map(|it| Decoder::Checking.object(py, it));
-    let positional: PyResult<Vec<_>> = first.map(Ok).into_iter().chain(others).collect();
-    let positional = PyTuple::new(py, positional?)?;
+    let positional = arguments.positional.iter().map(|it| Decoder::Checking.object(py, it));
+    let positional = PyTuple::new(py, positional.collect::<PyResult<Vec<_>>>()?)?;
     if arguments.keyword.is_empty() {
         return Ok((positional, None));
     }

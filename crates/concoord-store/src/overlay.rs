@@ -8,6 +8,9 @@ use bytes::Bytes;
 use crate::changes::{Changes, NamedChanges, Versioned};
 use crate::reader::after;
 
+/// A listing may look at so many changes of a layer for each request to the store.
+const ROUND_CHANGES: usize = 1024;
+
 /// Reads the latest records of a store, by the names of their tables.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if the store can't be read")]
 pub trait Source {
@@ -113,11 +116,18 @@ impl<S: Source> Overlay<S> {
         while let Some(first) = start.take().filter(|_| found.len() < count) {
             let stored = self.source.keys(table, prefix, &first, count)?;
             // The store may have more keys, so later changes belong to the next round.
-            let last = stored.last().filter(|_| stored.len() == count).cloned();
+            let mut last = stored.last().filter(|_| stored.len() == count).cloned();
+            for layer in self.layers(table) {
+                // The same holds for a layer with many changes.
+                let page = layer.records.range(first.clone()..).map(|(key, _)| key);
+                let end =
+                    page.take_while(|key| key.starts_with(prefix)).nth(count.max(ROUND_CHANGES));
+                last = last.into_iter().chain(end.cloned()).min();
+            }
             let is_in_round = |key: &Bytes| {
                 key.starts_with(prefix) && last.as_ref().is_none_or(|last| key <= last)
             };
-            let mut keys = BTreeSet::from_iter(stored);
+            let mut keys: BTreeSet<_> = stored.into_iter().filter(is_in_round).collect();
             for layer in self.layers(table) {
                 let changed = layer.records.range(first.clone()..);
                 for (key, record) in changed.take_while(|(key, _)| is_in_round(key)) {

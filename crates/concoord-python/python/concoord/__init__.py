@@ -34,7 +34,6 @@ from concoord._client.session import Session
 from concoord._client.transaction import Transaction
 from concoord._concoord import __version__, before_fork, close_all, decode, encode
 from concoord._duration import Duration
-from concoord._host.object_waits import call_at
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.functions import (
     atomic,
@@ -46,10 +45,10 @@ from concoord._host.runtime.functions import (
     object_name,
     remove_self,
 )
-from concoord._host.waits import call_later, cancel_later, log_time, wake
 from concoord._jobs.start import start_job
 from concoord._mark import internal, readonly
 from concoord._unrecorded import unrecorded
+from concoord._waits import call_at, call_later, cancel_later, log_time, wake
 
 __all__ = [
     "AsyncEvents",

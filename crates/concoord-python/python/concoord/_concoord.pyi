@@ -1,27 +1,33 @@
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Final, NoReturn, TypeAlias, final, overload
+from typing import Any, Final, TypeAlias, final, overload
 
 from concoord._host.host import Host
+from concoord._host.local_objects import LocalStep
+from concoord._host.rules import Rules
+from concoord._host.waits import Key, ObjectWaits
 
 __all__ = [
     "BUILTIN_CLASSES",
     "FINGERPRINT_BYTES_MAX",
+    "FIRST_TIMER_NUMBER",
     "IS_PORTABLE",
     "JSON_MARK",
     "OPEN_FILES_FOLDER",
     "POLL_WAIT_SECONDS",
     "SOURCE_BYTES_MAX",
     "SPECIAL_METHODS",
+    "TRANSACTION_CALLS_MAX",
     "Client",
     "Gather",
+    "KeptParts",
+    "LocalDriver",
     "LocalObject",
     "LoopCalls",
     "NativeMethod",
-    "Notes",
     "OtherReplicas",
-    "Records",
+    "Running",
     "SentCalls",
     "Worker",
     "__version__",
@@ -34,11 +40,9 @@ __all__ = [
     "decode",
     "decode_event",
     "encode",
-    "first_token",
     "history_page",
     "plain_json",
     "run",
-    "running_caller",
 ]
 
 __version__: Final[str]
@@ -53,6 +57,8 @@ OPEN_FILES_FOLDER: Final[str]
 BUILTIN_CLASSES: Final[list[str]]
 """The dotted names of the built-in classes."""
 
+FIRST_TIMER_NUMBER: Final[int]
+TRANSACTION_CALLS_MAX: Final[int]
 JSON_MARK: Final[str]
 """The keyword argument that marks the arguments of a call as JSON."""
 
@@ -261,32 +267,6 @@ class OtherReplicas:
         """Return the best page that there is."""
 
 @final
-class Records:
-    """The records of a worker: those in the store, and its own changes that are not there yet."""
-
-    @property
-    def cache_limit(self) -> tuple[int, bool]:
-        """The size of the cache, and whether that counts objects instead of bytes."""
-    def get(self, table: str, keys: list[bytes]) -> list[tuple[int, bytes] | None]:
-        """Return the version and the value for the first keys: at least one, or all small ones."""
-    def get_stored(self, table: str, keys: list[bytes]) -> list[tuple[int, bytes] | None]:
-        """Return the same without the changes."""
-    def keys(self, table: str, prefix: bytes, start: bytes, count: int) -> list[bytes]:
-        """Return the first keys that begin with `prefix`, from `start` on."""
-    def set(self, table: str, key: bytes, version: int, value: bytes | None) -> None:
-        """Set a record, or delete it."""
-    def encode_changes(self) -> bytes:
-        """Return the changes that were not handed over, for the replica."""
-    def hand_over(self, checkpoint: int) -> None:
-        """Keep these changes only until the store has that checkpoint."""
-    def take_back(self) -> None:
-        """Undo the last `hand_over`, since its checkpoint is incomplete."""
-    def reset(self) -> None:
-        """Drop all changes."""
-    def stop_replica(self, reason: str) -> NoReturn:
-        """Make the replica stop, since a record can't be used."""
-
-@final
 class Worker:
     """The connection of a worker to its replica."""
 
@@ -302,60 +282,57 @@ class Worker:
         """Execute the requests of the replica with `host` until the connection is closed."""
 
 @final
-class Notes:
-    """Notes for the history. Only a worker whose replica keeps one takes them."""
+class Running:
+    """The driver, as the running method sees it. The functions of `concoord` describe the rest."""
 
-    @staticmethod
-    def begin_inner(
-        key: tuple[str, str],
-        method: str,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        is_read: bool,
-        /,
-    ) -> None:
-        """Begin an inner call."""
+    @property
+    def name(self) -> str: ...
+    @property
+    def class_name(self) -> str: ...
+    @property
+    def clock_ms(self) -> int: ...
+    @property
+    def waits(self) -> ObjectWaits | None:
+        """The waits of its object, for one operation; `None` if it may only read."""
+    def timer_number(self, last: int) -> int:
+        """Return the number for a new timer. `last` is the highest one of the object."""
+    def check_method(self, method: str, must_exist: bool) -> None:
+        """Report a method of a timer that its object lacks."""
+    def run_atomic(self, method: Any, function: Any, args: Any, kwargs: Any) -> Any:
+        """Call the `function` behind an atomic `method`, and undo its effects if it fails."""
+    def check_get(self, cls: type, name: str) -> None: ...
+    def call(self, cls: type, name: str, method: str, args: Any, kwargs: Any) -> Any: ...
+    def exists(self, cls: type, name: str) -> bool: ...
+    def remove(self, cls: type, name: str) -> bool: ...
+    def remove_self(self) -> None: ...
+    def hosted_class(self, name: str) -> type | None: ...
+    def emit(self, value: object) -> None: ...
+    def fencing_token(self) -> int: ...
+    def caller(self) -> tuple[str, str, str, int] | None: ...
 
-    @staticmethod
-    def begin_internal(
-        key: tuple[str, str],
-        method: str,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        session: int | None,
-        /,
-    ) -> None:
-        """Begin the call of a timer, or that of a hook for a session."""
+@final
+class KeptParts:
+    """Pickle's hooks for the parts of an object that an undo restores in place."""
 
-    @staticmethod
-    def end(value: object, has_raised: bool, /) -> None:
-        """End the last call that has begun, with its result or its exception."""
+    def persistent_id(self, value: object) -> int | None: ...
+    def persistent_load(self, address: int) -> Any: ...
 
-    @staticmethod
-    def add_removal(key: tuple[str, str], /) -> None:
-        """Note that the running method removes an object."""
+_LocalCall: TypeAlias = tuple[Key, str, tuple[Key, int] | None]
+_Applied: TypeAlias = tuple[bool, list[tuple[Key, bytes]]]
 
-    @staticmethod
-    def add_session_end(key: tuple[str, str], session: int, /) -> None:
-        """Note that an object releases what an ended session has held."""
+@final
+class LocalDriver:
+    """A driver without a replica. A step returns whether it has succeeded, and its events."""
 
-    @staticmethod
-    def add_cancellation(key: tuple[str, str], method: str, session: int, sequence: int, /) -> None:
-        """Note that a client has cancelled a parked call."""
-
-    @staticmethod
-    def count() -> int:
-        """Return how many notes the step has."""
-
-    @staticmethod
-    def undo(count: int, /) -> None:
-        """Mark all notes but the first `count` as undone."""
-
-def first_token() -> int:
-    """Return the least fencing token that the running step of a worker may issue."""
-
-def running_caller() -> tuple[str, str, str, int] | None:
-    """Return client name, host, program and session, if a worker runs the call of a client."""
+    def __new__(cls, host: Host, rules: Rules) -> LocalDriver: ...
+    def running(self) -> Running: ...
+    def exists(self, key: Key) -> bool: ...
+    def names(self, class_name: str, prefix: str, after: str | None) -> list[str]: ...
+    def wake_at(self) -> int | None: ...
+    def wake(self, step: LocalStep) -> _Applied: ...
+    def end_session(self, step: LocalStep) -> _Applied: ...
+    def call(self, step: LocalStep, call: _LocalCall) -> _Applied: ...
+    def transaction(self, step: LocalStep, calls: list[_LocalCall]) -> _Applied: ...
 
 def before_fork() -> None:
     """Copy the record of this process's locks, for a child process."""

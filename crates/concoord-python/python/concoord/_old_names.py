@@ -16,12 +16,12 @@ MOVED = {
     "concoord._aio": "concoord._client.aio",
     "concoord._determinism": "concoord._host.runtime.determinism",
     "concoord._host.format1": "concoord._host.legacy.format1",
+    "concoord._host.object_waits": "concoord._waits",
     "concoord._host.other_objects": "concoord._host.runtime.functions",
     "concoord._later": "concoord._client.later",
     "concoord._lock_proxy": "concoord._client.lock_proxy",
     "concoord._proxy": "concoord._client.proxy",
     "concoord._session": "concoord._client.session",
-    "concoord._waits": "concoord._host.waits",
 }
 """The modules that define what a program or a hosted object can refer to, by their old names."""
 

@@ -28,8 +28,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from concoord import exception
 from concoord._block import Placeholder
+from concoord._host import rules
 from concoord._host.fields import is_model, is_named_tuple
-from concoord._host.version import is_old_worker
 from concoord._interface import main_module, module_name
 from concoord._models import attrs_classes, errors, field_types, generics, pydantic_models
 from concoord.exception import RemoteError
@@ -114,7 +114,7 @@ def serialize(value: Any) -> Parts | None:
     if dataclasses.is_dataclass(cls) and not isinstance(value, _PLAIN):
         ordered = inspect.getattr_static(cls, "__dataclass_params__").order
         return (DATACLASS, cls.__hash__ is not None, ordered, *name, *_fields(value))
-    return _serialize_model(value) if not is_old_worker() and can_encode(cls) else None
+    return _serialize_model(value) if rules.current.knows_models and can_encode(cls) else None
 
 
 def deserialize(
@@ -161,7 +161,7 @@ def serialize_exception(
     if isinstance(error, RemoteError):
         return error._parts()  # noqa: SLF001 - of this package
     cls = type(error)
-    if errors.is_validation_error(error) and not is_old_worker():
+    if errors.is_validation_error(error) and rules.current.knows_models:
         message, attributes = errors.parts(error)
         return *errors.NAME, message, [ValueError.__name__], attributes
     # `args` of an `OSError` lacks the file name.
@@ -173,7 +173,7 @@ def serialize_exception(
         if base.__module__ == "builtins" and issubclass(base, Exception) and base is not Exception:
             bases += [] if any(issubclass(each, base) for each in bases) else [base]
     names = [] if cls in bases else [base.__name__ for base in bases]
-    slots = [] if is_old_worker() else attrs_classes.slots(error)
+    slots = [] if not rules.current.knows_models else attrs_classes.slots(error)
     return module_name(cls), cls.__qualname__, args, names, [*vars(error).items(), *slots]
 
 
@@ -191,7 +191,7 @@ def deserialize_exception(
         instance = _create_exception(vars(builtins).get(name), args)
     elif module == exception.__name__:
         instance = _create_exception(vars(exception).get(name), args)
-    elif (module, name) == errors.NAME and not is_old_worker():
+    elif (module, name) == errors.NAME and rules.current.knows_models:
         if (invalid := errors.create(args, dict(attributes))) is not None:
             return invalid
     elif (module, name) in _STANDARD:
@@ -201,7 +201,7 @@ def deserialize_exception(
     if instance is None:
         return RemoteError._of(module, name, args, traceback, tuple(bases), dict(attributes))  # noqa: SLF001
     for attribute, value in attributes:
-        if attrs_classes.is_field(type(instance), attribute) and not is_old_worker():
+        if attrs_classes.is_field(type(instance), attribute) and rules.current.knows_models:
             object.__setattr__(instance, attribute, value)
         else:
             _add(instance, attribute, value)
@@ -226,7 +226,7 @@ def _serialize_model(value: Any) -> Parts:
 
 def _model(cls: type, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create what `_serialize_model` has taken apart. Return `None` if the class does not fit."""
-    if is_old_worker() or not can_encode(cls) or inspect.isabstract(cls):
+    if not rules.current.knows_models or not can_encode(cls) or inspect.isabstract(cls):
         return None
     try:
         if is_model(cls):
@@ -324,7 +324,9 @@ def _without_init(cls: type[Exception], args: tuple[Any, ...]) -> BaseException 
     except Exception:
         return None
     # The `__setattr__` of a frozen class raises an error. Release 2.0 calls it.
-    (setattr if is_old_worker() else BaseException.__setattr__)(instance, "args", args)
+    (setattr if not rules.current.knows_models else BaseException.__setattr__)(
+        instance, "args", args
+    )
     return instance
 
 

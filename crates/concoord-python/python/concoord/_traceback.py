@@ -7,10 +7,12 @@ import re
 import sys
 import traceback
 
-from concoord._host.version import is_old_worker
+from concoord._host import rules
 
 CUT_LENGTH = 4096
 """How much remains of a message that is too large for a reply."""
+
+OWN_FILES, IMPORT_FILES = "concoord/_", ("importlib/", "<frozen importlib")
 
 ADDRESS = re.compile(r" at 0x[0-9a-f]{6,}")
 """The default `repr` contains an address, which differs between replicas."""
@@ -20,7 +22,7 @@ INPUT = re.compile(r", input_value=.{0,200}?(?=, input_type=)")
 
 
 def text(error: BaseException) -> str:
-    """Format a traceback. Name files as they are imported, without the folder they are in."""
+    """Format a traceback with the user's frames. Name files as they are imported."""
     summary = traceback.TracebackException.from_exception(error)
     _shorten(summary)
     return "".join(map(_without_addresses, summary.format()))
@@ -44,18 +46,19 @@ def cut(part: object) -> str | bytes:
 
 
 def user_text(error: BaseException) -> str:
-    """Format a traceback, without the frames of ConCoord and of the import system."""
+    """Format a traceback as `text` does, and without the frames of the import system."""
     summary = traceback.TracebackException.from_exception(error)
     _shorten(summary)
-    hidden = ("concoord/_", "importlib/", "<frozen importlib")
-    summary.stack[:] = [frame for frame in summary.stack if not frame.filename.startswith(hidden)]
+    summary.stack[:] = [it for it in summary.stack if not it.filename.startswith(IMPORT_FILES)]
     return "".join(summary.format()).rstrip()
 
 
 def _without_addresses(part: str) -> str:
     """Return a part of a traceback. If it is an error of pydantic, leave out what may differ."""
     is_pydantic = part.lstrip(" |").startswith("pydantic_core._pydantic_core.ValidationError: ")
-    return ADDRESS.sub("", INPUT.sub("", part)) if is_pydantic and not is_old_worker() else part
+    return (
+        ADDRESS.sub("", INPUT.sub("", part)) if is_pydantic and rules.current.knows_models else part
+    )
 
 
 def _shorten(summary: traceback.TracebackException | None) -> None:
@@ -63,6 +66,7 @@ def _shorten(summary: traceback.TracebackException | None) -> None:
         for frame in summary.stack:
             frame.line  # noqa: B018 - loads the line by the file name, which changes below
             frame.filename = _relative(frame.filename)
+        summary.stack[:] = [it for it in summary.stack if not it.filename.startswith(OWN_FILES)]
         for inner in getattr(summary, "exceptions", None) or ():
             _shorten(inner)
         _shorten(summary.__cause__)

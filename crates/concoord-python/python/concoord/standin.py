@@ -13,7 +13,7 @@ from __future__ import annotations
 import dataclasses
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host.version import is_old_worker
+from concoord._host import rules as _rules
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -143,7 +143,7 @@ class Row(tuple[Any, ...]):
 def _no_attribute(stand_in: Record | Row, name: str) -> AttributeError:
     message = f"{type(stand_in).__name__!r} object has no attribute {name!r}"
     # Python asks for special names before the origin is set. Release 2.0 has the short text.
-    if not name.startswith("__") and not is_old_worker():
+    if not name.startswith("__") and _rules.current.explains_missing_names:
         fields = stand_in._fields if isinstance(stand_in, Row) else stand_in.__concoord_names__
         message += (
             f": it stands in for {stand_in.__concoord_class__}, because this program has not "

@@ -1,38 +1,61 @@
-//! The states that a worker is writing to the replica, most of them in a forked process.
+//! Writes a state to the replica, in this process or in a forked one.
 
-use std::io::{self, PipeReader, Read};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::OwnedFd;
 
+use bytes::Bytes;
 use concoord_protocol::message::{SnapshotId, Written};
 use pyo3::prelude::*;
 
-/// Limit for one read of a status, in bytes. It is one sentence at most.
+use crate::driver::errors::describe;
+
+/// Limit for the status of a process, in bytes. It is one sentence at most.
 const STATUS_BYTES: usize = 4 << 10;
 
-/// A state that is being written.
-pub(super) struct Snapshot {
+/// A state and its [`Written::has_sets`], or the reason why there is none.
+pub(super) type Pickled = Result<(Bytes, bool), String>;
+
+pub(super) fn unpicklable(py: Python<'_>, error: &PyErr) -> String {
+    format!("the state can't be pickled: {}", describe(py, error))
+}
+
+pub(super) fn write(to: OwnedFd, pickled: Pickled) -> Result<Written, String> {
+    let cut =
+        |reason: String| reason.split_at(reason.floor_char_boundary(STATUS_BYTES - 1)).0.to_owned();
+    let (state, has_sets) = pickled.map_err(cut)?;
+    PipeWriter::from(to)
+        .write_all(&state)
+        .map_err(|it| format!("the state can't be sent: {it}"))?;
+    Ok(Written { bytes: state.len() as u64, has_sets })
+}
+
+/// A forked process that writes a state.
+pub(super) struct Writer {
     pub(super) id: SnapshotId,
-    /// Whether it contains the changes of a checkpoint.
-    pub(super) has_changes: bool,
-    /// The process that writes it; 0 if the worker has done so itself.
     process: i32,
-    /// The pipe through which the writer reports its status.
+    /// Brings its status: a zero byte, `has_sets` and the size; or a byte 1 and a reason.
     pub(super) pipe: PipeReader,
     status: Vec<u8>,
-    /// Whether the writer has closed the pipe.
     pub(super) is_closed: bool,
 }
 
-impl Snapshot {
-    /// Calls `write` with the descriptors for the state and for the status. It returns the process.
-    pub(super) fn start<'py>(
+impl Writer {
+    pub(super) fn fork(
+        py: Python<'_>,
         id: SnapshotId,
-        to: &OwnedFd,
-        write: impl FnOnce(i32, i32) -> PyResult<Bound<'py, PyAny>>,
+        to: OwnedFd,
+        pickle: impl FnOnce() -> Pickled,
     ) -> PyResult<Self> {
-        let (pipe, writer) = io::pipe()?;
-        let process = write(to.as_raw_fd(), writer.as_raw_fd())?.extract()?;
-        Ok(Self { id, has_changes: false, process, pipe, status: vec![], is_closed: false })
+        let (os, (pipe, mut status)) = (py.import("os")?, io::pipe()?);
+        let process = os.call_method0("fork")?.extract()?;
+        if process == 0 {
+            let sent = status.write_all(&match write(to, pickle()) {
+                Ok(it) => [&[0, it.has_sets.into()], &it.bytes.to_le_bytes()[..]].concat(),
+                Err(reason) => [&[1], reason.as_bytes()].concat(),
+            });
+            os.call_method1("_exit", (sent.is_err(),))?;
+        }
+        Ok(Self { id, process, pipe, status: vec![], is_closed: false })
     }
 
     /// Waits for the next part of the status.
@@ -44,24 +67,19 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Whether it is written without a process, so that its status is there.
-    pub(super) const fn is_written(&self) -> bool {
-        self.process == 0
-    }
-
     /// Waits for the end, and returns what was written.
-    pub(super) fn finish(mut self, host: &Bound<'_, PyAny>) -> PyResult<Result<Written, String>> {
+    pub(super) fn finish(mut self, py: Python<'_>) -> PyResult<Result<Written, String>> {
         while !self.is_closed {
             self.read_status()?;
         }
-        let is_whole =
-            self.is_written() || host.call_method1("reap", (self.process,))?.extract()?;
-        Ok(match self.status.split_first() {
-            Some((0, [has_sets, bytes @ ..])) if is_whole => {
+        let (_, code): (i32, i32) =
+            py.import("os")?.call_method1("waitpid", (self.process, 0))?.extract()?;
+        Ok(match (code, self.status.as_slice()) {
+            (0, [0, has_sets, bytes @ ..]) => {
                 let bytes = bytes.try_into().map_or(u64::MAX, u64::from_le_bytes);
                 Ok(Written { bytes, has_sets: *has_sets != 0 })
             }
-            Some((1, why)) if is_whole => Err(String::from_utf8_lossy(why).into()),
+            (0, [1, reason @ ..]) => Err(String::from_utf8_lossy(reason).into()),
             _ => Err("the process that wrote the state died".into()),
         })
     }

@@ -1,1 +1,5 @@
-"""The worker: what runs in the process that hosts Python classes for a replica."""
+"""The Python part of a worker. The driver, in `src/driver.rs`, runs the calls.
+
+`host.py` is all that the driver needs of these modules. `worker.py` connects both to a replica, and
+`local_objects.py` to a unit test.
+"""

@@ -1,237 +1,188 @@
-"""How a worker runs steps on its objects, wherever it keeps them."""
+"""All that the driver needs of Python. `src/driver/python.rs` declares the same methods."""
 
 from __future__ import annotations
 
-import abc
 import functools
+import gc
 import os
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback
-from concoord._concoord import Notes
-from concoord._host import version as _version
-from concoord._host import waits as _waits
-from concoord._host.code.classes import CANCELLED_HOOK
-from concoord._host.emitted import Outbox
-from concoord._host.runtime import determinism
-from concoord._host.state import inspection
+from concoord import _traceback, _waits
+from concoord._host import rules
+from concoord._host.migration import pages
+from concoord._host.runtime import copies, determinism, scope
+from concoord._host.runtime.determinism import Apart, draws
+from concoord._host.state import inspection, layouts, records, undo
+from concoord._host.state.serializer import describe
+from concoord._host.waits import Client, Command, ObjectWaits, PlainCommand, call_id
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
+from concoord._json.results import plain, plain_outcome
 from concoord._models.effort import call_budget
 from concoord._unrecorded import unrecorded_methods
-from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from concoord._concoord import Running
+    from concoord._host.code.classes import Classes, HostedClass
+    from concoord._host.state.records import Contents
+    from concoord.exception import UnblockingReturn
 
-    from concoord._host.code.classes import Classes
-    from concoord._host.waits import Key, Parked, Timer
-
-Step = tuple[int, int, int, str, "Key | None"]
-"""The session, sequence number, thread, method, and the key of the object if a client calls one."""
-
-Ended = tuple[int, int, Any, "tuple[str, str, str] | None"]
-"""A parked call that has ended: its session, its sequence number, and its result or exception.
-
-The class, the name and the method that it has called are for the history, which version 1 lacks.
-"""
+FRAMES_RESERVED = 200
+"""Python's stack keeps so much room to load and pickle objects."""
 
 
-class Host(abc.ABC):
-    """The objects of a worker. `src/worker/steps.rs` calls the public methods."""
+class Host:
+    """The hosted classes, and the operations on their values."""
 
-    def __init__(self, classes: Classes) -> None:
-        """Start without objects."""
-        self._classes = classes
-        self._draws = determinism.draws
-        self.end = determinism.end
-        self.passes_commands = any(hosted.with_command for hosted in classes.values())
-        self.plain_methods = {
-            (class_name, method): function
-            for class_name, hosted in classes.items()
-            for method, function in hosted.plain.items()
-        }
-        """Methods to call directly on the object that `begin_step` returns. Version 1 has none."""
-        self.outbox = Outbox()
-        self.on_failure: Callable[[BaseException], object] = lambda _: None
-        """Gets the exception of each timer or hook, after it was logged."""
+    begin_entry = staticmethod(determinism.begin)
+    begin_reads = staticmethod(determinism.begin_read)
+    end_request = staticmethod(determinism.end)
+    new_waits = ObjectWaits
 
-    @abc.abstractmethod
-    def _enter(self, key: Key) -> Any:
-        """Return an object that a step may change, or `None`. Its `Waits` become current."""
+    copy = staticmethod(copies.copy)
+    detached = staticmethod(copies.detached)
+    raised_again = staticmethod(copies.raised_again)
+    copy_parts = staticmethod(copies.copy_parts)
+    replace_parts = staticmethod(copies.replace_parts)
 
-    @abc.abstractmethod
-    def _peek(self, key: Key) -> Any:
-        """Return an object to read, or `None`."""
+    refill = staticmethod(layouts.refill)
+    dump_opaque = staticmethod(undo.dump_opaque)
+    load_opaque = staticmethod(undo.load_opaque)
+    dump_header = staticmethod(records.dump_header)
+    load_header = staticmethod(records.load_header)
 
-    @abc.abstractmethod
-    def _replace(self, key: Key, instance: Any) -> None:
-        """Replace the object that was entered. `None` removes it."""
+    json_result = staticmethod(plain)
+    show_state = staticmethod(inspection.state)
+    show_waits = staticmethod(inspection.waits)
+    show_held = staticmethod(inspection.held)
 
-    @abc.abstractmethod
-    def _timers(self, key: Key) -> list[Timer]:
-        """Return the timers of an object that exists, in the order in which they are due."""
+    def __init__(self, hosted: Classes, failures: list[BaseException] | None = None) -> None:
+        """`failures` gets the exception of each timer or hook, after it was logged."""
+        self.hosted, self._failures = hosted, failures
+        self.first: Contents | None = None
+        """The object that was created with the first class, until it is taken."""
+        self.default_class: str | None = None
+        """The name of that class, if this is the default object."""
 
-    def show_state(self, key: Key, clock_start_ms: int, path: list[str | int], offset: int) -> Any:
-        """Return a part of the state of an object, or `None` if there is no such object."""
-        instance = self._peek(key) if key[0] in self._classes else None
-        if instance is None:
-            return None
-        return inspection.state(instance, self._timers(key), clock_start_ms, path, offset)
+    def load(self, names: list[str], sources: dict[str, bytes] | None, default: str) -> Any:
+        """Load the classes as `Classes.load` does. Add the warnings to its result."""
+        separate = scope.Separate()
+        with separate:
+            first, code = self.hosted.load(names, sources)
+        self.first = (first, separate.waits, 0) if names else None
+        self.default_class = default if names[:1] == [default] else None
+        # Who has stored the code was warned already.
+        return *code, self.hosted.warnings() if sources is None else []
 
-    def set_version(self, version: int, /) -> None:
-        """Follow the rules of this cluster version from now on."""
-        _version.current = version
+    def take_objects(self) -> list[tuple[str, str, Contents]]:
+        """Return the default object with its class and name, if it is here."""
+        first, self.first = self.first, None
+        return [(self.default_class, "", first)] if first and self.default_class else []
+
+    def classes(self) -> list[HostedClass]:
+        """Return the classes in the order in which they were loaded."""
+        return list(self.hosted.values())
 
     def unrecorded(self) -> dict[str, set[str] | None]:
         """Return the `unrecorded_methods` of each class that has any."""
-        found = {name: unrecorded_methods(hosted.cls) for name, hosted in self._classes.items()}
+        found = {name: unrecorded_methods(hosted.cls) for name, hosted in self.hosted.items()}
+        # Stored fingerprints have the first class a second time, without its name.
+        found |= {"": next(iter(found.values()), set())}
         return {name: methods for name, methods in found.items() if methods != set()}
 
-    def begin_read(self, time_ms: int, /) -> None:
-        """Begin calls that only read. `time_ms` is the time of the state that they read."""
-        determinism.begin_read(time_ms)
-        waits = _waits.current()
-        waits.step, waits.key = None, None
+    def activate(self, running: Running) -> None:
+        """Make the functions of `concoord` use this driver."""
+        scope.current = scope.running = running
 
-    def method(self, class_name: str, name: str, method: str) -> Any:
-        """Return a method of the object of this step. Create the object if it does not exist."""
-        key, _waits.current().name = (class_name, name), name
-        instance = self._peek(key)
-        if instance is None:
-            instance = self._create(key)
-            self._replace(key, instance)
-        if method == INIT:
-            return functools.partial(self._init, key)
-        return self._classes[class_name].method(instance, method)
+    def begin_unit(self, seed: tuple[Any, ...] | None) -> None:
+        """Begin a call, a timer or a hook. A read has no seed, and continues the random numbers."""
+        call_budget.steps = 0
+        draws.step = seed or draws.step
 
-    def creator(self, class_name: str, name: str, _method: str) -> Any:
-        """Return the function that creates an object with arguments if it does not exist."""
-        key, _waits.current().name = (class_name, name), name
-        return functools.partial(self._init, key) if self._peek(key) is None else _exists
+    def command(self, session: int, thread: int, sequence: int, method: str) -> Command:
+        """Return the value of the parameter `_concoord_command`."""
+        return Command(Client(session, thread), sequence, method)
 
-    def method_for_read(self, class_name: str, name: str, method: str) -> Any:
-        """Return a read-only method of an object, or of a temporary one if it does not exist.
+    def take_woken(self, waits: ObjectWaits) -> list[tuple[int, int, str, Any]]:
+        """Return the id, the method and the result of each parked call that has ended."""
+        return [
+            (*call_id(it), it.command, plain_outcome(value) if type(it) is PlainCommand else value)
+            for it, value in waits.take_woken()
+        ]
 
-        Return `None` for other methods: the read may have been sent before an upgrade.
-        """
-        hosted = self._classes[class_name]
-        if method not in hosted.read_only:
-            return None
-        instance, _waits.current().name = self._peek((class_name, name)), name
-        if instance is None:
-            with _waits.separate(name):
-                instance = hosted.cls()
-        return hosted.method(instance, method)
+    def unblock(self, signal: UnblockingReturn) -> Any:
+        """Wake the calls that a method has named, and return its result."""
+        for command, value in dict(signal.unblockeddict).items():
+            _waits.wake(command, value)
+        return signal.returnvalue
 
-    def json_method(self, finder: str, class_name: str, name: str, method: str) -> Any:
-        """Return what the method `finder` returns, for arguments that are marked as JSON.
+    def check_stack(self) -> None:
+        """Keep the reserved frames free. Only a worker that has evicted an object needs them."""
+        # A shallow stack needs no slow test, even if each frame counts several times.
+        try:
+            sys._getframe(sys.getrecursionlimit() // 5)  # noqa: SLF001 - documented
+        except ValueError:
+            return
+        # Calls through C may count towards the limit, too. So try it.
+        try:
+            _recurse(FRAMES_RESERVED)
+        except RecursionError:
+            message = "the recursion is too deep for concoord.get or an atomic method"
+            raise RecursionError(message) from None
 
-        They are converted before `finder` runs, so that invalid ones create no object.
-        """
-        if finder == "method_for_read":
-            call_budget.steps = 0
-        is_read = method in self._classes[class_name].read_only
-        typed = self._json_methods.get(class_name, INIT if method == CREATE else method)
-        if typed is None or (finder == "method_for_read" and not is_read):
-            return None
-        find = functools.partial(getattr(self, finder), class_name, name, method)
-        return functools.partial(typed.call, find)
+    def report_failure(self, cls: type, name: str, method: str, error: BaseException) -> None:
+        """Log the exception of a timer or a hook."""
+        where = f"{method} of the {cls.__name__} object {name!r:.200}"
+        self.warn(f"{where} has failed:\n{_traceback.text(error)}")
+        if self._failures is not None:
+            self._failures.append(error)
+
+    def warn(self, text: str) -> None:
+        """Write to the log of the replica."""
+        sys.stderr.write(f"WARNING: {text}\n")
+
+    def layout(self, value: Any) -> layouts.Layout:
+        """Return the layout of a value. Replicas first need it in different steps."""
+        with Apart():
+            return layouts.layout_of(value)
+
+    def fail_undo(self, error: BaseException) -> None:
+        """End the worker. The cluster then skips the step, which undoes it, too."""
+        message = f"an atomic method can't be undone: {describe(error)}"
+        if not rules.is_worker:
+            raise RuntimeError(message) from error
+        sys.stderr.write(message + "\n")
+        os._exit(1)
+
+    def collect_garbage(self) -> None:
+        """Free the dropped objects that have cycles."""
+        with Apart(), scope.Separate():
+            gc.collect()
+
+    def json_arguments(self, class_name: str, method: str, given: Any) -> tuple[Any, bool]:
+        """Convert marked arguments, as `JsonMethod.convert` does."""
+        return self._json.get(class_name, INIT if method == CREATE else method).convert(*given)
 
     def json_schemas(self) -> str:
         """Return the schemas of all methods, for the gateway."""
-        return self._json_methods.schemas
+        return self._json.schemas
 
     @functools.cached_property
-    def _json_methods(self) -> JsonMethods:
+    def _json(self) -> JsonMethods:
         # Replicas get here at different steps, and annotations may run code.
-        with determinism.Apart():
-            return JsonMethods({name: hosted.cls for name, hosted in self._classes.items()})
+        with Apart():
+            return JsonMethods({name: hosted.cls for name, hosted in self.hosted.items()})
 
-    def blocking_outcome(self, error: BaseException) -> tuple[bool, Any] | None:
-        """Handle a `BlockingReturn` or `UnblockingReturn`, as `Waits.blocking_outcome` does."""
-        if isinstance(error, BlockingReturn) and not self.passes_commands:
-            return None  # no method could ever wake the call
-        return _waits.current().blocking_outcome(error)
+    def export_page(self, page: pages.Page[bytes], renamed: dict[str, str]) -> bytes:
+        """Pickle records for a worker with other code."""
+        return pages.export_page(self.hosted, page, renamed)
 
-    def remove(self, class_name: str, name: str) -> bool:
-        """Remove an object. Return whether it existed."""
-        key = (class_name, name)
-        existed = self._enter(key) is not None
-        self._replace(key, None)
-        waits = _waits.current()
-        waits.forget_object(waits.key, removed_error(name))
-        return existed
-
-    def reap(self, process: int) -> bool:
-        """Wait for a process that wrote the state. Return whether it succeeded."""
-        _, status = os.waitpid(process, 0)
-        return status == 0
-
-    def _create(self, key: Key, /, *args: Any, **kwargs: Any) -> Any:
-        waits = _waits.current()
-        before = waits.last_number
-        try:
-            return self._classes[key[0]].cls(*args, **kwargs)
-        except BaseException:
-            waits.stop_timers_after(before)
-            raise
-
-    def _init(self, key: Key, /, *args: Any, **kwargs: Any) -> None:
-        """Replace an object by a new one. If the constructor fails, the old object stays."""
-        waits = _waits.current()
-        before = waits.last_number
-        instance = self._create(key, *args, **kwargs)
-        # The same error as for calls that wait for built-in objects.
-        error = RuntimeError("it was initialised anew while the call waited")
-        waits.forget_object(waits.key, error, before)
-        self._replace(key, instance)
-
-    def _cancelled(self, key: Key, parked: Parked) -> None:
-        if hasattr(self._classes[key[0]].cls, CANCELLED_HOOK):
-            self._call_internally(
-                key, parked.command.client.session, CANCELLED_HOOK, parked.command
-            )
-
-    def _fire(self, key: Key, timer: Timer, session: int | None = None) -> None:
-        self._call_internally(key, session, timer.method, *timer.args, **timer.kwargs)
-
-    def _call_internally(
-        self, key: Key, session: int | None, method: str, /, *args: Any, **kwargs: Any
-    ) -> None:
-        """Call a method for a timer, or as a hook for a session. Exceptions are only logged."""
-        instance = self._enter(key)
-        if instance is None:
-            return
-        waits = _waits.current()
-        waits.step, waits.name = None, key[1]
-        Notes.begin_internal(key, method, args, kwargs, session)
-        try:
-            try:
-                Notes.end(getattr(instance, method)(*args, **kwargs), False)
-            except UnblockingReturn as error:
-                waits.blocking_outcome(error)
-                Notes.end(error.returnvalue, False)
-        except BaseException as error:
-            Notes.end(error, True)
-            self.outbox.end_call(False)
-            self._report_failure(key, instance, method, error)
-        else:
-            self.outbox.end_call(True)
-
-    def _report_failure(self, key: Key, instance: Any, method: str, error: BaseException) -> None:
-        # Includes SystemExit, since the process also hosts other objects.
-        where = f"{method} of the {type(instance).__name__} object {key[1]!r:.200} has failed"
-        sys.stderr.write(f"WARNING: {where}:\n{_traceback.text(error)}\n")
-        self.on_failure(error)
+    def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.Page[Contents]:
+        """Read such a page, and adapt its objects to this code."""
+        return pages.migrate_page(self.hosted, pipe, upgrade)
 
 
-def removed_error(name: str) -> Exception:
-    """Return the exception for calls that were parked at an object that is removed."""
-    return ObjectRemovedError(f"{name!r} was removed")
-
-
-def _exists(*_: Any, **__: Any) -> bool:
-    """Return False: the object exists, so it was not created."""
-    return False
+def _recurse(levels: int) -> None:
+    if levels:
+        _recurse(levels - 1)

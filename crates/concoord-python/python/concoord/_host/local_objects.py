@@ -1,25 +1,28 @@
-"""Runs hosted classes in the process of a test, with the code of a worker and no replica."""
+"""Runs hosted classes in the process of a test, with the driver of a worker and no replica."""
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import datetime
 import functools
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+import importlib
+import sys
+import threading
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from concoord import _findings
 from concoord._argument_types import check_type
 from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
-from concoord._concoord import decode
+from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
 from concoord._duration import Duration, with_units
-from concoord._host import waits as _waits
+from concoord._host import rules
 from concoord._host.code.classes import Classes, HostedClass
-from concoord._host.runtime import determinism
-from concoord._host.runtime import functions as other_objects
+from concoord._host.host import Host
+from concoord._host.runtime import scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.copies import copy, detached
-from concoord._host.state import pickling
-from concoord._host.transactions import TransactionHost
+from concoord._host.state import pickling, sentinels
 from concoord._in_process import InProcess
 from concoord._interface import CREATE, REMOVE, module_name, needed_by
 from concoord._models.effort import call_budget
@@ -31,14 +34,14 @@ from concoord.exception import (
     FenceError,
     TooLargeError,
     TransactionError,
-    UnblockingReturn,
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
     from typing_extensions import Self
 
     from concoord._block import Placeholder
-    from concoord._host.host import Step
     from concoord._host.waits import Key
 
 T = TypeVar("T")
@@ -46,8 +49,62 @@ T = TypeVar("T")
 Guard = tuple["Key", int]
 """An object, and its fencing token."""
 
-TRANSACTION_CALLS_MAX = 1000
-"""The limit that replicas have."""
+_one_step = threading.RLock()
+"""Threads take turns, since the functions of `concoord` know only one driver at a time."""
+
+
+class Call(NamedTuple):
+    """The driver gets the first three fields."""
+
+    key: Key
+    method: str
+    guard: Guard | None
+    arguments: tuple[tuple[Any, ...], dict[str, Any]]
+
+
+class LocalStep:
+    """Has the values of a step in place of their encodings. `src/local_driver.rs` uses it."""
+
+    def __init__(self, number: int, clock_ms: int, caller: Caller, calls: list[Call]) -> None:
+        """Describe a step that has not run."""
+        self.number, self.clock_ms, self.caller = number, clock_ms, dataclasses.astuple(caller)
+        self._calls = calls
+        self.results: list[Any] = []
+        self.error: BaseException | None = None
+        self.copied_error: Any = None
+        """For a transaction, whose undo must not change its arguments."""
+        self.warnings: dict[str, str] = {}
+
+    @property
+    def _call(self) -> Call:
+        return self._calls[len(self.results)]
+
+    def arguments(self) -> Any:
+        """Return those of the running call."""
+        return self._call.arguments
+
+    def returned(self, value: Any) -> None:
+        """End the running call with a result."""
+        self.results.append(copy(value))
+
+    def raised(self, error: BaseException) -> None:
+        """End it with an exception."""
+        if isinstance(error, BlockingReturn):
+            method = f"{self._call.key[0]}.{self._call.method}"
+            error = RuntimeError(f"{method} would wait: test that with concoord.testing.Cluster")
+        self.error, self.copied_error = error, detached(error)
+
+    def fenced(self) -> None:
+        """End it because of its guard."""
+        (class_name, name), token = cast("Guard", self._call.guard)
+        self.raised(
+            FenceError(f"{class_name} {name!r} is no longer held with fencing token {token}")
+        )
+
+    def warn(self, reason: BaseException) -> None:
+        """Note that a cluster could not send its arguments or its result."""
+        method = f"{self._call.key[0]}.{self._call.method}"
+        self.warnings[method] = f"a call of {method} would fail in a cluster: {reason}"
 
 
 class LocalObjects:
@@ -58,28 +115,32 @@ class LocalObjects:
     >>> objects.advance(days=1)
 
     Atomic methods, `concoord.get`, timers, `concoord.log_time` and `guarded_by` work as on a
-    replica. `time.time` and random numbers are those of the test, and no call can wait.
+    replica. Random numbers are those of the test, and no call can wait.
     """
 
     caller = Caller()
     """The client that makes the next calls. Set it to act as another one."""
 
-    def __init__(self, *classes: type) -> None:
-        """Host these classes, and those that they need."""
+    def __init__(self, *classes: type, now: datetime.datetime | None = None) -> None:
+        """Host these classes, and those that they need.
+
+        With `now`, methods see a clock that begins there and that only `advance` moves. That needs
+        the extra `concoord-rs[clock]`. Otherwise they see the clock of the test.
+        """
+        check_type("now", now, datetime.datetime | None, "a datetime")
+        self._clock = None if now is None else _Clock(now)
         for cls in classes:
             check_type("each of classes", cls, type, "a class")
         classes = (*classes, *needed_by(classes))
         self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in classes}
         self._step = self._clock_ms = 0
-        self._running: Any = None
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         _findings.report(hosted.warnings())
-        with _Isolated(None):
-            self._host = TransactionHost(hosted, cast("Any", _EmptyStore()))
-        self._host.first_token = lambda: self._step
-        self._host.running_caller = lambda: self._running
+        modules = (sys.modules.get(base.__module__) for cls in classes for base in cls.__mro__[:-1])
+        sentinels.find_in(set(filter(None, modules)))
         self._failures: list[BaseException] = []
-        self._host.on_failure = self._failures.append
+        self._driver = LocalDriver(Host(hosted, self._failures), rules.LATEST)
+        self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 
     def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
@@ -95,14 +156,14 @@ class LocalObjects:
         check_type("prefix", prefix, str, "a str")
         check_type("after", after, str | None, "a str")
         class_name, _ = self._key(cls, "")
-        with _Isolated(self._host):
-            return self._host.names(class_name, after, self._host.count(class_name), prefix)
+        with _one_step:
+            return self._driver.names(class_name, prefix, after)
 
     def exists(self, cls: type, name: str = "") -> bool:
         """Return whether an object exists."""
         refuse_in_block("concoord.exists")
-        with _Isolated(self._host):
-            return self._host.exists(*self._key(cls, name))
+        with _one_step:
+            return self._driver.exists(self._key(cls, name))
 
     def remove(self, cls: type, name: str = "") -> bool:
         """Remove an object with its timers, as a client does. Return whether it existed.
@@ -117,10 +178,7 @@ class LocalObjects:
 
     def emitted(self, cls: type, name: str = "") -> list[Any]:
         """Return the values of all events that an object has published with `concoord.emit`."""
-        key = self._key(cls, name)
-        for event in self._host.outbox.take(True):
-            self._published.setdefault(event.key, []).append(event.value)
-        return [decode(value) for value in self._published.get(key, [])]
+        return [decode(value) for value in self._published.get(self._key(cls, name), [])]
 
     def transaction(self) -> Block:
         """Run the calls of a `with` block all or not at all, as `Session.transaction` does."""
@@ -136,13 +194,12 @@ class LocalObjects:
             message = "time can't go back"
             raise ValueError(message)
         end_ms = self._clock_ms + passed // datetime.timedelta(milliseconds=1)
-        with _Isolated(self._host):
-            due = self._host.wake_at()
+        with _one_step:
+            due = self._driver.wake_at()
             while due is not None and due <= end_ms:
                 self._clock_ms = max(self._clock_ms, due)
-                self._begin(None, "")
-                self._host.wake()
-                due = self._host.wake_at()
+                self._run(self._driver.wake, [])
+                due = self._driver.wake_at()
                 # A timer that sets itself again at once must let time pass.
                 due = due if due is None else max(due, self._clock_ms + 1)
         self._clock_ms = end_ms
@@ -153,10 +210,7 @@ class LocalObjects:
 
         Then raise the first exception of a timer or hook, as `advance` does.
         """
-        with _Isolated(self._host):
-            self._begin(None, "")
-            self._host.end_session(self.caller.session)
-            self._host.take_ended()
+        self._run(self._driver.end_session, [])
         self._raise_failure()
 
     def _raise_failure(self) -> None:
@@ -173,14 +227,27 @@ class LocalObjects:
             raise TypeError(message)
         return self._names[cls], name
 
-    def _begin(self, key: Key | None, method: str, *guards: Guard | None) -> Step:
-        self._step += 1
-        step: Step = (self.caller.session, self._step, 0, method, key)
-        self._host.begin(self._step, 0, self._clock_ms, False)
-        for guard in filter(None, guards):
-            self._host.settle(*guard[0])
-        self._host.begin_step(step)
-        return step
+    def _run(self, apply: Callable[[LocalStep], Any], calls: list[Call]) -> tuple[bool, LocalStep]:
+        """Run one step. Return whether it has succeeded."""
+        clock = contextlib.nullcontext() if self._clock is None else self._clock.at(self._clock_ms)
+        with _one_step, clock, self._activated():
+            self._step += 1
+            step = LocalStep(self._step, self._clock_ms, self.caller, calls)
+            has_succeeded, events = apply(step)
+            for key, value in events:
+                self._published.setdefault(key, []).append(value)
+        _findings.report([text for it, text in step.warnings.items() if it not in self._warned])
+        self._warned.update(step.warnings)
+        return has_succeeded, step
+
+    @contextlib.contextmanager
+    def _activated(self) -> Iterator[None]:
+        before = scope.current, scope.running
+        scope.current = scope.running = self._driver.running()
+        try:
+            yield
+        finally:
+            scope.current, scope.running = before
 
     def _call(
         self, key: Key, guard: Guard | None, method: str, /, *args: Any, **kwargs: Any
@@ -192,68 +259,38 @@ class LocalObjects:
         pickling.dumps((args, kwargs), reducer_override=_check)
         if (block := open_block()) is not None:
             return block.join((self, key, guard), method, args, kwargs)
-        with _Isolated(self._host):
-            self._begin(key, method, guard)
-            try:
-                result = self._execute(key, guard, method, args, kwargs)
-                self._host.outbox.end_call(True)
-                return result
-            finally:
-                self._host.outbox.end_call(False)
-                self._host.take_ended()
+        call = Call(key, method, guard, (args, kwargs))
+        _, step = self._run(lambda step: self._driver.call(step, call[:3]), [call])
+        if step.error is not None:
+            raise step.error
+        return step.results[0]
 
-    def _execute(self, key: Key, guard: Guard | None, method: str, args: Any, kwargs: Any) -> Any:
-        host = self._host
-        self._running = dataclasses.astuple(self.caller)
+    def _run_together(self, calls: list[Call]) -> list[Any]:
+        parts = [call[:3] for call in calls]
+        has_succeeded, step = self._run(lambda step: self._driver.transaction(step, parts), calls)
+        if has_succeeded:
+            return step.results
+        if step.error is None:
+            conflict = ConflictError("compare_and_set has not found the expected value")
+            raise FailedCall(len(step.results) - 1, conflict)
+        is_ordinary = isinstance(step.error, Exception)
+        raise FailedCall(len(step.results), step.copied_error) if is_ordinary else step.error
+
+
+class _Clock:
+    """Sets the clock of the process, also for functions that were imported by name."""
+
+    def __init__(self, start: datetime.datetime) -> None:
         try:
-            if guard is not None and not host.guards(*guard[0], guard[1]):
-                (class_name, name), token = guard
-                message = f"{class_name} {name!r} is no longer held with fencing token {token}"
-                raise FenceError(message)
-            if method == REMOVE:
-                return host.remove(*key)
-            function = (host.creator if method == CREATE else host.method)(*key, method)
-            if function is None:
-                message = f"{key[0]} has no public method '{method}'"
-                raise AttributeError(message)
-            return copy(function(*args, **kwargs))
-        except UnblockingReturn as error:
-            return copy(error.returnvalue)
-        except BlockingReturn:
-            message = f"{key[0]}.{method} would wait: test that with concoord.testing.Cluster"
-            raise RuntimeError(message) from None
-        finally:
-            self._running = None
+            self._travel = importlib.import_module("time_machine").travel
+        except ImportError:
+            raise ImportError("now= needs a package: pip install 'concoord-rs[clock]'") from None
+        # A worker has the time zone UTC, and `travel` sets that of its argument.
+        utc = datetime.timezone.utc
+        self._start = start.astimezone(utc) if start.tzinfo else start.replace(tzinfo=utc)
 
-    def _run_together(self, calls: list[tuple[Key, Guard | None, str, Any, Any]]) -> list[Any]:
-        host = self._host
-        results: list[Any] = []
-        with _Isolated(host):
-            step = self._begin(None, "", *(guard for _, guard, *_ in calls))
-            host.begin_transaction([key for key, *_ in calls])
-            try:
-                for key, guard, method, args, kwargs in calls:
-                    host.begin_part((*step[:3], method, key))
-                    results.append(
-                        _checked(method, self._execute(key, guard, method, args, kwargs))
-                    )
-            except Exception as error:
-                # Its arguments must not follow the undo.
-                copied = detached(error).with_traceback(error.__traceback__)
-                raise FailedCall(len(results), copied) from None
-            finally:
-                host.end_transaction(len(results) == len(calls))
-                host.outbox.end_call(len(results) == len(calls))
-                host.take_ended()
-        return results
-
-
-def _checked(method: str, result: Any) -> Any:
-    """Return the result of a call in a transaction, unless that is a condition that has failed."""
-    if method == "compare_and_set" and result is False:
-        message = "compare_and_set has not found the expected value"
-        raise ConflictError(message)
-    return result
+    def at(self, passed_ms: int) -> Any:
+        return self._travel(self._start + datetime.timedelta(milliseconds=passed_ms), tick=False)
 
 
 class _Transaction(Block):
@@ -274,7 +311,7 @@ class _Transaction(Block):
         if len(self._calls) == TRANSACTION_CALLS_MAX:
             message = f"a transaction may have at most {TRANSACTION_CALLS_MAX} calls"
             raise TooLargeError(message)
-        return self._add((*callee[1:], method, args, kwargs), callee[1], method)
+        return self._add(Call(callee[1], method, callee[2], (args, kwargs)), callee[1], method)
 
     def _run(self, calls: list[Any]) -> Any:
         return self._objects._run_together(calls)  # noqa: SLF001 - of this module
@@ -327,36 +364,3 @@ class _Proxy(InProcess):
 
     def __bool__(self) -> bool:
         return True
-
-
-class _EmptyStore:
-    """There are no checkpoints, so all objects stay in memory."""
-
-    cache_limit = 0, False
-
-    def reset(self) -> None:
-        pass
-
-    def get(self, _table: str, keys: list[bytes]) -> list[None]:
-        return [None] * len(keys)
-
-    def keys(self, *_: object) -> list[bytes]:
-        return []
-
-
-class _Isolated:
-    """Lets the functions of `concoord` use these objects, in a `with` block."""
-
-    def __init__(self, host: TransactionHost | None) -> None:
-        self._host = host
-        self._before = other_objects.set_objects(host), _waits.current()
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *_: object) -> None:
-        if self._host is not None:
-            self._host.begin_read(0)  # leaves the current object
-        determinism.end()
-        other_objects.set_objects(self._before[0])
-        _waits.set_current(self._before[1])

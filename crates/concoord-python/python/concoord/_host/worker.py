@@ -1,12 +1,12 @@
 """The worker, a process that hosts the objects of one replica.
 
-Its standard input is a socket to the replica. `concoord._concoord.Worker` receives the messages and
-calls a `Host`, which runs the steps and saves the objects.
+Its standard input is a socket to the replica. `concoord._concoord.Worker` serves its requests.
 """
 
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import signal
 import sys
@@ -14,12 +14,16 @@ from pathlib import Path
 
 from concoord import _duration
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
-from concoord._host import version
-from concoord._host.legacy.version1 import BlockHost
-from concoord._host.runtime import determinism
+from concoord._host import rules
+from concoord._host.code.classes import Classes
+from concoord._host.host import Host
+from concoord._host.runtime import determinism, logs
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"
+
+YOUNG_CONTAINERS_MAX = 10_000
+"""Python collects garbage after 700 new containers, which takes a third of the time of a load."""
 
 RANDOM_ADDRESSES = (
     "WARNING: this sandbox forbids fixed memory addresses ({}). So the order of a set whose items "
@@ -72,9 +76,12 @@ def main() -> None:
     with open(os.devnull, "rb") as devnull:  # noqa: PTH123
         os.dup2(devnull.fileno(), 0)
     determinism.install()
-    version.is_worker = True
+    logs.install()
+    gc.set_threshold(YOUNG_CONTAINERS_MAX)
+    # The classes are loaded before any request tells the cluster version.
+    rules.is_worker, rules.current = True, rules.VERSION_1
     _duration.needs_numbers = determinism.is_version_1
-    worker.serve(BlockHost())
+    worker.serve(Host(Classes()))
 
 
 if __name__ == "__main__":

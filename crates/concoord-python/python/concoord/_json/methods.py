@@ -7,21 +7,15 @@ import inspect
 import json
 import re
 from inspect import Parameter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from concoord._concoord import JSON_MARK
-from concoord._host.waits import IS_PLAIN
 from concoord._interface import INIT, callables_of, default_of, parameters_of
 from concoord._json.annotations import Shapes, scope_of
 from concoord._json.errors import MismatchError, Path, refusal
 from concoord._json.records import Field, object_schema, read_fields
-from concoord._json.results import plain
 from concoord._json.schemas import TYPES, Schema, type_of
 from concoord._json.shape import ANY, Memo, Shape, with_units
-from concoord.exception import BlockingReturn, UnblockingReturn
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _BY_POSITION = {Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD}
 _BY_NAME = {Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY}
@@ -66,24 +60,14 @@ class JsonMethod:
         self._is_decorated = _is_decorated(function)
         self.result = shapes.of(None if name == INIT else returns, scope).result
 
-    def call(self, find: Callable[[], Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Convert marked arguments, and pass them to the method that `find` returns."""
+    def convert(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, bool]:
+        """Return marked arguments in their annotated types, and whether to reply in plain JSON."""
         is_plain, texts, _ = kwargs.pop(JSON_MARK)
         for name in filter(self._named.__contains__, texts):
             kwargs[name] = self._from_query(self._named[name].shape, texts[name], kwargs[name])
         if not self._is_decorated or self._binds(args, kwargs):
             args, kwargs = self._read(args, kwargs)
-        method = find()
-        if not is_plain:
-            return method(*args, **kwargs)
-        try:
-            return plain(method(*args, **kwargs))
-        except BlockingReturn as error:
-            setattr(error, IS_PLAIN, True)
-            raise
-        except UnblockingReturn as error:
-            error.returnvalue = plain(error.returnvalue)
-            raise
+        return (args, kwargs), bool(is_plain)
 
     def _binds(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
         try:
@@ -189,9 +173,9 @@ class JsonMethods:
             }.items()
         }
 
-    def get(self, class_name: str, name: str) -> JsonMethod | None:
+    def get(self, class_name: str, name: str) -> JsonMethod:
         """Return a method that clients may call."""
-        return self._methods.get((class_name, name))
+        return self._methods[class_name, name]
 
     @functools.cached_property
     def schemas(self) -> str:

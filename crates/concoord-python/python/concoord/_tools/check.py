@@ -19,10 +19,10 @@ import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._compat import Compat
-from concoord._host import waits
 from concoord._host.code import signatures
 from concoord._host.code.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.code.load import LoadError, load_class
+from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
 from concoord._tools.check_get import Gets
 from concoord._tools.check_rules import EFFECTS, REMEDIES, assignments, faults
@@ -79,7 +79,7 @@ def check(cls: type, compat: Compat = Compat.V2_1) -> list[Finding]:
     # Skip the constructor if the class has side effects. Outside a worker, nothing would stop it
     # from writing a file or starting a thread.
     if not any(each.rule in EFFECTS for each in found):
-        with waits.separate():
+        with Separate():
             found += _try_snapshot(program, cls)
     return sorted({(each.file, each.line): each for each in reversed(found)}.values())
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from concoord._client.builtin_objects import local_class
 from concoord._client.class_modules import READY_MADE, ClassModules
-from concoord._host.version import is_old_worker
+from concoord._host import rules as _rules
 
 # Last, so that the files of this package come first.
 sys.meta_path.append(ClassModules(__name__))
@@ -17,7 +17,7 @@ sys.meta_path.append(ClassModules(__name__))
 
 def __getattr__(name: str) -> Any:
     """Create a class at its first use."""
-    if name in READY_MADE and not is_old_worker():
+    if name in READY_MADE and _rules.current.explains_missing_names:
         message = f"{name} is not built in: import it from {__name__}.{name.lower()}"
         raise AttributeError(message)
     globals()[name] = cls = local_class(name)

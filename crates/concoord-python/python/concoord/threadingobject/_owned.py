@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from concoord._host import waits
+from concoord._host.runtime import scope
 from concoord.threadingobject._queue import Queue
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ class Owned(Queue):
 
     def _update_registration(self) -> None:
         """Register for the end of sessions while any session owns this."""
-        waits.current().set_owned(self, any(True for _ in self._concoord_owners()))
+        scope.waits().set_owned(self, any(True for _ in self._concoord_owners()))
 
     def _concoord_lost(self, session: int) -> None:
         """Release what a session owns. The worker calls this when the session ends."""

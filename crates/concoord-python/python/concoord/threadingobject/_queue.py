@@ -6,6 +6,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, NoReturn
 
 from concoord._host import waits
+from concoord._waits import wake
 from concoord.exception import BlockingReturn
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ class Queue:
         while self.queue:
             command, count = self.queue.popitem(last=False)
             # A method may have caught the exception of `_wait`. Its call does not wait.
-            if waits.wake(command):
+            if wake(command):
                 return command, count
         return None
 

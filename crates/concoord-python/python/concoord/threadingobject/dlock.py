@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from concoord._host import waits
+from concoord._host.runtime import scope
 from concoord.threadingobject._owned import Owned
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class DLock(Owned):
 
     def _enqueue_notified(self, command: Command, count: int, condition: _Condition) -> bool:
         """Add a call that was notified to the queue. Return False if it no longer waits."""
-        if not waits.current().move(command, self):
+        if not scope.waits().move(command, self):
             return False
         self.queue[command] = count
         self.notified[command] = condition

@@ -19,9 +19,6 @@ const TAIL_AGE_MAX: Duration = Duration::from_mins(1);
 /// Maximum length of a line of output, in bytes. A longer line is split.
 const LINE_BYTES_MAX: usize = 4 << 10;
 
-/// Begins a line that is logged as a warning. Python's `logging` writes the same.
-const WARNING: &str = "WARNING:";
-
 /// The last lines of standard error, each with its time.
 #[derive(Default)]
 pub(super) struct Tail(RefCell<VecDeque<(Instant, String)>>);
@@ -50,10 +47,12 @@ pub(super) async fn log(pipe: impl AsyncRead + Unpin, tail: Option<Rc<Tail>>) {
     loop {
         let ended = reader.fill().await.is_err();
         while let Some(line) = take_line(&mut reader.pending, ended) {
-            if let Some(warning) = line.strip_prefix(WARNING) {
-                tracing::warn!(target: "worker", "{}", warning.trim_start());
-            } else {
-                tracing::info!(target: "worker", "{line}");
+            // The worker gives the lines of Python's `logging` these prefixes.
+            match line.split_once(':').map(|(level, text)| (level, text.strip_prefix(' ').unwrap_or(text))) {
+                Some(("ERROR", text)) => tracing::error!(target: "worker", "{text}"),
+                Some(("WARNING", text)) => tracing::warn!(target: "worker", "{text}"),
+                Some(("INFO", text)) => tracing::info!(target: "worker", "{text}"),
+                Some(_) | None => tracing::info!(target: "worker", "{line}"),
             }
             if let Some(tail) = &tail {
                 tail.push(line);

@@ -6,20 +6,21 @@ import hashlib
 import os
 import sys
 from types import FunctionType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host import waits as _waits
+from concoord._host import rules
 from concoord._host.code import signatures
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
 from concoord._host.code.importer import Importer
 from concoord._host.code.load import LoadError, add_current_folder, load_class
 from concoord._host.runtime import determinism
 from concoord._host.runtime.determinism import Code
-from concoord._host.state import model_state, pickling
+from concoord._host.runtime.scope import UNCHANGEABLE, Separate
+from concoord._host.state import model_state, pickling, sentinels
+from concoord._host.state.records import RecordFormat
 from concoord._host.state.serializer import ObjectSerializer, describe
 from concoord._interface import (
-    COMMAND,
-    INIT,
+    ATOMIC,
     READ_ONLY,
     callables_of,
     interface_of,
@@ -54,15 +55,21 @@ classes need this, since clusters of either version store their source.
 """
 
 
-class InternalName(str):
-    """The name of an internal method. It equals only itself, so no name from a client finds it."""
+class Method(NamedTuple):
+    """A method that clients or other objects may call."""
 
-    __slots__ = ()
-    __hash__ = str.__hash__
-
-    def __eq__(self, other: object) -> bool:
-        """Compare by identity."""
-        return self is other
+    name: str
+    attribute: Any
+    """As the class stores it."""
+    bind: Callable[[Any, type], Any]
+    """Takes an instance and the class, and returns what to call."""
+    is_read_only: bool
+    is_atomic: bool
+    is_internal: bool
+    """Only other objects may call it."""
+    wants_command: bool
+    refusal: str | None
+    """Why it is refused, if it is a generator or a coroutine."""
 
 
 class HostedClass:
@@ -71,32 +78,29 @@ class HostedClass:
     def __init__(self, name: str, cls: type) -> None:
         """Examine the class."""
         model_state.install()
-        self.cls = cls
-        self.interface = interface_of(self.cls)._replace(name=name)
-        internal = callables_of(cls, internal=True)
-        self.internal_names = {name: InternalName(name) for name in internal}
-        self.callables = callables_of(self.cls)
-        self.callables.update(zip(self.internal_names.values(), internal.values(), strict=True))
-        self.with_command = {
-            method for method, attribute in self.callables.items() if wants_command(attribute)
+        self.name, self.cls = name, cls
+        self.interface = interface_of(cls)._replace(name=name)
+        self._checks_reads = CHECK_READONLY in os.environ
+        internal, lazy = callables_of(cls, internal=True), signatures.lazy_methods(cls)
+        read_only = {method.name for method in self.interface.methods if method.read_only}
+        read_only.update(method for method, it in internal.items() if hasattr(it, READ_ONLY))
+        self.methods = {
+            method: Method(
+                method,
+                attribute,
+                self._checking(attribute) if method in read_only else attribute.__get__,
+                is_read_only=method in read_only,
+                is_atomic=hasattr(attribute, ATOMIC),
+                is_internal=method in internal,
+                wants_command=wants_command(attribute),
+                refusal=str(lazy[method]) if method in lazy else None,
+            )
+            for method, attribute in (callables_of(cls) | internal).items()
         }
-        self.read_only = {method.name for method in self.interface.methods if method.read_only}
-        self.read_only.update(
-            own for name, own in self.internal_names.items() if hasattr(internal[name], READ_ONLY)
-        )
-        self.lazy = signatures.lazy_methods(cls)
-        self.changing_nothing = {*self.read_only, *self.lazy}
-        self.plain = {
-            method: attribute
-            for method, attribute in self.callables.items()
-            if type(attribute) is FunctionType
-            if method not in {INIT, *self.changing_nothing, *self.with_command}
-        }
-        """The methods that may change an object, and need nothing but it and their arguments."""
-        self.checked = {GUARDS_HOOK, *self.read_only} if CHECK_READONLY in os.environ else set()
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
         self.lost_hook_replacement = lost_hook_replacement(cls)
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
+        self.format = RecordFormat(self.serializer)
 
     def create(self) -> Any:
         """Create an object in its initial state, as before the first log entry."""
@@ -108,8 +112,13 @@ class HostedClass:
 
     def create_separate(self, name: str = "") -> Any:
         """Create an object that is not part of the state, or not yet."""
-        with _waits.separate(name):
+        with Separate(name):
             return self.create()
+
+    def create_temporary(self, name: str) -> Any:
+        """Create what a read sees in place of an object that does not exist."""
+        with Separate(name):
+            return self.cls()
 
     def digest(self, instance: Any) -> bytes:
         """Return a digest of the state of an object."""
@@ -117,19 +126,25 @@ class HostedClass:
         with determinism.unguarded():
             return hashlib.sha256(pickling.dumps(self.serializer.to_value(instance))).digest()
 
-    def method(self, instance: Any, name: str) -> Any:
-        """Return a method of an object that clients may call, or `None`."""
-        attribute = self.callables.get(name)
-        if attribute is None:
-            return None
-        method = attribute.__get__(instance, self.cls)
-        if name in self.with_command:
-            method = _with_command(method)
-        if name in self.checked:
-            method = _checked(method, lambda: self.digest(instance))
-        return method
+    def _checking(self, attribute: Any) -> Any:
+        """Return `Method.bind` for a read-only method."""
+        if not self._checks_reads:
+            return attribute.__get__
+        return lambda it, cls: _checked(attribute.__get__(it, cls), lambda: self.digest(it))
 
-    def guards(self, instance: Any, token: int) -> bool:
+    def check_method(self, instance: Any, name: str, method: str, must_exist: bool) -> None:
+        """Report a timer's method that an object certainly lacks. This runs none of its code."""
+        cls = type(instance)
+        is_dynamic = hasattr(cls, "__getattr__") or isinstance(cls.__getattribute__, FunctionType)
+        if is_dynamic or hasattr(cls, method) or method in getattr(instance, "__dict__", ()):
+            return
+        message = f"{self.name} has no method {method!r:.200}"
+        # Release 2.0 accepts such a timer, so its programs must keep working in a cluster.
+        if must_exist or not rules.is_worker:
+            raise AttributeError(message)
+        sys.stderr.write(f"WARNING: the object {name!r:.200} has set a timer, but {message}\n")
+
+    def guards(self, instance: Any, name: str, token: int) -> bool:
         """Return whether a fencing token is valid. No token of an absent object is."""
         if not hasattr(self.cls, GUARDS_HOOK):
             message = f"{self.interface.name} can't guard calls: it has no method {GUARDS_HOOK}"
@@ -137,9 +152,10 @@ class HostedClass:
         if instance is None:
             return False
         hook = getattr(instance, GUARDS_HOOK)
-        if GUARDS_HOOK in self.checked:
+        if self._checks_reads:
             hook = _checked(hook, lambda: self.digest(instance), "must only read")
-        is_valid = hook(token)
+        with Separate(name, UNCHANGEABLE):
+            is_valid = hook(token)
         if not isinstance(is_valid, bool):
             message = f"{GUARDS_HOOK} must return a bool, not {type(is_valid).__name__}"
             raise TypeError(message)
@@ -176,10 +192,19 @@ class Classes(dict[str, HostedClass]):
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
         find_only_in(found.union(modules, (name.rpartition(".")[0] for name in self)))
         importer.finish()
+        sentinels.find_in(
+            it
+            for it in modules.values()
+            if getattr(it.__loader__, "path", None) in importer.sources
+        )
         code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         interfaces = [hosted.interface for hosted in classes]
         return next(iter(objects), None), (interfaces, code, importer.sources)
+
+    def can_wake(self) -> bool:
+        """Return whether any method gets its `Command`, and so could wake a parked call."""
+        return any(it.wants_command for hosted in self.values() for it in hosted.methods.values())
 
     def warnings(self) -> list[str]:
         """Describe the methods whose results can't be sent. Release 2.0 hosted such classes."""
@@ -200,15 +225,6 @@ class Classes(dict[str, HostedClass]):
 def lost_hook_replacement(cls: type) -> str | None:
     """Return the method that `REPLACED_BY` names, if any."""
     return getattr(getattr(cls, LOST_HOOK, None), REPLACED_BY, None)
-
-
-def _with_command(method: Any) -> Any:
-    """Wrap a method so that it receives the current `Command`."""
-
-    def call(*args: Any, **kwargs: Any) -> Any:
-        return method(*args, **{**kwargs, COMMAND: _waits.current().command})
-
-    return call
 
 
 def _checked(

@@ -6,12 +6,15 @@ import contextlib
 import io
 import pickle
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import convert_old_object, decode, encode
 from concoord._host.code.load import load_class
+from concoord._host.legacy.shared_waits import Waits
 from concoord._host.state.serializer import RESTORE
-from concoord._host.waits import Key, Waits
+
+if TYPE_CHECKING:
+    from concoord._host.waits import Key
 
 MOVED = {
     f"concoord.object.{name.lower()}.{name}"

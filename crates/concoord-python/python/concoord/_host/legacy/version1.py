@@ -1,36 +1,40 @@
-"""The objects of a worker in protocol version 1.
+"""The objects of a worker in cluster version 1. `src/worker/version1.rs` calls the public methods.
 
 All are in memory, share one `Waits`, and are saved as one block. Each worker has an object of its
 first class from the start, and leaves the name of that class out of its key. If it is the default
 class, all its objects have such keys. If not, no call can reach that one object.
 
-Every worker starts in this form, since it does not know the cluster version yet.
+These are the rules of release 2.0, so they never change.
 """
 
 from __future__ import annotations
 
+import functools
 import gc
 import pickle
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import version
-from concoord._host import waits as _waits
-from concoord._host.code.classes import LOST_HOOK, Classes
-from concoord._host.host import Host
+from concoord._host import rules
+from concoord._host.code.classes import CANCELLED_HOOK, LOST_HOOK
+from concoord._host.legacy.shared_waits import Waits
 from concoord._host.migration.export import Export
-from concoord._host.migration.procedure import migrate_all, restoring
-from concoord._host.object_waits import ObjectWaits
-from concoord._host.runtime import determinism
+from concoord._host.migration.procedure import migrate_all, open_pipe, restoring
+from concoord._host.runtime import determinism, scope
+from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling
-from concoord._host.state.serializer import fork, open_pipe
-from concoord._host.transactions import TransactionHost
+from concoord._host.waits import ObjectWaits, call_id
+from concoord._interface import COMMAND, CREATE, INIT
+from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
 
 if TYPE_CHECKING:
-    from concoord._concoord import Records
-    from concoord._host.host import Ended, Step
-    from concoord._host.state.serializer import Pipe
-    from concoord._host.waits import Key, Timer, Waits
+    from concoord._host.host import Host
+    from concoord._host.migration.pages import Upgrade
+    from concoord._host.state.records import Contents
+    from concoord._host.waits import Command, Key, Timer
+
+SKIPS_MAX = 3
+"""After this many entries in a row with a skipped first step and due timers, a timer is dropped."""
 
 FIRST: Key = ("", "")
 """The key of that first object. A state has the keys of version 1 if it has this one."""
@@ -39,211 +43,234 @@ State = tuple[dict[Any, Any], Any]
 """All objects by their keys, in the order in which they were created, and the `Waits`."""
 
 
-class BlockHost(Host):
+class BlockHost:
     """The objects of a worker until it has a store."""
 
-    def __init__(self) -> None:
-        """Start without classes."""
-        super().__init__(Classes())
-        self._objects: dict[Key, Any] = {}
-        self._default_class: str | None = None
+    def __init__(self, host: Host) -> None:
+        """Take over the first object."""
+        self._host, self._classes = host, dict(host.hosted)
+        self._can_wake = host.hosted.can_wake()
+        self._command: Command | None = None
+        self.json_schemas = host.json_schemas
+        objects, waits = {}, None
+        if host.first is not None:
+            (objects[FIRST], waits, _), host.first = host.first, None
+            self._classes[""] = host.classes()[0]
+        self._set_state((objects, Waits(waits and waits.state())))
+        self._waits.key = FIRST
 
-    def load(
-        self, names: list[str], sources: dict[str, bytes] | None, default_class: str
-    ) -> tuple[list[Any], dict[str, str], dict[str, bytes], list[str]]:
-        """Load the classes as `Classes.load` does, and keep the first object. Add the warnings."""
-        self._default_class = default_class if names[:1] == [default_class] else None
-        _waits.current().key = FIRST
-        first, code = self._classes.load(names, sources)
-        # Who has stored the code was warned already.
-        warnings = self._classes.warnings() if sources is None else []
-        if names:
-            self._classes[""] = self._classes[names[0]]
-            self._objects[FIRST] = first
-        self.passes_commands = any(hosted.with_command for hosted in self._classes.values())
-        return *code, warnings
+    def follow_rules(self) -> None:
+        """Give the objects the keys of version 2, if that is the cluster version by now."""
+        if not rules.current.has_records or FIRST not in self._objects:
+            return
 
-    def with_store(self, records: Records, keeps_objects: bool) -> TransactionHost:
-        """Return the host that replaces this one."""
-        self.set_version(max(version.current, version.V2))
-        self._classes.pop("", None)
-        waits = ObjectWaits.split(_waits.current())
-        host = TransactionHost(self._classes, records)
-        while keeps_objects and self._objects:
-            key, instance = self._objects.popitem()
-            host.adopt(key, instance, waits(key))
-        return host
+        def new_key(key: Key) -> Key | None:
+            class_name = key[0] or self._host.default_class
+            return (class_name, key[1]) if class_name else None
 
-    def set_version(self, version: int, /) -> None:
-        """Follow the rules of this cluster version from now on."""
-        super().set_version(version)
-        self._convert_keys()
+        self._waits.change_keys(new_key)
+        self._objects = {new: it for key, it in self._objects.items() if (new := new_key(key))}
 
-    @property
-    def unnamed_class(self) -> str | None:
-        """The class that is the empty string in keys, as long as they are those of version 1."""
-        return self._default_class if FIRST in self._objects else None
+    def take_objects(self) -> list[tuple[str, str, Contents]]:
+        """Return all objects for the driver, each with its own waits."""
+        objects, self._objects, waits = self._objects, {}, self._waits.split()
+        return [(*key, (instance, waits(key), 0)) for key, instance in reversed(objects.items())]
 
-    def begin(self, index: int, time_ms: int, clock_ms: int, skips_first: bool) -> None:
-        """Begin a log entry, or a further part of it. Fire the timers that are due.
-
-        An entry may arrive in several parts, divided differently on each replica. So timers fire
-        with the first part only. None fires if the first step of the entry is skipped.
-        """
+    def begin_entry(self, index: int, time_ms: int, clock_ms: int, is_skipped: bool) -> None:
+        """Begin a log entry, or a further part of it. Timers fire with the first part only."""
         determinism.begin(index, time_ms)
-        waits = _waits.current()
-        waits.clock = max(waits.clock, clock_ms)
+        waits, self._scope.clock_ms = self._waits, max(self._scope.clock_ms, clock_ms)
         if index == waits.index:
             return
-        # Timers that these calls set fire with a later entry. Otherwise a method that calls itself
-        # after 0 seconds would never end.
-        waits.index, due = index, waits.due_timers()
-        if skips_first:
+        # Timers that these calls set fire with a later entry.
+        waits.index, due = index, waits.due_timers(self._scope.clock_ms)
+        if is_skipped:
             _suspect(waits, due)
             return
         waits.skips = 0
         for timer in due:
-            waits.key = timer.key
             # An earlier timer may have stopped this one.
             if waits.stop_timer(timer.number):
-                self._draws.step = ("timer", timer.number)
-                self._fire(timer.key, timer)
+                draws.step = ("timer", timer.number)
+                self._run_unattended(timer.key, timer.method, *timer.args, **timer.kwargs)
 
-    def begin_step(self, step: Step, /) -> None:
-        """Begin a step."""
-        # Random numbers depend on the step only, so that they don't change if another step of the
-        # entry is skipped, or was executed by an earlier worker.
-        self._draws.step = step
-        waits = _waits.current()
-        waits.step, waits.key = step, step[4]
+    def begin_reads(self, time_ms: int) -> None:
+        """Begin calls that only read."""
+        determinism.begin_read(time_ms)
+        self._command = self._waits.key = None
 
-    def take_ended(self) -> list[Ended]:
-        """Return the parked calls that ended."""
-        ended = _waits.current().take_ended()
-        return [(it.client.session, it.clientcommandnumber, value, None) for it, value in ended]
+    def begin_step(self, call: tuple[int, int, int, str], called: Key | None) -> None:
+        """Begin a step with this session, sequence number, thread and method."""
+        session, sequence, thread, method = call
+        self._waits.key = key = called and self._key(*called)
+        self._command = key and self._host.command(session, thread, sequence, method)
+        draws.step = (*call, key)
+
+    def take_woken(self) -> list[tuple[int, int, Any]]:
+        """Return the id and the result of each parked call that has ended."""
+        return [(*call_id(command), value) for command, value in self._waits.take_woken()]
 
     def wake_at(self) -> int | None:
         """Return when the next timer is due, or `None`."""
-        return _waits.current().wake_at()
+        return self._waits.wake_at()
 
-    def wake(self) -> None:
-        """Do nothing: the timers have fired in `begin`."""
+    def method(self, method: str) -> Any:
+        """Return what the step calls, or `None`. Even then, its object is created."""
+        key = self._waits.key
+        if method == CREATE:
+            return (lambda *_, **__: False) if key in self._objects else self._init
+        if key not in self._objects:
+            self._objects[key] = self._create()
+        return self._init if method == INIT else self._bound(key, self._objects[key], method)
 
-    def skip_sweep(self, session: int | None) -> None:
-        """Do nothing, as for any skipped step."""
+    def method_for_read(self, class_name: str, name: str, method: str) -> Any:
+        """Return a read-only method of an object or of a temporary one, or `None`."""
+        key, hosted = self._key(class_name, name), self._classes[class_name]
+        if method not in hosted.methods or not hosted.methods[method].is_read_only:
+            return None
+        instance = self._objects[key] if key in self._objects else hosted.create_temporary(name)
+        return self._bound(key, instance, method)
+
+    def handle_signal(self, error: BaseException) -> tuple[bool, Any] | None:
+        """Return whether the call is now parked, and else its result. `None` if it has failed."""
+        if isinstance(error, BlockingReturn) and self._can_wake and self._command:
+            self._waits.park(self._command, error, wants_json=False)
+            return True, None
+        return (False, self._host.unblock(error)) if isinstance(error, UnblockingReturn) else None
+
+    def remove(self, class_name: str, name: str) -> bool:
+        """Remove an object. Return whether it existed."""
+        self._waits.key = key = self._key(class_name, name)
+        existed = self._objects.pop(key, None) is not None
+        self._waits.forget_object(ObjectRemovedError(f"{name!r} was removed"))
+        return existed
 
     def end_session(self, session: int) -> None:
         """Release the locks of a session that ended, and call the hooks of all objects."""
-        _waits.current().end_session(session)
+        self._waits.end_session(session)
         for key in [key for key in self._objects if self._classes[key[0]].has_lost_hook]:
-            self._call_internally(key, session, LOST_HOOK, session)
+            self._run_unattended(key, LOST_HOOK, session)
 
     def cancel(self, session: int, sequence: int) -> bool:
         """Cancel a parked call. Return False if it no longer waits."""
-        parked = _waits.current().cancel(session, sequence)
-        if parked is not None:
-            self._cancelled(parked.key, parked)
-        return parked is not None
+        if not self._waits.is_parked(session, sequence):
+            return False
+        command, key = self._waits.cancel(session, sequence), self._waits.key
+        if hasattr(self._classes[key[0]].cls, CANCELLED_HOOK):
+            self._run_unattended(key, CANCELLED_HOOK, command)
+        return True
 
-    def snapshot(self, to: int, status: int) -> int:
-        """Pickle the state into a pipe, in a forked process. Return the id of the process.
+    def show_state(self, called: Key, clock_start_ms: int, path: list[Any], offset: int) -> Any:
+        """Return a part of the state of an object, or `None` if there is no such object."""
+        key, own = self._key(*called), ObjectWaits()
+        if key not in self._objects:
+            return None
+        own.pending = [timer for timer in self._waits.pending if timer.key == key]
+        return self._host.show_state((self._objects[key], own, 0), clock_start_ms, path, offset)
 
-        The process pickles the state, restores it, and writes a pickle of the restored objects:
+    def snapshot(self) -> tuple[bytes, bool]:
+        """Return the block, and whether it has sets. This runs in a forked process.
 
-        - This shows that the state can be restored.
-        - It removes differences that depend on the history of the objects. For example, two equal
-          strings may be one object here and two objects on another replica.
-        - It finds out whether the objects contain sets: those are among the restored objects.
+        It is the pickle of a restored state. That shows that the state can be restored, and removes
+        differences that depend on its history: two equal strings may be one object only here.
         """
+        pickled = pickling.dumps(self._value())
+        # Hide all existing objects from `gc.get_objects`.
+        gc.disable()
+        gc.freeze()
+        restored = self._from_value(pickle.loads(pickled))  # noqa: S301 - pickled here
+        del pickled
+        has_sets = any(isinstance(each, (set, frozenset)) for each in gc.get_objects())
+        return pickling.dumps(self._value(restored)), has_sets
 
-        def write(pipe: Pipe) -> bool:
-            pickled = pickling.dumps(self._to_value(self._state()))
-            # Hide all existing objects from `gc.get_objects`.
-            gc.disable()
-            gc.freeze()
-            restored = self._from_value(pickle.loads(pickled))  # noqa: S301 - pickled here
-            del pickled
-            has_sets = any(isinstance(each, (set, frozenset)) for each in gc.get_objects())
-            pipe.write(pickling.dumps(self._to_value(restored)))
-            return has_sets
+    def export(self) -> bytes:
+        """Return the block for a worker with other code."""
+        return Export(self._value(), {}).dumps()
 
-        return fork(write, to, status)
-
-    def export(self, to: int, status: int) -> int:
-        """Write the state like `snapshot`, for a worker with other code."""
-        return fork(
-            lambda pipe: pipe.write(Export(self._to_value(self._state()), {}).dumps()), to, status
-        )
-
-    def normalize(self, to: int, status: int) -> int:
-        """Replace the objects by restored ones, and write their state like `snapshot`.
-
-        Sets then have the same order here as on replicas that restore this state.
-        """
-        value = self._to_value(self._state())
-        # A checkpoint reorders sets. So it must fail for a deep state if it fails on 2.0.
-        is_old = version.current < version.V2
-        pickled = pickle.dumps(value, pickling.PROTOCOL) if is_old else pickling.dumps(value)
-        del value
+    def normalize(self) -> bytes:
+        """Return the block, and restore it. Sets then have the order that other replicas get."""
+        # It must fail for a deep state if it fails in release 2.0.
+        shallow = functools.partial(pickle.dumps, protocol=pickling.PROTOCOL)
+        pickled = (pickling.dumps if rules.current.has_records else shallow)(self._value())
         self._set_state(self._from_value(pickle.loads(pickled)))  # noqa: S301 - pickled here
-        return fork(lambda pipe: pipe.write(pickled), to, status)
+        return pickled
 
     def restore(self, pipe: int) -> None:
         """Restore a state that `snapshot` wrote on a replica of this cluster."""
         with open_pipe(pipe) as file:
             self._set_state(self._from_value(pickle.load(file)))  # noqa: S301 - from a replica
 
-    def migrate(self, pipe: int, migration: tuple[int, int, int]) -> None:
-        """Restore a state that other code wrote, and adapt its objects to this code.
-
-        `migration` contains the id of the upgrade, its time, and its log time.
-        """
-        upgrade, time_ms, clock_ms = migration
-        if version.current >= version.V2:
+    def migrate(self, pipe: int, upgrade: Upgrade) -> None:
+        """Restore a state that other code wrote, and adapt its objects to this code."""
+        upgrade_id, time_ms, clock_ms = upgrade
+        if rules.current.has_records:
             # The defaults of new fields may use the time and random numbers.
-            determinism.begin(upgrade, time_ms)
+            determinism.begin(upgrade_id, time_ms)
             determinism.end()
-            self._draws.step = ("loading",)
+            draws.step = ("loading",)
         with restoring(), open_pipe(pipe) as file:
-            value: Any = pickle.load(file) if file.peek(1) else ([], _waits.Waits())  # noqa: S301
+            value: Any = pickle.load(file) if file.peek(1) else ([], Waits())  # noqa: S301
             self._set_state(self._from_value(value))
         samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}
-        _waits.current().clock = clock_ms
-        determinism.begin(upgrade, time_ms)
+        self._scope.clock_ms = clock_ms
+        determinism.begin(upgrade_id, time_ms)
         objects = [(key, key, each, samples[key[0]]) for key, each in self._objects.items()]
-        migrate_all(objects, lambda: self._to_value(self._state()), can_wake=self.passes_commands)
+        migrate_all(self._scope, objects, self._value, can_wake=self._can_wake)
 
-    def _enter(self, key: Key) -> Any:
-        _waits.current().key = key
-        return self._objects.get(key)
+    def _key(self, class_name: str, name: str) -> Key:
+        is_unnamed = class_name == self._host.default_class and FIRST in self._objects
+        return "" if is_unnamed else class_name, name
 
-    def _peek(self, key: Key) -> Any:
-        return self._objects.get(key)
+    def _bound(self, key: Key, instance: Any, name: str) -> Any:
+        hosted = self._classes[key[0]]
+        method = hosted.methods.get(name)
+        if method is None or method.is_internal:
+            return None
+        bound, extra = method.bind(instance, hosted.cls), {COMMAND: self._command}
+        return (
+            (lambda *args, **kwargs: bound(*args, **kwargs | extra))
+            if method.wants_command
+            else bound
+        )
 
-    def _timers(self, key: Key) -> list[Timer]:
-        return [timer for timer in _waits.current().timers if timer.key == key]
+    def _create(self, /, *args: Any, **kwargs: Any) -> Any:
+        before = self._waits.last_number
+        try:
+            return self._classes[self._waits.key[0]].cls(*args, **kwargs)
+        except BaseException:
+            self._waits.stop_timers_after(before)
+            raise
 
-    def _replace(self, key: Key, instance: Any) -> None:
-        if instance is None:
-            self._objects.pop(key, None)
-        else:
-            self._objects[key] = instance
+    def _init(self, /, *args: Any, **kwargs: Any) -> None:
+        before = self._waits.last_number
+        instance = self._create(*args, **kwargs)
+        error = RuntimeError("it was initialised anew while the call waited")
+        self._waits.forget_object(error, before)
+        self._objects[self._waits.key] = instance
 
-    def _state(self) -> State:
-        return self._objects, _waits.current()
+    def _run_unattended(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
+        self._waits.key = key
+        if key not in self._objects:
+            return
+        try:
+            try:
+                getattr(self._objects[key], method)(*args, **kwargs)
+            except UnblockingReturn as signal:
+                self._host.unblock(signal)
+        except BaseException as error:
+            self._host.report_failure(self._classes[key[0]].cls, key[1], method, error)
 
-    def _set_state(self, state: tuple[dict[Key, Any], Waits]) -> None:
-        self._objects = state[0]
-        _waits.set_current(state[1])
-        self._convert_keys()
+    def _set_state(self, state: State) -> None:
+        self._objects: dict[Key, Any] = state[0]
+        self._waits: Waits = state[1]
+        self._scope = scope.current = scope.Separate(waits=self._waits)
+        self.follow_rules()
 
-    def _to_value(self, state: State) -> Any:
+    def _value(self, state: State | None = None) -> Any:
         """Return the value to pickle. Values that several objects share stay shared."""
-        objects, waits = state
-        classes = self._classes
-        return [
-            (key, classes[key[0]].serializer.to_value(it)) for key, it in objects.items()
-        ], waits
+        (objects, waits), classes = state or (self._objects, self._waits), self._classes
+        values = [(key, classes[key[0]].serializer.to_value(it)) for key, it in objects.items()]
+        return values, waits
 
     def _from_value(self, value: Any) -> State:
         values, waits = value
@@ -251,23 +278,11 @@ class BlockHost(Host):
             key: self._classes[key[0]].serializer.from_value(it, key[1]) for key, it in values
         }, waits
 
-    def _convert_keys(self) -> None:
-        """Give the objects the keys of version 2, if that is the cluster version."""
-        if version.current < version.V2 or FIRST not in self._objects:
-            return
-
-        def new_key(key: Key) -> Key | None:
-            class_name = key[0] or self._default_class
-            return (class_name, key[1]) if class_name else None
-
-        _waits.current().change_keys(new_key)
-        self._objects = {new: it for key, it in self._objects.items() if (new := new_key(key))}
-
 
 def _suspect(waits: Waits, due: list[Timer]) -> None:
     """Drop a timer if the first steps of several entries are skipped: it may crash the workers."""
     waits.skips += bool(due)
-    if waits.skips == _waits.SKIPS_MAX:
+    if waits.skips == SKIPS_MAX:
         waits.skips, waits.key = 0, due[0].key
         waits.stop_timer(due[0].number)
         message = f"dropped a call of {due[0].method} that call_later set: it crashes workers"

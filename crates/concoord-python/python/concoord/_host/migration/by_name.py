@@ -3,7 +3,7 @@
 Pickle stores named tuples and some dataclasses by position, and enums by value. After an edit of
 such a class, the values would land in other fields. So an upgrade has these steps:
 
-1. The old worker pickles the state together with the names of the fields (`_host/migration/export.py`).
+1. The old worker pickles the state together with the names of the fields (`export.py`).
 2. The new worker loads it. The pickle calls the functions `load_*`, which match the names. If the
    new class can't hold the old values, a stand-in holds them.
 3. `__concoord_migrate__` runs. It may set or delete fields, and replace stand-ins.
@@ -23,7 +23,7 @@ import enum
 import functools
 import gc
 import inspect
-from types import FunctionType, MemberDescriptorType, ModuleType
+from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host.code.load import load_class
@@ -31,7 +31,7 @@ from concoord._host.fields import fields_of, is_generated, is_hashed_by_fields, 
 from concoord._host.migration.checks import MIGRATE, MigrationError
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling
-from concoord._host.state.model_state import FIELDS_SET, FieldsSet
+from concoord._host.state.model_state import FIELDS_SET, slots_of
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
 if TYPE_CHECKING:
@@ -367,17 +367,6 @@ def _change(cls: Any, old: Names) -> Change:
         return Change((), ())
     added = tuple(name for name in new if name not in old)
     return Change(added, tuple(name for name in old if name not in new))
-
-
-@functools.cache
-def slots_of(cls: type) -> dict[str, MemberDescriptorType]:
-    """Return the slots of a class and its bases."""
-    return {
-        name: attribute
-        for base in reversed(cls.__mro__)
-        for name, attribute in vars(base).items()
-        if type(attribute) in {MemberDescriptorType, FieldsSet}
-    }
 
 
 def _stores(instance: Any, name: str) -> bool:

@@ -9,7 +9,7 @@ from concoord import _traceback
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from concoord._host.waits import Waits
+    from concoord._host.waits import ObjectWaits
 
 MIGRATE = "__concoord_migrate__"
 
@@ -41,7 +41,11 @@ def check_attributes(old: Any, new: Any) -> None:
 
 
 def check_waits(
-    waits: Waits, objects: dict[Any, tuple[str, Any]], lacked: Container[str], *, can_wake: bool
+    waits: ObjectWaits,
+    objects: dict[Any, tuple[str, Any]],
+    lacked: Container[str],
+    *,
+    can_wake: bool,
 ) -> None:
     """Raise an error if a timer or a parked call would be lost, or if the migration woke a call.
 
@@ -56,10 +60,10 @@ def check_waits(
                 f"in {MIGRATE}. The same holds for calls of call_when_lost"
             )
             raise MigrationError(message)
-    if not can_wake and any(key in objects for key in waits.keys_with_parked()):
+    if not can_wake and any(it.key in objects for it in waits.parked.values()):
         message = "calls are waiting, so the new class needs a method with _concoord_command"
         raise MigrationError(message)
     # A migration is not a step of the log, so it can't deliver replies.
-    if waits.take_ended():
+    if waits.take_woken():
         message = f"{MIGRATE} can't wake calls: do that in a method that call_later(0, ...) calls"
         raise MigrationError(message)

@@ -1,4 +1,4 @@
-"""Pickles a state for a worker with other code. `_host/migration/by_name.py` explains why, and loads it."""
+"""Pickles a state for a worker with other code. `by_name.py` explains why, and loads it."""
 
 from __future__ import annotations
 

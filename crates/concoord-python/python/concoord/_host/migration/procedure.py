@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import io
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
-from concoord._host import waits as _waits
 from concoord._host.migration import by_name
 from concoord._host.migration.checks import MigrationError, check_attributes, check_waits, migrate
 from concoord._host.runtime import determinism
@@ -14,7 +14,13 @@ from concoord._host.runtime import determinism
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator
 
+    from concoord._host.runtime.scope import Separate
     from concoord._host.waits import Key
+
+
+def open_pipe(descriptor: int) -> io.BufferedReader[io.FileIO]:
+    """Open a pipe from the replica."""
+    return io.BufferedReader(io.FileIO(descriptor, closefd=False), 1 << 20)
 
 
 @contextlib.contextmanager
@@ -37,20 +43,21 @@ def restoring(what: str = "the objects") -> Iterator[None]:
 
 
 def migrate_all(
+    scope: Separate,
     objects: list[tuple[Key, Key, Any, Any]],
     state: Callable[[], Any],
     lacked: Container[str] = (),
     *,
     can_wake: bool,
 ) -> None:
-    """Migrate the objects that were just loaded and that share the current `Waits`. Check them.
+    """Migrate the objects that were just loaded and that share the current scope. Check them.
 
-    Each has its key, its key in the `Waits`, and a new object of its class. `state` returns all
+    Each has its key, its key in the waits, and a new object of its class. `state` returns all
     that will be stored. `lacked` has the methods of timers that the old class lacked.
     """
-    waits, draws = _waits.current(), determinism.draws
+    waits, draws = scope.waits, determinism.draws
     for key, key_in_waits, instance, _ in objects:
-        waits.key, waits.name, draws.step = key_in_waits, key[1], ("migration", key)
+        waits.key, scope.name, draws.step = key_in_waits, key[1], ("migration", key)
         migrate(instance, key[1])
     # An object that is migrated alone must not get the same defaults as all others.
     own = [key for key, key_in_waits, _, _ in objects if key != key_in_waits]

@@ -7,9 +7,9 @@ import pickle
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
-from concoord._host.migration.by_name import slots_of
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
+from concoord._host.state.model_state import slots_of
 from concoord._models import errors
 
 T = TypeVar("T")
@@ -35,6 +35,35 @@ def detached(value: Any) -> Any:
         return _copy_exception(value, {}) if isinstance(value, BaseException) else copy(value)
     except Exception:
         return value
+
+
+def raised_again(error: BaseException) -> Any:
+    """Return what the caller of another object gets in place of its exception."""
+    copied = detached(error)
+    if copied is not error:
+        object.__setattr__(copied, "__context__", error)
+        object.__setattr__(copied, "__suppress_context__", True)
+    return copied
+
+
+def copy_parts(error: BaseException) -> list[tuple[Any, Any, bytes | None]]:
+    """Return the mutable arguments and attributes of an exception, with copies and pickles."""
+    parts = *error.args, *vars(error).values()
+    return [(it, detached(it), _pickled(it)) for it in parts if type(it) not in IMMUTABLE]
+
+
+def replace_parts(error: BaseException, parts: list[tuple[Any, Any, bytes | None]]) -> None:
+    """Replace each of these parts by its copy, if it has changed since."""
+    copies = {id(part): copied for part, copied, pickled in parts if _pickled(part) != pickled}
+    if copies:
+        object.__setattr__(error, "args", tuple(copies.get(id(it), it) for it in error.args))
+        vars(error).update({name: copies.get(id(it), it) for name, it in vars(error).items()})
+
+
+def _pickled(value: Any) -> bytes | None:
+    with contextlib.suppress(Exception), unguarded():
+        return pickling.dumps(value)
+    return None
 
 
 def _copy_exception(error: BaseException, copies: dict[int, BaseException | None]) -> BaseException:

@@ -25,7 +25,7 @@ import uuid as uuid_module
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord._concoord import Worker
-from concoord._host import version as _version
+from concoord._host import rules
 from concoord._old_names import keep_old_name
 from concoord.exception import NonDeterministicError
 
@@ -123,7 +123,7 @@ def is_loading() -> bool:
 
 def is_version_1() -> bool:
     """Return whether the running code of a hosted class can use only what release 2.0 has."""
-    return _version.is_old_worker() and not is_loading()
+    return not rules.current.has_records and not is_loading()
 
 
 def begin(index: int, time_ms: int) -> None:
@@ -206,7 +206,7 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def _refuse_proxy() -> None:
-    if _in_step and (_version.current >= _version.V2 or _loading is Code.NEW):
+    if _in_step and (rules.current.isolates_steps or _loading is Code.NEW):
         message = (
             "a replicated object can't use a proxy: each replica would make the call, and the "
             "cluster would wait for itself. Make both calls in the client"
@@ -304,7 +304,7 @@ def _install_imports() -> None:
         if _loading is not None:
             with unguarded():
                 return load(spec)
-        if _in_step and _version.current < _version.V2:
+        if _in_step and not rules.current.isolates_steps:
             return load(spec)
         time_ns, step_draws = _time_ns, draws.state()
         _time_ns = 0

@@ -1,70 +1,34 @@
-"""The functions for methods that need the whole host. `atomic_host.py` does the work."""
+"""The functions of `concoord` that need the driver: `src/driver/functions.rs` does the work."""
 
 from __future__ import annotations
 
 import functools
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from concoord._host import waits as _waits
-from concoord._host.runtime import determinism
+from concoord._host.runtime import determinism, scope
+from concoord._host.runtime.callers import Caller
 from concoord._in_process import InProcess
 from concoord._interface import ATOMIC
 from concoord._old_names import keep_old_name
+from concoord._waits import add_timer, check_timer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from concoord._host.runtime.callers import Caller
+    from concoord._concoord import Running
 
 F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
+
+SESSIONS = range(1 << 64)
 
 NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and get it in a method"
 NOT_WITHOUT_CALL = "a constructor also runs without a call of a client: use {} in a method"
 
 
-class Objects(Protocol):
-    """The objects that the running method belongs to."""
-
-    def run_atomic(self, method: Callable[..., Any], function: Callable[[], T]) -> T: ...
-
-    def check_get(self, cls: type, name: str) -> None: ...
-
-    def hosted_class(self, name: str) -> type | None: ...
-
-    def call_inner(
-        self, reference: Reference, method: str, /, *args: Any, **kwargs: Any
-    ) -> Any: ...
-
-    def exists_inner(self, cls: type, name: str) -> bool: ...
-
-    def remove_inner(self, cls: type, name: str) -> bool: ...
-
-    def remove_current(self) -> None: ...
-
-    def check_own_method(self, method: str, *, must_exist: bool = False) -> None: ...
-
-    def caller(self) -> Caller: ...
-
-    def issue_token(self) -> int: ...
-
-    def emit(self, value: object) -> None: ...
-
-
-_objects: Objects | None = None
-
-
-def set_objects(objects: Objects | None) -> Objects | None:
-    """Replace the objects that these functions use. Return the earlier ones."""
-    global _objects
-    before, _objects = _objects, objects
-    _waits.check_method = None if objects is None else objects.check_own_method
-    return before
-
-
-def _current(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Objects:
-    if _objects is not None:
-        return _objects
+def _current(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Running:
+    if scope.running is not None:
+        return scope.running
     if determinism.is_version_1():
         message = f"{function} needs ConCoord 2.1 or later on all replicas"
     elif determinism.is_loading():
@@ -87,9 +51,9 @@ def atomic(method: F) -> F:
     @functools.wraps(method)
     def run(*args: Any, **kwargs: Any) -> Any:
         # Outside of a replicated state there is nothing to undo.
-        if _objects is None and not determinism.is_version_1():
+        if scope.running is None and not determinism.is_version_1():
             return method(*args, **kwargs)
-        return _current("concoord.atomic").run_atomic(run, lambda: method(*args, **kwargs))
+        return _current("concoord.atomic").run_atomic(run, method, args, kwargs)
 
     setattr(run, ATOMIC, True)
     return cast("F", run)
@@ -123,12 +87,12 @@ def object_name() -> str:
     """Return the name of the object whose method is running. The default object has the name ""."""
     if determinism.is_version_1():
         _current("concoord.object_name")
-    return _waits.current().name
+    return scope.current.name
 
 
 def remove_self() -> None:
     """Remove the current object when its method ends, with its timers and waiting calls."""
-    _current("concoord.remove_self").remove_current()
+    _current("concoord.remove_self").remove_self()
 
 
 def caller() -> Caller:
@@ -137,7 +101,13 @@ def caller() -> Caller:
     Timers, hooks and the calls of `call_when_lost` have no caller, so there it raises
     `RuntimeError`. Pass them the caller as an argument.
     """
-    return _current("concoord.caller", NOT_WITHOUT_CALL).caller()
+    fields = _current("concoord.caller", NOT_WITHOUT_CALL).caller()
+    if fields is None:
+        raise RuntimeError(
+            "concoord.caller needs the call of a client. Timers, hooks and the calls of "
+            "call_when_lost have none: pass them the caller as an argument"
+        )
+    return Caller(*fields)
 
 
 def fencing_token() -> int:
@@ -146,7 +116,7 @@ def fencing_token() -> int:
     Clients guard calls with it: `proxy.guarded_by(this_object, token)`. Such a call runs only if
     the method `__concoord_guards__(self, token)` of this object returns True.
     """
-    return _current("concoord.fencing_token", NOT_WITHOUT_CALL).issue_token()
+    return _current("concoord.fencing_token", NOT_WITHOUT_CALL).fencing_token()
 
 
 def emit(value: object, /) -> None:
@@ -166,9 +136,12 @@ def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> i
     call is never made for a session that has ended already. Its result is ignored. Unlike
     `__concoord_lost__`, it costs other objects nothing.
     """
-    if _objects is not None and isinstance(method, str):
-        _objects.check_own_method(method, must_exist=True)
-    return _waits.current().set_lost_call(session, method, args, kwargs)
+    check_timer("call_when_lost", method, must_exist=True)
+    if isinstance(scope.current, scope.Separate) and not scope.current.sees_session_ends:
+        raise RuntimeError("call_when_lost needs ConCoord 2.1 or later on all replicas")
+    if type(session) is not int or session not in SESSIONS or not isinstance(method, str):
+        raise TypeError("call_when_lost needs a session, as an int, and the name of a method")
+    return add_timer(session, method, args, kwargs, is_lost_call=True)
 
 
 class Reference(InProcess):
@@ -188,10 +161,10 @@ class Reference(InProcess):
         return functools.partial(_call, self, method)
 
     def _concoord_exists(self) -> bool:
-        return _current("concoord.get").exists_inner(self._concoord_class, self._concoord_name)
+        return _current("concoord.get").exists(self._concoord_class, self._concoord_name)
 
     def _concoord_remove(self) -> bool:
-        return _current("concoord.get").remove_inner(self._concoord_class, self._concoord_name)
+        return _current("concoord.get").remove(self._concoord_class, self._concoord_name)
 
     def __len__(self) -> int:
         """Call the method of the object."""
@@ -227,7 +200,8 @@ class Reference(InProcess):
 
 
 def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
-    return _current("concoord.get").call_inner(reference, method, *args, **kwargs)
+    cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
+    return _current("concoord.get").call(cls, name, method, args, kwargs)
 
 
 keep_old_name(__name__)

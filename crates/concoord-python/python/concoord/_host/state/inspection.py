@@ -11,16 +11,15 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import waits as _waits
+from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import state_tree
 
 if TYPE_CHECKING:
-    from concoord._host.waits import Timer, Waits
+    from concoord._host.state.records import Contents
+    from concoord._host.waits import Timer
 
 LISTED_MAX = 100
 """So many holders, waiters and timers are listed."""
-
-HELD_MAX = 50
-"""So many objects with holders are in one page."""
 
 NAME_CHARS_MAX = 256
 
@@ -29,9 +28,10 @@ HOLDERS_HOOK = "__concoord_holders__"
 
 
 def state(
-    instance: Any, timers: list[Timer], clock_start_ms: int, path: list[str | int], offset: int
+    contents: Contents, clock_start_ms: int, path: list[str | int], offset: int
 ) -> state_tree.Node:
     """Return a node of the state. The first timers are part of it, with their arguments."""
+    instance, timers = contents[0], (contents[1] or _waits.ObjectWaits()).pending
     calls = [
         {**_described(timer, clock_start_ms), "args": timer.args, "kwargs": timer.kwargs}
         for timer in timers[:LISTED_MAX]
@@ -43,12 +43,10 @@ def state(
     return node
 
 
-def waits(own: Waits, clock_start_ms: int, declared: dict[int, float]) -> dict[str, Any]:
-    """Return the fields that the worker adds to a description. The replica names the sessions.
-
-    `declared` has the holders that the object itself reports.
-    """
-    parked, timers, owned, *_ = own.__getstate__()
+def waits(contents: Contents, name: str, clock_start_ms: int) -> dict[str, Any]:
+    """Return the fields that the worker adds to a description. The replica names the sessions."""
+    declared, own = _declared_holders(contents[0], name), contents[1] or _waits.ObjectWaits()
+    parked, timers, owned = own.parked, own.pending, own.owned
     owners = (it for _, lock in owned.values() for it in lock._concoord_owners())  # noqa: SLF001
     since = dict.fromkeys(itertools.islice(owners, LISTED_MAX))
     noted = (it for _, lock in owned.values() for it in vars(lock).get(_waits.SINCE, {}).items())
@@ -71,13 +69,19 @@ def waits(own: Waits, clock_start_ms: int, declared: dict[int, float]) -> dict[s
     }
 
 
-def declared_holders(instance: Any, name: str) -> dict[int, float]:
+def held(contents: Contents, class_name: str, name: str) -> dict[str, Any] | None:
+    """Return the line of an object in a list of held ones, or `None` if it has no holders."""
+    shown = waits(contents, name, 0)
+    line = {"class": class_name, "name": name, "waiting": shown["parked"]}
+    return line | {it: shown[it] for it in ("holders", "waiters")} if shown["holders"] else None
+
+
+def _declared_holders(instance: Any, name: str) -> dict[int, float]:
     """Return the sessions that `HOLDERS_HOOK` names, the earliest first, each with its time."""
     if not hasattr(type(instance), HOLDERS_HOOK):
         return {}
     try:
-        with _waits.separate(name):
-            _waits.current().key = None  # so it has neither timers nor `log_time`
+        with Separate(name, UNCHANGEABLE):
             found = {
                 int(it): float(since) for it, since in getattr(instance, HOLDERS_HOOK)().items()
             }
@@ -87,12 +91,6 @@ def declared_holders(instance: Any, name: str) -> dict[int, float]:
         sys.stderr.write(f"WARNING: {hook} must return a dict of sessions and times: {error!r}\n")
         return {}
     return dict(sorted(found.items(), key=lambda item: item[1]))
-
-
-def timers_of(own: Waits) -> list[Timer]:
-    """Return the calls of `call_later` and then of `call_at`, each in order, without a copy."""
-    timers: list[Timer] = own.__getstate__()[1]
-    return timers
 
 
 def _described(timer: Timer, clock_start_ms: int) -> dict[str, Any]:

@@ -13,12 +13,14 @@ Neither applies in cluster version 1.
 from __future__ import annotations
 
 import copyreg
+import functools
 import gc
 import operator
 import sys
+from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import version as _version
+from concoord._host import rules
 from concoord._models import generics
 
 if TYPE_CHECKING:
@@ -56,8 +58,19 @@ def install() -> None:
     for each in metaclasses:
         copyreg.pickle(each, _reduce_class)
         metaclasses += type.__subclasses__(each)
-    if _version.is_worker and type(vars(base)[FIELDS_SET]) is not FieldsSet:
+    if rules.is_worker and type(vars(base)[FIELDS_SET]) is not FieldsSet:
         type.__setattr__(base, FIELDS_SET, FieldsSet(vars(base)[FIELDS_SET]))
+
+
+@functools.cache
+def slots_of(cls: type) -> dict[str, MemberDescriptorType]:
+    """Return the slots of a class and its bases."""
+    return {
+        name: attribute
+        for base in reversed(cls.__mro__)
+        for name, attribute in vars(base).items()
+        if type(attribute) in {MemberDescriptorType, FieldsSet}
+    }
 
 
 def referents(parts: Collection[Any], kinds: set[type]) -> list[Any]:
@@ -83,7 +96,7 @@ def _base_model() -> Any:
 
 
 def _rebuilt(names: Any) -> Any:
-    if type(names) is set and _version.current >= _version.V2:
+    if type(names) is set and rules.current.knows_models:
         # In place, since pydantic and users add to the set that they get.
         ordered = sorted(names)
         names.clear()
@@ -92,7 +105,7 @@ def _rebuilt(names: Any) -> Any:
 
 
 def _reduce_class(cls: Any) -> Any:
-    if _version.is_old_worker() or generics.origin(cls) is cls:
+    if not rules.current.knows_models or generics.origin(cls) is cls:
         return cls.__qualname__
     has_name = getattr(sys.modules[cls.__module__], cls.__name__, None) is cls
     # An argument such as `Annotated[int, ...]` may contain functions that can't be pickled.

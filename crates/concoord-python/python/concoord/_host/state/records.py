@@ -1,114 +1,69 @@
-"""The records of hosted objects.
+"""The records of hosted objects. `src/driver/objects/keys.rs` has their keys.
 
-Each class has a table in the store, with these keys:
-
-    o name                    the object, with its parked calls, timers and owned locks
-    d time name               index: the first timer of the object is due then; one for each clock
-    s session sequence name   index: this call is parked there, or (0) the session owns something
-    l name                    index: a session owns one of its locks
-    c name                    index: it has a pending call of `call_when_lost`
-    h                         the `Header` of the class
-
-Numbers have eight bytes and are big-endian, so that keys are in their order.
+A record is the pickle of a tuple: the object, the state of its waits, and how many ends of sessions
+it has seen. Bytes after the pickle are ignored.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import pickle
-import struct
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host.object_waits import ObjectWaits
-from concoord._host.state import model_state, pickling
-from concoord._host.strikes import Strikes
+from concoord._host.runtime.determinism import Apart
+from concoord._host.runtime.scope import Separate
+from concoord._host.state import model_state, pickling, undo
+from concoord._host.waits import ObjectWaits
 
 if TYPE_CHECKING:
-    from concoord._host.code.classes import HostedClass
+    from concoord._host.state.serializer import ObjectSerializer
 
-OBJECT, DUE, SESSION, HEADER = b"o", b"d", b"s", b"h"
-LOCKED, LOST_CALL = b"l", b"c"
-
-DUE_KEY, SESSION_KEY = struct.Struct(">cQ"), struct.Struct(">cQQ")
-
-LARGE_BYTES = 1 << 20
-"""An object above this size that has no sets is *large*: it is not loaded again at a checkpoint."""
-
-STILL_LARGE_BYTES = 896 << 10
-"""It stays large while it has more than this. The memory quota counts records from this size on."""
+Contents = tuple[Any, "ObjectWaits | None", int]
+"""The three parts of a record in memory."""
 
 RECORD_BYTES_MAX = (1 << 32) - 1
 
-NO_KEYS: frozenset[bytes] = frozenset()
+HEADER_FIELDS = 9
 
 
-class Loaded:
-    """An object in memory, or the absence of one."""
+class RecordFormat:
+    """Converts between the objects of one class and their records."""
 
-    __slots__ = (
-        "dues", "entry", "index_keys", "instance", "is_large", "last_old_timer", "sessions_seen",
-        "size", "version", "waits",
-    )  # fmt: skip
+    def __init__(self, serializer: ObjectSerializer) -> None:
+        """Take the format of the instances."""
+        self._serializer = serializer
 
-    def __init__(self, instance: Any, waits: ObjectWaits, sessions_seen: int) -> None:
-        """Describe an object that has no record."""
-        self.instance = instance
-        self.waits = waits
-        self.sessions_seen = sessions_seen
-        """See `Header.ended`: `__concoord_lost__` was called for so many sessions."""
-        self.version = 0
-        """The index of the last entry that changed it."""
-        self.size = 0
-        """The size of its record, or 0."""
-        self.index_keys = NO_KEYS
-        """The keys that point to its record."""
-        self.is_large = False
-        self.dues: tuple[int, ...] = ()
-        """When its first timers were due at the end of its last step."""
-        self.entry = -1
-        """The last entry that has changed it, as this worker counts them."""
-        self.last_old_timer = 0
-        """The number of its last timer before that entry."""
+    def to_value(self, contents: Contents) -> tuple[Any, ...]:
+        """Return the tuple to pickle."""
+        instance, waits, sessions_seen = contents
+        return self._serializer.to_value(instance), waits and waits.state(), sessions_seen
 
-    def value(self, hosted: HostedClass) -> Any:
-        """Return what the record contains."""
-        return hosted.serializer.to_value(self.instance), self.waits.state(), self.sessions_seen
+    def unpickle(self, name: str, pickled: bytes) -> Contents:
+        """Return the contents of a record, in the current scope."""
+        value, waits, sessions_seen = pickle.loads(pickled)  # noqa: S301 - from a replica
+        return self._serializer.from_value(value, name), waits and ObjectWaits(waits), sessions_seen
 
-    def dump(self, hosted: HostedClass) -> bytes:
-        """Return the pickle of the object."""
-        pickled = pickling.dumps(self.value(hosted))
+    def load(self, name: str, pickled: bytes) -> Contents:
+        """Return the same, so that no step can notice it."""
+        with Apart(), Separate(name):
+            return self.unpickle(name, pickled)
+
+    def dump(self, contents: Contents) -> bytes:
+        """Return the record of a plain object. Only its class could keep it from loading."""
+        self._serializer.from_value(contents[0])
+        return pickling.dumps(self.to_value(contents))
+
+    def round_trip(self, name: str, contents: Contents) -> tuple[bytes, Contents]:
+        """Return the record of any object, and what that loads as."""
+        with Apart(), Separate(name):
+            pickled = pickling.dumps(self.to_value(contents))
         if len(pickled) >= RECORD_BYTES_MAX:
-            message = "it has more than 4 GiB"
-            raise OverflowError(message)
-        return pickled
+            raise OverflowError("it has more than 4 GiB")
+        return pickled, self.load(name, pickled)
 
-    @classmethod
-    def load(cls, hosted: HostedClass, name: str, pickled: bytes) -> Loaded:
-        """Return the object in a pickle. Bytes after its end are ignored."""
-        instance, waits, sessions_seen = pickle.loads(pickled)  # noqa: S301 - from a replica
-        loaded = cls(
-            hosted.serializer.from_value(instance, name), ObjectWaits(waits), sessions_seen
-        )
-        loaded.size = len(pickled)
-        return loaded
-
-    def keys(self, name: bytes) -> frozenset[bytes]:
-        """Return the keys that must point to it now."""
-        timers = self.waits.first_timers()
-        if not timers and not self.waits.has_sessions():
-            return NO_KEYS
-        keys = {SESSION_KEY.pack(SESSION, *call) + name for call in self.waits.sessions()}
-        keys.update(DUE_KEY.pack(DUE, timer.due) + name for timer in timers)
-        if self.waits.has_owned():
-            keys.add(LOCKED + name)
-        if self.waits.has_lost_calls():
-            keys.add(LOST_CALL + name)
-        return frozenset(keys)
-
-    def has_sets(self) -> bool:
-        """Return whether the object contains a set, whose order would depend on its history."""
-        parts = [self.instance, self.waits.state()]
+    def has_sets(self, contents: Contents) -> bool:
+        """Return whether an object contains a set, whose order would depend on its history."""
+        parts = [contents[0], contents[1] and contents[1].state()]
         seen: set[int] = set()
         while parts:
             kinds = set(map(type, parts))
@@ -121,40 +76,23 @@ class Loaded:
             parts = model_state.referents(new.values(), kinds)
         return False
 
+    def pickle_for_undo(self, instance: Any, waits: Any) -> bytes:
+        """Pickle an instance or `None`, together with the state of its waits or `None`."""
+        with Apart():
+            value = None if instance is None else self._serializer.to_value(instance)
+            return undo.dump_whole(instance, (value, waits))
 
-LARGE = b"L"
-"""Follows the pickle of a large object. A pickle itself ends with a dot."""
+    def undo(self, name: str, instance: Any, pickled: bytes) -> Any:
+        """Load such a pickle into the same instance. Return the state of the waits."""
+        with Apart(), Separate(name):
+            return undo.load_whole(instance, pickled)
 
 
-@dataclasses.dataclass
-class Header:
-    """What a worker knows about all objects of a class."""
+def dump_header(fields: tuple[Any, ...]) -> bytes:
+    """Return the record of a header. Release 2.1 lacks the last field, which is then 0."""
+    return pickle.dumps(fields if fields[-1] else fields[:-1])
 
-    count: int = 0
-    """The number of objects."""
-    ending: list[int] = dataclasses.field(default_factory=list)
-    """Sessions that have ended, and still have keys in the index."""
-    muted: int | None = None
-    """The first of these, if its calls of `call_when_lost` crash workers and are dropped."""
-    ended: int = 0
-    """How many sessions have ended while the class had `__concoord_lost__`."""
-    pending: list[int] = dataclasses.field(default_factory=list)
-    """The last of these sessions, as far as some object has yet to be called for them."""
-    sweep: tuple[int, bytes] | None = None
-    """The walk over all objects: for how many pending sessions it is, and its next key."""
-    last_token: int = 0
-    """The last fencing token that an object of the class has issued."""
-    strikes: Strikes = dataclasses.field(default_factory=Strikes)
-    """The strikes of the whole worker. Only the class whose name sorts first stores them."""
 
-    def dump(self) -> bytes | None:
-        """Return the record, or `None` if a new header needs none."""
-        return None if self == Header() else pickle.dumps(dataclasses.astuple(self))
-
-    @classmethod
-    def load(cls, record: tuple[int, bytes] | None) -> Header:
-        """Return the header in a record."""
-        if record is None:
-            return cls()
-        *fields, strikes = pickle.loads(record[1])  # noqa: S301 - from a replica
-        return dataclasses.replace(cls(*fields), strikes=Strikes(*strikes))
+def load_header(pickled: bytes) -> tuple[Any, ...]:
+    """Return the fields of a header."""
+    return (*pickle.loads(pickled), 0)[:HEADER_FIELDS]  # noqa: S301 - from a replica

@@ -1,4 +1,4 @@
-"""Converts objects to values that can be pickled, and writes pickles to the replica.
+"""Converts objects to values that can be pickled.
 
 A class may define its own format: `__concoord_snapshot__` returns the value to pickle, and
 `__concoord_restore__` restores it in a new object.
@@ -6,10 +6,7 @@ A class may define its own format: `__concoord_snapshot__` returns the value to 
 
 from __future__ import annotations
 
-import io
-import os
 import pickle
-import struct
 from typing import TYPE_CHECKING, Any
 
 from concoord._host.code.load import LoadError
@@ -65,61 +62,6 @@ class ObjectSerializer:
             part = "its state" if part == "self" else part
             message = f"{name} can't be replicated: {part} can't be pickled: {describe(error)}"
             raise LoadError(message) from error
-
-
-class Pipe:
-    """A pipe to the replica. It counts the bytes."""
-
-    def __init__(self, descriptor: int) -> None:
-        """Take the end to write to."""
-        self._descriptor = descriptor
-        self.size = 0
-
-    def write(self, data: bytes) -> None:
-        """Write all of the data."""
-        remaining = memoryview(data)
-        self.size += len(remaining)
-        while remaining:
-            remaining = remaining[os.write(self._descriptor, remaining) :]
-
-
-class UnsavedError(Exception):
-    """An object can't be saved. The message names it and the reason."""
-
-
-def open_pipe(descriptor: int) -> io.BufferedReader[io.FileIO]:
-    """Open a pipe from the replica."""
-    return io.BufferedReader(io.FileIO(descriptor, closefd=False), 1 << 20)
-
-
-def report(write: Callable[[Pipe], bool | None], to: int, status: int) -> None:
-    """Call `write`, which may return that its objects contain sets. Report through `status`.
-
-    The report is a zero byte, that result, and the size; or a byte 1 and an error message.
-    """
-    try:
-        pipe = Pipe(to)
-        has_sets = write(pipe)
-        words = b"\0" + struct.pack("<?Q", has_sets, pipe.size)
-    except UnsavedError as error:
-        words = b"\1" + str(error).encode(errors="replace")[:4000]
-    except BaseException as error:
-        message = f"the state can't be pickled: {describe(error)}"
-        words = b"\1" + message.encode(errors="replace")[:4000]
-    os.write(status, words)
-
-
-def fork(write: Callable[[Pipe], bool | None], to: int, status: int) -> int:
-    """Run `report` in a forked process. Return its id."""
-    process = os.fork()
-    if process:
-        return process
-    failed = True
-    try:
-        report(write, to, status)
-        failed = False
-    finally:
-        os._exit(failed)
 
 
 def _unpicklable_part(value: Any, path: str, seen: set[int]) -> str:

@@ -1,7 +1,7 @@
-"""Saves an object before an atomic method changes it, and restores it in place.
+"""The pickles of an undo, for what can't be restored in place (see `before_image.rs`).
 
-Methods further up the stack still have the object as `self`, and its parts may refer to it. So it
-keeps its identity: the pickle does not create it, but empties it and fills it again.
+If that is a whole object, methods further up the stack still have it as `self`, and its parts may
+refer to it. So it keeps its identity: the pickle does not create it, but empties it and fills it.
 """
 
 from __future__ import annotations
@@ -9,18 +9,18 @@ from __future__ import annotations
 import collections
 import contextlib
 import copyreg
+import io
 import pickle
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import waits as _waits
-from concoord._host.migration.by_name import slots_of
 from concoord._host.runtime.determinism import Apart
+from concoord._host.runtime.scope import Separate
 from concoord._host.state import pickling
+from concoord._host.state.model_state import slots_of
 from concoord._host.state.serializer import RESTORE
 
 if TYPE_CHECKING:
-    from concoord._host.code.classes import HostedClass
-    from concoord._host.state.records import Loaded
+    from concoord._concoord import KeptParts
 
 CONTAINERS: dict[type, str] = {
     dict: "update",
@@ -36,51 +36,47 @@ _restored: list[Any] = []
 """The instance whose pickle is being loaded."""
 
 
-class SavedObject:
-    """An object with its timers, parked calls and locks, or the absence of one."""
+def dump_opaque(values: list[Any], kept: KeptParts) -> bytes:
+    """Pickle values, and only refer to the parts that stay in place."""
+    with Apart():
+        return pickling.dumps(values, persistent_id=kept.persistent_id)
 
-    __slots__ = ("_hosted", "_loaded", "_pickled", "_sessions_seen", "_waits", "instance")
 
-    def __init__(self, hosted: HostedClass, loaded: Loaded) -> None:
-        """Pickle the object."""
-        self._hosted, self._loaded, self._sessions_seen = hosted, loaded, loaded.sessions_seen
-        self.instance = loaded.instance
-        # Pickling takes microseconds for each parked call and timer, and there may be thousands.
-        waits = loaded.waits.state()
-        self._waits = None
-        if waits is not None and loaded.waits.is_plain():
-            self._waits, waits = _copied(waits), None
-        reducers = {**copyreg.dispatch_table, hosted.cls: self._reduce}
-        with Apart():
-            value = None if self.instance is None else hosted.serializer.to_value(self.instance)
-            self._pickled = pickling.dumps((value, waits), dispatch_table=reducers)
+def load_opaque(pickled: bytes, kept: KeptParts, name: str) -> Any:
+    """Return the copies of those values."""
 
-    def _reduce(self, value: Any) -> Any:
+    class Unpickler(pickle.Unpickler):
+        persistent_load = staticmethod(kept.persistent_load)
+
+    with Apart(), Separate(name):
+        return Unpickler(io.BytesIO(pickled)).load()
+
+
+def dump_whole(instance: Any, value_and_waits: tuple[Any, Any]) -> bytes:
+    """Pickle the value of an instance, so that it loads into the instance itself."""
+
+    def reduce(value: Any) -> Any:
         create, arguments, *rest = value.__reduce_ex__(pickling.PROTOCOL)
-        if value is self.instance and create is copyreg.__newobj__:  # type: ignore[attr-defined]
+        if value is instance and create is copyreg.__newobj__:  # type: ignore[attr-defined]
             return _emptied, (), *rest
         return create, arguments, *rest
 
-    def restore(self, name: str) -> None:
-        """Undo the changes of the object. The caller has put `instance` back."""
-        _restored[:] = [self.instance]
-        with Apart(), _waits.separate(name):
-            value, waits = pickle.loads(self._pickled)  # noqa: S301 - pickled here
-            if type(value) is tuple:
-                _emptied().__init__()
-                getattr(self.instance, RESTORE)(*value)
-            elif value is not self.instance:
-                # The `__reduce__` of the class has created another one.
-                _move_state(value, _emptied())
-        _restored.clear()
-        self._loaded.waits.restore(waits if self._waits is None else _copied(self._waits))
-        self._loaded.sessions_seen = self._sessions_seen
+    reducers = {**copyreg.dispatch_table, type(instance): reduce}
+    return pickling.dumps(value_and_waits, dispatch_table=reducers)
 
 
-def _copied(waits: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Copy the containers of `ObjectWaits.state`, but not their items."""
-    parked, timers, owned, lost, last_number = waits
-    return parked.copy(), timers.copy(), owned.copy(), lost.copy(), last_number
+def load_whole(instance: Any, pickled: bytes) -> Any:
+    """Load such a pickle. Return its waits."""
+    _restored[:] = [instance]
+    value, waits = pickle.loads(pickled)  # noqa: S301 - pickled here
+    if type(value) is tuple:
+        _emptied().__init__()
+        getattr(instance, RESTORE)(*value)
+    elif value is not instance:
+        # The `__reduce__` of the class has created another one.
+        _move_state(value, _emptied())
+    _restored.clear()
+    return waits
 
 
 def _emptied() -> Any:

@@ -1,0 +1,61 @@
+"""All differences between cluster versions that hosted objects can notice.
+
+A log holds calls, not results, and replicas of two releases must compute the same ones. So whatever
+a release changes for hosted objects is a field here: see `docs/internals/formats.md`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+
+
+@dataclasses.dataclass(frozen=True)
+class Rules:
+    """The defaults are those of the latest version."""
+
+    # From version 2 on.
+    has_records: bool = True
+    """Each object has a record. All functions that release 2.1 has added need that."""
+    knows_models: bool = True
+    """Pydantic models and attrs classes are values that can be sent."""
+    explains_missing_names: bool = True
+    """An `AttributeError` says where a ready-made class is, and what a stand-in stands for."""
+    isolates_steps: bool = True
+    """A step can't use a proxy, and a module that it imports runs apart from it."""
+    stores_wait_times: bool = True
+    """Holders and waiters have the time since when they are."""
+
+    # From version 3 on.
+    undoes_in_place: bool = True
+    """An undo refills lists, dicts, sets and ordinary instances, instead of replacing them."""
+    keeps_sentinels: bool = True
+    """A module's sentinel is pickled by its name."""
+    has_unique_timer_numbers: bool = True
+    """No two objects get the same number for a timer."""
+    saves_early: bool = True
+    """Small plain objects are also saved between checkpoints."""
+    lists_types: bool = True
+    """Each table lists the types in its records."""
+
+
+LATEST = Rules()
+VERSION_2 = Rules(
+    undoes_in_place=False,
+    keeps_sentinels=False,
+    has_unique_timer_numbers=False,
+    saves_early=False,
+    lists_types=False,
+)
+VERSION_1 = Rules(*(False for _ in dataclasses.fields(Rules)))
+
+current = LATEST
+
+is_worker = False
+"""Whether this process is a worker. Clients and tests import hosted classes, too."""
+
+
+def follow(version: int) -> Rules:
+    """Follow the rules of a cluster version from now on, and return them."""
+    global current
+    current = {1: VERSION_1, 2: VERSION_2}.get(version, LATEST)
+    return current

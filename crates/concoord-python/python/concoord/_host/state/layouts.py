@@ -1,0 +1,211 @@
+"""Tells the driver how to take values apart (`src/driver/parts.rs`), and refills them.
+
+Results depend on the layouts, so they are rules of the cluster version.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copyreg
+import datetime
+import decimal
+import enum
+import itertools
+import operator
+import pickle
+import struct
+import sys
+import types
+import uuid
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._host.fields import LIBRARIES
+from concoord._host.state import pickling
+from concoord._host.state.model_state import slots_of
+from concoord._host.state.serializer import SNAPSHOT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+UNSET = object()
+"""Stands for the value of an empty slot."""
+
+CONSTANTS = {
+    object, complex, range, decimal.Decimal, uuid.UUID, datetime.date, datetime.timedelta,
+    datetime.timezone,
+}  # fmt: skip
+
+BASES = {
+    object, tuple, frozenset, list, dict, set, collections.deque, collections.OrderedDict,
+    collections.defaultdict, collections.Counter, types.SimpleNamespace,
+}  # fmt: skip
+"""The classes of Python whose state is known: items, slots and a `__dict__`."""
+
+FORMAT_HOOKS = (
+    "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__", "__getnewargs__",
+    "__getnewargs_ex__", "__getattribute__", SNAPSHOT,
+)  # fmt: skip
+"""A class with one of these decides itself what its state is."""
+
+LOAD_HOOKS = "__new__", "__getattr__", "__del__"
+"""These run when a value is loaded or dropped."""
+
+
+class Layout(NamedTuple):
+    """How the values of a class are built."""
+
+    cls: type
+    name: str
+    is_opaque: bool = False
+    """Only pickle knows the state of such a value."""
+    is_mutable: bool = False
+    is_plain: bool = True
+    """Loading such a value can't fail, and runs no code of a user."""
+    attributes: Sequence[tuple[str, Callable[[Any], Any]]] = ()
+    """The names of the slots and of `__dict__`, each with the function that reads it."""
+    read_items: Callable[[Any], Iterable[Any]] | None = None
+    """The driver itself reads those of tuples, lists and dicts. A key comes before its value."""
+    key_step: int | None = None
+    """1 if all items are hashed, and 2 if every other one is."""
+    unset: object = UNSET
+
+
+def layout_of(value: Any) -> Layout:
+    """Return the layout of the class of a value, or that of a class as a value."""
+    cls: Any = value if issubclass(type(value), type) else type(value)
+    layout = Layout(cls, f"{cls.__module__}:{cls.__qualname__}")
+    opaque = layout._replace(is_opaque=True, is_plain=False)
+    if not _loads_as_itself(cls):
+        return opaque
+    if value is cls or cls in CONSTANTS or cls is _zone_class():
+        return layout
+    if cls in copyreg.dispatch_table:
+        return opaque
+    if cls in {datetime.datetime, datetime.time}:
+        return layout._replace(attributes=[("tzinfo", operator.attrgetter("tzinfo"))])
+    if issubclass(cls, enum.Enum):
+        return layout._replace(is_plain=_is_plain_enum(cls))
+    if _overrides(cls, FORMAT_HOOKS) or _has_compiled_state(cls):
+        return opaque
+    base, slots = _base_of(cls), _raw_slots(cls)
+    attributes = [(name, slot.__get__) for name, slot in slots.items()]
+    if cls.__dictoffset__:
+        attributes.append(("__dict__", operator.attrgetter("__dict__")))
+    is_mutable = base not in {tuple, frozenset}
+    # Loading sets slots and adds items through methods of the class, and hashes immutable keys.
+    hooks = [*LOAD_HOOKS, *(() if is_mutable else ("__hash__", "__eq__"))]
+    hooks += ["__setattr__"] if slots and not hasattr(cls, "__setstate__") else []
+    return layout._replace(
+        is_mutable=is_mutable,
+        is_plain=base in {cls, object, tuple} and not _overrides(cls, hooks),
+        attributes=attributes,
+        read_items=_READERS.get(base),
+        key_step=2 if issubclass(base, dict) else 1 if base in {set, frozenset} else None,
+    )
+
+
+def refill(value: Any, cls: Any, parts: list[Any]) -> None:
+    """Give a mutable value its earlier class and parts. This runs no method of the class."""
+    if type(value) is not cls:
+        object.__setattr__(value, "__class__", cls)
+    rest, base = iter(parts), _base_of(cls)
+    for slot, part in zip(_raw_slots(cls).values(), rest, strict=False):
+        with contextlib.suppress(AttributeError):  # it is empty already
+            slot.__delete__(value) if part is UNSET else slot.__set__(value, part)
+    if cls.__dictoffset__ and (attributes := next(rest)) is not value.__dict__:
+        object.__setattr__(value, "__dict__", attributes)
+    if issubclass(base, dict):
+        _refill_mapping(value, base, list(rest))
+    elif base in {list, set, collections.deque}:
+        base.clear(value)
+        (base.update if base is set else base.extend)(value, rest)
+
+
+def _refill_mapping(value: Any, base: Any, items: list[Any]) -> None:
+    keys = items[::2]
+    # A loop over it can continue only if its keys keep their places.
+    if not all(map(operator.is_, keys, base.__iter__(value))):
+        base.clear(value)
+    while dict.__len__(value) > len(keys):
+        base.popitem(value)
+    for key, item in zip(keys, items[1::2], strict=True):
+        base.__setitem__(value, key, item)
+
+
+def _ordered_items(value: Any) -> Iterable[Any]:
+    return itertools.chain.from_iterable(collections.OrderedDict.items(value))
+
+
+_READERS: dict[type, Callable[[Any], Iterable[Any]]] = {
+    set: set.__iter__,
+    frozenset: frozenset.__iter__,
+    collections.deque: collections.deque.__iter__,
+    collections.OrderedDict: _ordered_items,
+}
+
+
+def _zone_class() -> Any:
+    return getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None)
+
+
+def _base_of(cls: type) -> Any:
+    if issubclass(cls, collections.OrderedDict):
+        return collections.OrderedDict
+    return next(base for base in cls.__mro__ if base in BASES)
+
+
+def _raw_slots(cls: type) -> dict[str, Any]:
+    slots = slots_of(cls).items()
+    return {name: getattr(slot, "slot", slot) for name, slot in slots if name != "__dict__"}
+
+
+def _loads_as_itself(value: Any) -> bool:
+    try:
+        return pickle.loads(pickling.dumps(value)) is value  # noqa: S301 - pickled here
+    except MemoryError:
+        raise
+    except Exception:
+        return False
+
+
+def _is_plain_enum(cls: Any) -> bool:
+    hooks = "_missing_", "__reduce_ex__", "__hash__", "__eq__"
+    members = cls.__members__.values()
+    has_plain_values = all(type(it._value_) in {str, int, bytes, bool} for it in members)
+    return type(cls) is enum.EnumMeta and has_plain_values and not _overrides(cls, hooks)
+
+
+def _overrides(cls: type, hooks: Iterable[str]) -> bool:
+    """Return whether a class has one of these methods from another source than a known library."""
+    for hook in hooks:
+        owner = next((base for base in cls.__mro__ if hook in vars(base)), object)
+        if owner in BASES or (issubclass(cls, enum.Enum) and owner in {int, str}):
+            continue
+        module = str(getattr(getattr(owner, hook), "__module__", ""))
+        is_known = module in {*LIBRARIES, "collections", "enum"}
+        if not is_known and not module.startswith(("namedtuple_", "concoord._host.")):
+            return True
+    return False
+
+
+def _has_compiled_state(cls: Any) -> bool:
+    """Return whether an instance is larger than its slots explain, as pickle does."""
+    base = _base_of(cls)
+    pointers = [
+        len(_raw_slots(it)) + _has_dict_pointer(it) + (it.__weakrefoffset__ > 0)
+        for it in (base, cls)
+    ]
+    explained = base.__basicsize__ + struct.calcsize("P") * (pointers[1] - pointers[0])
+    is_compiled = any(it not in BASES and it.__flags__ & _IMMUTABLE_TYPE for it in cls.__mro__)
+    return bool(
+        is_compiled or cls.__basicsize__ > explained or cls.__itemsize__ != base.__itemsize__
+    )
+
+
+def _has_dict_pointer(cls: Any) -> bool:
+    return bool(cls.__dictoffset__) and not cls.__flags__ & _MANAGED_DICT
+
+
+_IMMUTABLE_TYPE, _MANAGED_DICT = 1 << 8, 1 << 4
+"""Flags of CPython's types."""

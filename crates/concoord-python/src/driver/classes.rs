@@ -1,0 +1,138 @@
+//! The hosted classes with their methods, and the keys of their objects.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use concoord_protocol::call::ObjectName;
+use foldhash::HashMap;
+use pyo3::exceptions::PyKeyError;
+use pyo3::prelude::*;
+
+use super::errors::quoted;
+use super::python::{Any, Host, HostedClass, RecordFormat};
+
+pub(crate) const LOST_HOOK: &str = "__concoord_lost__";
+pub(crate) const CANCELLED_HOOK: &str = "__concoord_cancelled__";
+pub(crate) const REMOVING_HOOK: &str = "__concoord_removing__";
+pub(crate) const HOLDERS_HOOK: &str = "__concoord_holders__";
+
+/// See `Method` in `_host/code/classes.py`.
+#[derive(FromPyObject)]
+pub(crate) struct Method {
+    pub(crate) name: String,
+    pub(crate) attribute: Py<PyAny>,
+    pub(crate) bind: Py<PyAny>,
+    pub(crate) is_read_only: bool,
+    pub(crate) is_atomic: bool,
+    pub(crate) is_internal: bool,
+    pub(crate) wants_command: bool,
+    pub(crate) refusal: Option<String>,
+}
+
+/// A [`HostedClass`], with the attributes that the driver needs.
+pub(crate) struct Class {
+    /// Its position among the classes.
+    pub(crate) number: usize,
+    pub(crate) name: String,
+    pub(crate) cls: Py<PyAny>,
+    pub(crate) methods: HashMap<String, Method>,
+    pub(crate) has_lost_hook: bool,
+    pub(crate) lost_hook_replacement: Option<String>,
+    pub(crate) format: RecordFormat,
+    pub(crate) python: HostedClass,
+}
+
+impl Class {
+    fn new(number: usize, hosted: Any<'_>) -> PyResult<Arc<Self>> {
+        Ok(Arc::new(Self {
+            number,
+            name: hosted.getattr("name")?.extract()?,
+            cls: hosted.getattr("cls")?.extract()?,
+            methods: hosted.getattr("methods")?.extract()?,
+            has_lost_hook: hosted.getattr("has_lost_hook")?.extract()?,
+            lost_hook_replacement: hosted.getattr("lost_hook_replacement")?.extract()?,
+            format: hosted.getattr("format")?.extract()?,
+            python: HostedClass(hosted.unbind()),
+        }))
+    }
+
+    pub(crate) fn has(&self, py: Python<'_>, hook: &str) -> bool {
+        self.cls.bind(py).hasattr(hook).unwrap_or(false)
+    }
+
+    pub(crate) fn public_method(&self, name: &str) -> Option<&Method> {
+        self.methods.get(name).filter(|method| !method.is_internal)
+    }
+}
+
+/// The class and the name of an object.
+#[derive(Clone)]
+pub(crate) struct Key {
+    pub(crate) class: Arc<Class>,
+    pub(crate) name: Arc<str>,
+}
+
+impl Key {
+    pub(crate) fn new(class: &Arc<Class>, name: &str) -> Self {
+        Self { class: Arc::clone(class), name: name.into() }
+    }
+
+    pub(crate) fn names(&self) -> (&str, &str) {
+        (&self.class.name, &self.name)
+    }
+
+    pub(crate) fn object_name(&self) -> ObjectName {
+        ObjectName { class: self.class.name.clone(), name: self.name.to_string() }
+    }
+
+    pub(crate) fn described(&self, py: Python<'_>) -> String {
+        format!("the object {:.200} of {}", quoted(py, &self.name), self.class.name)
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        self.class.number == other.class.number && self.name == other.name
+    }
+}
+
+impl Eq for Key {}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.class.number, &self.name).hash(state);
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Classes {
+    pub(crate) as_loaded: Vec<Arc<Class>>,
+    pub(crate) by_name: Vec<Arc<Class>>,
+    /// Whether any method gets its `Command`. If not, none could ever wake a parked call.
+    pub(crate) can_wake: bool,
+}
+
+impl Classes {
+    pub(crate) fn of(py: Python<'_>, host: &Host) -> PyResult<Self> {
+        let classes = host.classes(py)?.into_iter().enumerate().map(|(at, it)| Class::new(at, it));
+        let as_loaded: Vec<_> = classes.collect::<PyResult<_>>()?;
+        let mut by_name = as_loaded.clone();
+        by_name.sort_by(|one, other| one.name.cmp(&other.name));
+        let can_wake = by_name.iter().flat_map(|it| it.methods.values()).any(|it| it.wants_command);
+        Ok(Self { as_loaded, by_name, can_wake })
+    }
+
+    /// An upgrade may have removed the class of a read that was under way.
+    pub(crate) fn named(&self, name: &str) -> PyResult<&Arc<Class>> {
+        let at = self.by_name.binary_search_by(|class| class.name.as_str().cmp(name)).ok();
+        at.and_then(|at| self.by_name.get(at)).ok_or_else(|| PyKeyError::new_err(name.to_owned()))
+    }
+
+    pub(crate) fn with_type(&self, cls: &Any<'_>) -> Option<&Arc<Class>> {
+        self.as_loaded.iter().rfind(|class| class.cls.is(cls))
+    }
+
+    pub(crate) fn key(&self, object: &ObjectName) -> PyResult<Key> {
+        Ok(Key::new(self.named(&object.class)?, &object.name))
+    }
+}

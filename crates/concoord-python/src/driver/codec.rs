@@ -1,0 +1,89 @@
+//! How arguments reach a method, and how its result leaves. Only this differs in `LocalObjects`.
+
+use bytes::Bytes;
+use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::message::MethodCall;
+use concoord_protocol::value;
+use concoord_protocol::version::Version;
+use pyo3::exceptions::PyBaseException;
+use pyo3::prelude::*;
+
+use super::python::{Any, Arguments};
+use crate::value::{arguments_to_python, encode_raised, encode_result};
+
+/// The outcome of a step that has no result: `None`.
+pub(crate) const DONE: Outcome = Outcome::Returned(Bytes::from_static(&[0xf6]));
+
+/// Why a call has no result.
+pub(crate) enum Failure {
+    Raised(PyErr),
+    Refused(Refusal),
+}
+
+impl Failure {
+    pub(crate) fn no_such_method(call: &MethodCall) -> Self {
+        let (class, method) = (call.object.class.clone(), call.method.clone());
+        Self::Refused(Refusal::NoSuchMethod { class, method })
+    }
+}
+
+impl From<PyErr> for Failure {
+    fn from(error: PyErr) -> Self {
+        Self::Raised(error)
+    }
+}
+
+pub(crate) trait Codec {
+    /// Whether a call can get its outcome in a later step.
+    fn can_park(&self) -> bool;
+
+    fn arguments<'py>(&self, py: Python<'py>, call: &MethodCall)
+    -> Result<Arguments<'py>, Failure>;
+
+    /// Takes a result as it is now: it may be a part of an object.
+    fn result(&self, value: &Any<'_>) -> PyResult<Bytes>;
+
+    fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome;
+
+    fn outcome(&self, py: Python<'_>, result: PyResult<Any<'_>>) -> Outcome {
+        let encoded = result.and_then(|value| self.result(&value));
+        encoded.map_or_else(|error| self.failure(py, error.into()), Outcome::Returned)
+    }
+
+    /// Returns the outcome of a call that was woken with this value. An exception is raised.
+    fn woken(&self, value: Any<'_>) -> Outcome {
+        let is_raised = value.is_instance_of::<PyBaseException>();
+        self.outcome(value.py(), if is_raised { Err(PyErr::from_value(value)) } else { Ok(value) })
+    }
+}
+
+/// The encoding of messages, in a cluster of this version.
+pub(crate) struct Wire(pub(crate) Version);
+
+impl Codec for Wire {
+    fn can_park(&self) -> bool {
+        true
+    }
+
+    fn arguments<'py>(
+        &self,
+        py: Python<'py>,
+        call: &MethodCall,
+    ) -> Result<Arguments<'py>, Failure> {
+        match value::Arguments::decode(&call.arguments) {
+            Ok(arguments) => Ok(arguments_to_python(py, &arguments)?),
+            Err(error) => Err(Failure::Refused(Refusal::Malformed(error.to_string()))),
+        }
+    }
+
+    fn result(&self, value: &Any<'_>) -> PyResult<Bytes> {
+        encode_result(value, self.0)
+    }
+
+    fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome {
+        match failure {
+            Failure::Raised(error) => Outcome::Raised(encode_raised(py, &error, self.0)),
+            Failure::Refused(refusal) => Outcome::Refused(refusal),
+        }
+    }
+}

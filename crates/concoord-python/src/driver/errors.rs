@@ -1,0 +1,75 @@
+//! The exceptions that the driver raises or handles.
+
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::import_exception;
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use super::python::Any;
+
+import_exception!(concoord.exception, BlockingReturn);
+import_exception!(concoord.exception, UnblockingReturn);
+import_exception!(concoord.exception, ObjectRemovedError);
+import_exception!(concoord.exception, QuotaError);
+import_exception!(concoord.exception, RefusedError);
+import_exception!(concoord.exception, TooLargeError);
+
+/// What a method means by an exception.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Signal {
+    Failure,
+    /// Its call must be parked.
+    Block,
+    /// It has a result, and wakes parked calls.
+    Unblock,
+}
+
+impl Signal {
+    pub(crate) fn of(py: Python<'_>, error: &PyErr) -> Self {
+        if error.is_instance_of::<BlockingReturn>(py) {
+            Self::Block
+        } else if error.is_instance_of::<UnblockingReturn>(py) {
+            Self::Unblock
+        } else {
+            Self::Failure
+        }
+    }
+
+    pub(crate) fn is_in<T>(self, py: Python<'_>, result: &PyResult<T>) -> bool {
+        result.as_ref().is_err_and(|error| Self::of(py, error) == self)
+    }
+}
+
+/// Returns the exception of an error. Before Python 3.12, only `into_value` adds the traceback.
+pub(crate) fn exception<'py>(py: Python<'py>, error: &PyErr) -> Any<'py> {
+    error.clone_ref(py).into_value(py).into_bound(py).into_any()
+}
+
+pub(crate) fn runtime_error<T>(text: impl Into<String>) -> PyResult<T> {
+    Err(PyRuntimeError::new_err(text.into()))
+}
+
+/// Returns the exception for the calls that wait at an object that is removed.
+pub(crate) fn removed(py: Python<'_>, name: &str) -> PyErr {
+    ObjectRemovedError::new_err(format!("{} was removed", quoted(py, name)))
+}
+
+/// Returns a text as Python's `repr` does.
+pub(crate) fn quoted(py: Python<'_>, text: &str) -> String {
+    format!("{:?}", PyString::new(py, text))
+}
+
+/// Returns the class and the message of an exception.
+pub(crate) fn describe(py: Python<'_>, error: &PyErr) -> String {
+    let class = error.get_type(py).name().map(|it| it.to_string()).unwrap_or_default();
+    let message = error.value(py).to_string();
+    if message.is_empty() { class } else { format!("{class}: {message}") }
+}
+
+/// Writes a number with commas between thousands.
+pub(crate) fn grouped(number: usize) -> String {
+    match number / 1000 {
+        0 => number.to_string(),
+        thousands => format!("{},{:03}", grouped(thousands), number % 1000),
+    }
+}

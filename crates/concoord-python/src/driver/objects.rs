@@ -1,0 +1,17 @@
+//! The objects of a worker: `table` has those in memory, and `saver` writes them to their `records`.
+//!
+//! Loading an object again changes it: sets get another order, and identical values may become
+//! merely equal. So all replicas save an object at the same entries, and from then on it is what its
+//! record says. A changed object stays in memory until then. Each worker may drop an unchanged one at
+//! any time.
+
+mod backlog;
+pub(crate) mod headers;
+pub(crate) mod indexes;
+mod instance_cache;
+pub(crate) mod keys;
+mod record_cache;
+pub(crate) mod records;
+pub(crate) mod saver;
+pub(crate) mod table;
+mod type_list;

@@ -1,0 +1,181 @@
+//! Finds the objects that a due timer or the end of a session concerns, without loading the others.
+//!
+//! The indexes are ranges of [`Records`]. They follow a changed object only when they are read or
+//! saved, since an object may have thousands of parked calls.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use pyo3::prelude::*;
+
+use super::keys::{self, DUE, LOCKED, LOST_CALL, SESSION, WALL_CLOCK};
+use super::records::Records;
+use crate::driver::classes::{Class, Key};
+use crate::driver::exclusive::Exclusive;
+use crate::driver::object::Object;
+
+/// So many keys of timers are read at once. Twice as many stay in memory.
+const WINDOW_KEYS: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Clock {
+    /// For `call_later`.
+    Log,
+    /// For `call_at`.
+    Wall,
+}
+
+impl Clock {
+    pub(crate) const fn of(due: u64) -> Self {
+        if due < WALL_CLOCK { Self::Log } else { Self::Wall }
+    }
+
+    fn of_key(key: &[u8]) -> Self {
+        let ([due], _) = keys::split(key);
+        Self::of(due)
+    }
+}
+
+/// The first keys of the timers of one class and clock.
+struct Window {
+    keys: BTreeSet<Vec<u8>>,
+    /// It has all keys before this one; `None` if it has all.
+    end: Option<Vec<u8>>,
+}
+
+impl Window {
+    fn set(&mut self, key: &Vec<u8>, exists: bool) {
+        if !exists {
+            self.keys.remove(key);
+        } else if self.end.as_ref().is_none_or(|end| key < end) {
+            self.keys.insert(key.clone());
+            if self.keys.len() > 2 * WINDOW_KEYS {
+                self.end = self.keys.pop_last();
+            }
+        }
+    }
+}
+
+type Stale = Exclusive<HashMap<Key, Arc<Object>>>;
+
+pub(crate) struct Indexes {
+    records: Arc<Exclusive<Records>>,
+    /// The objects whose keys may be outdated.
+    stale_timers: Stale,
+    stale_sessions: Stale,
+    windows: Exclusive<HashMap<(usize, Clock), Window>>,
+}
+
+impl Indexes {
+    pub(super) fn new(records: Arc<Exclusive<Records>>) -> Self {
+        let (stale_timers, stale_sessions, windows) = Default::default();
+        Self { records, stale_timers, stale_sessions, windows }
+    }
+
+    /// Notes the keys that the store has for an object that was just loaded.
+    pub(super) fn note_stored(py: Python<'_>, object: &Object) -> PyResult<()> {
+        let keys = (timer_keys(py, object)?, session_keys(py, object)?);
+        let mut fields = object.fields.lock();
+        (fields.timer_keys, fields.session_keys) = keys;
+        Ok(())
+    }
+
+    /// The waits of an object may change.
+    pub(crate) fn invalidate(&self, object: &Arc<Object>) {
+        for stale in [&self.stale_timers, &self.stale_sessions] {
+            stale.lock().insert(object.key.clone(), Arc::clone(object));
+        }
+    }
+
+    /// Updates all keys of an object.
+    pub(super) fn update(&self, py: Python<'_>, object: &Object) -> PyResult<()> {
+        for stale in [&self.stale_timers, &self.stale_sessions] {
+            stale.lock().remove(&object.key);
+        }
+        self.update_timers(py, object)?;
+        self.update_sessions(py, object)
+    }
+
+    fn update_timers(&self, py: Python<'_>, object: &Object) -> PyResult<()> {
+        let (new, class) = (timer_keys(py, object)?, &object.key.class);
+        let old = &mut object.fields.lock().timer_keys;
+        for key in old.symmetric_difference(&new) {
+            if let Some(window) = self.windows.lock().get_mut(&(class.number, Clock::of_key(key))) {
+                window.set(key, new.contains(key));
+            }
+        }
+        self.replace(class, old, new);
+        Ok(())
+    }
+
+    fn update_sessions(&self, py: Python<'_>, object: &Object) -> PyResult<()> {
+        let new = session_keys(py, object)?;
+        self.replace(&object.key.class, &mut object.fields.lock().session_keys, new);
+        Ok(())
+    }
+
+    fn replace(&self, class: &Class, old: &mut BTreeSet<Vec<u8>>, new: BTreeSet<Vec<u8>>) {
+        for key in old.symmetric_difference(&new) {
+            let value = new.contains(key).then(Bytes::new);
+            self.records.lock().set(class, key.clone().into(), 0, value);
+        }
+        *old = new;
+    }
+
+    /// Returns when the first timer of a class is due, and its object.
+    pub(crate) fn first_timer(
+        &self,
+        py: Python<'_>,
+        class: &Arc<Class>,
+        clock: Clock,
+    ) -> PyResult<Option<(u64, Key)>> {
+        let stale = std::mem::take(&mut *self.stale_timers.lock());
+        stale.values().try_for_each(|object| self.update_timers(py, object))?;
+        let mut windows = self.windows.lock();
+        let window = windows.entry((class.number, clock)).or_insert_with(|| {
+            let first = if clock == Clock::Log { 0 } else { WALL_CLOCK };
+            Window { keys: BTreeSet::new(), end: Some(keys::join(DUE, &[first], "")) }
+        });
+        if let Some(start) = window.end.take_if(|_| window.keys.is_empty()) {
+            let page = self.records.lock().keys(&class.name, DUE, &start, WINDOW_KEYS);
+            let own = page.iter().filter(|key| Clock::of_key(key) == clock);
+            window.keys.extend(own.map(|key| key.to_vec()));
+            if window.keys.len() == WINDOW_KEYS {
+                window.end = window.keys.pop_last();
+            }
+        }
+        let first = window.keys.first().map(|key| keys::split(key));
+        Ok(first.map(|([due], name)| (due, Key::new(class, name))))
+    }
+
+    /// Returns the first keys with a prefix in an index of sessions, from `start` on.
+    pub(crate) fn session_keys(
+        &self,
+        py: Python<'_>,
+        table: &str,
+        prefix: &[u8],
+        start: &[u8],
+        count: usize,
+    ) -> PyResult<Vec<Bytes>> {
+        let stale = std::mem::take(&mut *self.stale_sessions.lock());
+        stale.values().try_for_each(|object| self.update_sessions(py, object))?;
+        Ok(self.records.lock().keys(table, prefix, start, count))
+    }
+}
+
+fn timer_keys(py: Python<'_>, object: &Object) -> PyResult<BTreeSet<Vec<u8>>> {
+    let timers = object.ask(py, |waits| waits.first_timers(py))?;
+    let timers = timers.iter().filter(|_| object.exists());
+    Ok(timers.map(|timer| keys::join(DUE, &[timer.due], &object.key.name)).collect())
+}
+
+fn session_keys(py: Python<'_>, object: &Object) -> PyResult<BTreeSet<Vec<u8>>> {
+    let (calls, has_owned, has_lost_calls) = object.ask(py, |waits| waits.sessions(py))?;
+    let name = &object.key.name;
+    let kinds = [has_owned.then_some(LOCKED), has_lost_calls.then_some(LOST_CALL)];
+    let flags = kinds.into_iter().flatten().map(|kind| keys::join(kind, &[], name));
+    let calls = calls.iter().map(|call| keys::join(SESSION, &[call.0, call.1], name));
+    Ok(calls.chain(flags).collect())
+}

@@ -1,0 +1,46 @@
+//! The keys in the table of a hosted class.
+//!
+//! | key | record |
+//! | --- | --- |
+//! | `o` name | the object, with its parked calls, timers and owned locks |
+//! | `d` time name | index: its first timer is due then; one for each clock |
+//! | `s` session sequence name | index: this call is parked there, or (0) the session owns something |
+//! | `l` name | index: a session owns one of its locks |
+//! | `c` name | index: it has a pending call of `call_when_lost` |
+//! | `h` | the header of the class |
+//! | `t` | the types in the records of its objects |
+//!
+//! Numbers have eight bytes and are big-endian, so that keys are in their order.
+
+use bytes::{Buf, Bytes};
+
+pub(crate) const OBJECT: &[u8] = concoord_protocol::message::OBJECT_KEY;
+pub(crate) const DUE: &[u8] = b"d";
+pub(crate) const SESSION: &[u8] = b"s";
+pub(crate) const LOCKED: &[u8] = b"l";
+pub(crate) const LOST_CALL: &[u8] = b"c";
+pub(crate) const HEADER: &[u8] = b"h";
+pub(crate) const TYPES: &[u8] = b"t";
+
+/// A timer of `call_at` is due at this number plus its milliseconds since 1970.
+pub(crate) const WALL_CLOCK: u64 = 1 << 63;
+
+pub(crate) fn join(kind: &[u8], numbers: &[u64], name: &str) -> Vec<u8> {
+    let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());
+    kind.iter().copied().chain(numbers).chain(name.bytes()).collect()
+}
+
+pub(crate) fn object(name: &str) -> Bytes {
+    [OBJECT, name.as_bytes()].concat().into()
+}
+
+/// Returns the numbers and the name in a key.
+pub(crate) fn split<const N: usize>(mut key: &[u8]) -> ([u64; N], &str) {
+    key.advance(1);
+    ([(); N].map(|()| key.get_u64()), str::from_utf8(key).expect("a worker has written the name"))
+}
+
+/// Returns the least key that is greater.
+pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}

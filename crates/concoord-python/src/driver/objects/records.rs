@@ -1,0 +1,125 @@
+//! The records as a worker sees them: the store, under the changes that it lacks, with a cache.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+
+use bytes::Bytes;
+use concoord_protocol::message::CacheLimit;
+use concoord_store::remote::Remote;
+use concoord_store::{Overlay, Source, Versioned};
+use foldhash::HashMap;
+
+use super::record_cache::RecordCache;
+use crate::driver::classes::Class;
+
+/// The store of the replica. `LocalObjects` has none, so all its records are changes.
+pub(crate) struct Store(Option<Remote<UnixStream>>);
+
+impl Source for Store {
+    fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>> {
+        self.0.as_mut().map_or_else(|| Ok(vec![None; keys.len()]), |it| it.get(table, keys))
+    }
+
+    fn keys(
+        &mut self,
+        table: &str,
+        prefix: &[u8],
+        start: &[u8],
+        count: usize,
+    ) -> io::Result<Vec<Bytes>> {
+        self.0.as_mut().map_or_else(|| Ok(Vec::new()), |it| it.keys(table, prefix, start, count))
+    }
+}
+
+pub(crate) struct Records {
+    pub(crate) overlay: Overlay<Store>,
+    pub(super) limit: CacheLimit,
+    pub(super) cache: RecordCache,
+    /// What was read ahead for the running request, by the number of the class and the key.
+    fetched: HashMap<(usize, Bytes), Option<Versioned>>,
+}
+
+impl Records {
+    pub(crate) fn new(store: Option<UnixStream>, limit: CacheLimit) -> Self {
+        let overlay = Overlay::new(Store(store.map(Remote::new)));
+        Self { overlay, limit, cache: RecordCache::new(limit), fetched: HashMap::default() }
+    }
+
+    /// Forgets all that is not in the store.
+    pub(super) fn reset(&mut self) {
+        self.overlay.reset();
+        self.cache = RecordCache::new(self.limit);
+        self.forget_fetched();
+    }
+
+    pub(super) fn get(&mut self, class: &Class, key: Bytes) -> Option<Versioned> {
+        if let Some(record) = self.cache.get(class.number, &key) {
+            return Some(record);
+        }
+        let record = self.fetched.remove(&(class.number, key.clone())).unwrap_or_else(|| {
+            or_exit(self.overlay.get(&class.name, std::slice::from_ref(&key))).pop().flatten()
+        });
+        self.cache.set(class.number, &key, record.as_ref());
+        record
+    }
+
+    /// Reads records ahead, with one request.
+    pub(super) fn fetch(&mut self, class: &Class, mut keys: Vec<Bytes>) {
+        keys.retain(|key| !self.cache.has(class.number, key));
+        let found = or_exit(self.overlay.get(&class.name, &keys));
+        self.fetched.extend(keys.into_iter().map(|key| (class.number, key)).zip(found));
+    }
+
+    pub(super) fn forget_fetched(&mut self) {
+        self.fetched.clear();
+    }
+
+    /// Whether there is such a record. This does not read its value.
+    pub(super) fn has(&mut self, class: &Class, key: &[u8]) -> bool {
+        self.cache.has(class.number, key) || self.keys(&class.name, key, key, 1) == [key]
+    }
+
+    /// Returns the first keys with a prefix, from `start` on.
+    pub(crate) fn keys(
+        &mut self,
+        table: &str,
+        prefix: &[u8],
+        start: &[u8],
+        count: usize,
+    ) -> Vec<Bytes> {
+        or_exit(self.overlay.keys(table, prefix, start, count))
+    }
+
+    /// Returns records as the store has them.
+    pub(crate) fn get_stored(&mut self, table: &str, keys: &[Bytes]) -> Vec<Option<Versioned>> {
+        let mut found = Vec::new();
+        while let Some(rest @ [_, ..]) = keys.get(found.len()..) {
+            found.extend(or_exit(self.overlay.source().get(table, rest)));
+        }
+        found
+    }
+
+    pub(super) fn set(&mut self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) {
+        let record = value.map(|value| Versioned { version, value });
+        if !self.fetched.is_empty() {
+            self.fetched.remove(&(class.number, key.clone()));
+        }
+        self.cache.set(class.number, &key, record.as_ref());
+        self.overlay.set(&class.name, key, record);
+    }
+
+    /// Keeps the replica from ending a worker that converts many objects. Any read does so.
+    pub(crate) fn report_progress(&mut self) {
+        self.keys("", b"", b"", 1);
+    }
+
+    pub(super) fn stop_replica(&mut self, reason: String) -> ! {
+        self.overlay.source().0.as_mut().expect("only a store has records to load").fail(reason);
+        std::process::exit(1)
+    }
+}
+
+/// Ends the process if the replica has gone. A failed read must never become the result of a call.
+fn or_exit<T>(read: io::Result<T>) -> T {
+    read.unwrap_or_else(|_| std::process::exit(1))
+}

@@ -1,0 +1,300 @@
+//! Writes changed objects to their records.
+//!
+//! | object | how | when |
+//! | --- | --- | --- |
+//! | plain | It is pickled and dropped. | at a checkpoint; a small one also *early* |
+//! | large | A forked process pickles it, while calls continue. It stays as it is. | at a checkpoint |
+//! | any other | It is pickled, and replaced by what that loads as. No record may fail to load. | at a checkpoint |
+//!
+//! Objects are saved early at the beginning of an entry, once steps have changed [`CHANGED_MAX`] of
+//! them. That keeps each pause short, although a checkpoint commits many more. It needs no entry of
+//! its own: it depends only on the steps and on the contents of the objects, and runs no code of users.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use foldhash::HashSet;
+use pyo3::exceptions::PyMemoryError;
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+
+use super::backlog::CHANGED_MAX;
+use super::instance_cache::RESIDENT_BYTES;
+use super::keys;
+use super::table::{LARGE, Objects};
+use super::type_list::TypeList;
+use crate::driver::classes::Key;
+use crate::driver::errors::describe;
+use crate::driver::object::Object;
+use crate::driver::python::{Contents, Rules};
+
+/// An object that weighs more parts is not saved early. This is a rule of the cluster version.
+const EARLY_WEIGHT_MAX: usize = 4096;
+
+/// One that weighs more than this is not taken apart at all, to save memory.
+const WEIGHT_MAX: usize = 1 << 18;
+
+/// A large object stays so while it has more. The memory quota counts records from this size on.
+const STILL_LARGE_BYTES: usize = 896 << 10;
+
+/// Loading an object of this size takes about 0.1 s. The log names one with sets that exceeds it.
+const PAUSE_BYTES: usize = 2 << 20;
+
+/// The worker shows the replica that it is alive after so many objects.
+pub(crate) const PROGRESS_OBJECTS: usize = 10_000;
+
+/// Why a checkpoint is incomplete.
+pub(crate) enum Unsaved {
+    /// The text names the object and the reason.
+    Failed(String),
+    /// A large object has shrunk or has got a set. The next checkpoint saves it like the others.
+    NoLongerLarge,
+}
+
+#[derive(Default)]
+pub(crate) struct Saver {
+    /// By the numbers of the classes.
+    types: Vec<TypeList>,
+    /// The large objects of the checkpoint that has not ended.
+    large: Vec<Arc<Object>>,
+    warned: HashSet<Key>,
+}
+
+impl Saver {
+    pub(crate) fn new(objects: &Objects) -> Self {
+        let (mut headers, mut records) = (objects.headers.lock(), objects.records.lock());
+        let classes = objects.classes.as_loaded.iter();
+        let types = classes.map(|it| TypeList::load(it, headers.of(it).count > 0, &mut records));
+        Self { types: types.collect(), ..Self::default() }
+    }
+
+    pub(crate) fn is_checkpoint_due(objects: &Objects, rules: Rules) -> bool {
+        let recent = if rules.saves_early { objects.changed.lock().recent.len() } else { 0 };
+        let count_change = objects.headers.lock().count_change() as usize;
+        objects.backlog.lock().is_checkpoint_due(recent, count_change, objects.cache.lock().limit())
+    }
+
+    pub(crate) fn note_export(objects: &Objects) {
+        objects.backlog.lock().exported();
+    }
+
+    pub(crate) fn is_early_save_due(objects: &Objects) -> bool {
+        objects.changed.lock().recent.len() >= CHANGED_MAX
+    }
+
+    /// Saves the small plain objects. If the first step of the entry `is_skipped`, this
+    /// may be what has crashed the workers. The objects are then left to the next checkpoint.
+    pub(crate) fn save_early(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        is_skipped: bool,
+    ) -> PyResult<()> {
+        for object in take_recent(objects).into_iter().filter(|_| !is_skipped) {
+            let size_in_cache = objects.cache.lock().size_of(&object);
+            let old_bytes = object.fields.lock().size;
+            // A forked process may still be writing a resident object.
+            let is_resident = objects.cache.lock().is_resident(&object.key);
+            if !is_resident
+                && let Some(bytes) = self.save_plain(py, objects, &object, EARLY_WEIGHT_MAX)?
+            {
+                objects.changed.lock().all.swap_remove(&object.key);
+                objects.backlog.lock().saved_early(size_in_cache, old_bytes, bytes);
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins a checkpoint: saves all objects but the large ones. Returns whether there are any.
+    pub(crate) fn begin(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        rules: Rules,
+    ) -> PyResult<Result<bool, Unsaved>> {
+        let (start, mut failure, mut resident) = (Instant::now(), None, Vec::new());
+        take_recent(objects);
+        // A replica that starts from this checkpoint does not know what came before it.
+        objects.changed.lock().index = 0;
+        let changed = std::mem::take(&mut objects.changed.lock().all);
+        for (count, (key, object)) in (1..).zip(changed) {
+            if count % PROGRESS_OBJECTS == 0 || objects.cache.lock().is_resident(&key) {
+                objects.records.lock().report_progress();
+            }
+            if let Err(unsaved) = self.save(py, objects, &object)? {
+                failure.get_or_insert(unsaved);
+                objects.changed.lock().all.insert(key.clone(), object);
+            }
+            resident.extend(objects.cache.lock().is_resident(&key).then_some(key));
+        }
+        let (mut headers, mut records) = (objects.headers.lock(), objects.records.lock());
+        headers.save(py, &objects.host, &objects.classes, &mut records)?;
+        for (class, types) in objects.classes.as_loaded.iter().zip(&mut self.types) {
+            types.save(class, headers.of(class).count > 0, rules.lists_types, &mut records);
+        }
+        records.forget_fetched();
+        objects.backlog.lock().clear(start, resident.into_iter());
+        Ok(failure.map_or(Ok(!self.large.is_empty()), Err))
+    }
+
+    /// Saves the large objects, and returns all changes of the checkpoint.
+    pub(crate) fn changes(&self, py: Python<'_>, objects: &Objects) -> Result<Bytes, Unsaved> {
+        for object in &self.large {
+            let (key, failed) = (&object.key, |error| failure(py, object, &error));
+            let contents = object.contents(py).expect("a large object exists");
+            let (pickled, copy) =
+                key.class.format.round_trip(py, &key.name, &contents).map_err(failed)?;
+            if pickled.len() <= STILL_LARGE_BYTES
+                || key.class.format.has_sets(py, &copy).map_err(failed)?
+            {
+                return Err(Unsaved::NoLongerLarge);
+            }
+            drop(copy);
+            write(objects, object, Some([&pickled, LARGE].concat().into()));
+        }
+        Ok(objects.records.lock().overlay.changes().encode().into())
+    }
+
+    /// Ends the checkpoint. If it is incomplete, the next one takes over its changes.
+    pub(crate) fn end(&mut self, objects: &Objects, unsaved: Option<&Unsaved>) {
+        let large = std::mem::take(&mut self.large);
+        let Some(unsaved) = unsaved else { return };
+        objects.records.lock().overlay.take_back();
+        for object in large {
+            object.fields.lock().is_large &= !matches!(unsaved, Unsaved::NoLongerLarge);
+            objects.changed.lock().all.entry(object.key.clone()).or_insert(object);
+        }
+    }
+
+    fn save(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Arc<Object>,
+    ) -> PyResult<Result<(), Unsaved>> {
+        let key = &object.key;
+        if object.fields.lock().is_large {
+            self.large.push(Arc::clone(object));
+        } else if self.save_plain(py, objects, object, WEIGHT_MAX)?.is_some() {
+            return Ok(Ok(()));
+        } else {
+            let contents = object.contents(py).expect("an absent object counts as plain");
+            match fatal_if_out_of_memory(
+                py,
+                object,
+                key.class.format.round_trip(py, &key.name, &contents),
+            )? {
+                Ok((pickled, copy)) => {
+                    drop(contents);
+                    self.replace_by_copy(py, objects, object, pickled, copy)?;
+                }
+                Err(error) => return Ok(Err(failure(py, object, &error))),
+            }
+        }
+        self.types_of(object).add_unknown();
+        objects.indexes.update(py, object).map(Ok)
+    }
+
+    /// Saves an object if it is absent, or plain and not too heavy. Returns the size of its record.
+    fn save_plain(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Object,
+        weight_max: usize,
+    ) -> PyResult<Option<usize>> {
+        let (old_bytes, mut record) = (object.fields.lock().size, None);
+        if let Some(contents) = object.contents(py) {
+            let waits = contents.1.as_ref().map(|it| it.state(py)).transpose()?;
+            let roots = std::iter::once(contents.0.clone_ref(py)).chain(waits.map(Bound::unbind));
+            let parts = objects.layouts.take_apart(py, &objects.host, roots, weight_max);
+            let parts = fatal_if_out_of_memory(py, object, parts)?.ok().flatten();
+            let Some(parts) = parts.filter(|it| it.is_plain()) else { return Ok(None) };
+            let pickled =
+                fatal_if_out_of_memory(py, object, object.key.class.format.dump(py, &contents))?;
+            let Some(pickled) = pickled.ok().filter(|it| it.len() <= RESIDENT_BYTES) else {
+                return Ok(None);
+            };
+            self.types_of(object).add(py, &parts, object.ask(py, |it| it.signatures(py))?);
+            // The buffer of a pickle may be much larger than its contents.
+            record = Some(Bytes::copy_from_slice(&pickled));
+        }
+        let bytes = record.as_ref().map_or(0, Bytes::len);
+        if bytes + old_bytes > 0 {
+            write(objects, object, record);
+        }
+        objects.indexes.update(py, object)?;
+        objects.cache.lock().drop_changed(&object.key, bytes.max(old_bytes));
+        objects.collect_garbage(py);
+        Ok(Some(bytes))
+    }
+
+    fn replace_by_copy(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Arc<Object>,
+        pickled: PyBackedBytes,
+        copy: Contents,
+    ) -> PyResult<()> {
+        let (key, size) = (&object.key, pickled.len());
+        let is_large = size > RESIDENT_BYTES && !key.class.format.has_sets(py, &copy)?;
+        if !is_large && size > PAUSE_BYTES && self.warned.insert(key.clone()) {
+            let warning = format!(
+                "{} has more than {} MiB and contains a set, so hosted calls wait whenever it is \
+                 saved: use a dict in place of the set, or split it",
+                key.described(py),
+                PAUSE_BYTES >> 20
+            );
+            objects.host.warn(py, &warning)?;
+        }
+        object.set_contents(copy);
+        let record =
+            if is_large { [&pickled, LARGE].concat().into() } else { Bytes::from_owner(pickled) };
+        write(objects, object, Some(record));
+        let mut fields = object.fields.lock();
+        (fields.size, fields.is_large) = (size, is_large);
+        drop(fields);
+        objects.cache.lock().drop_changed(key, size);
+        objects.keep(py, object);
+        Ok(())
+    }
+
+    fn types_of(&mut self, object: &Object) -> &mut TypeList {
+        self.types.get_mut(object.key.class.number).expect("each class has a list")
+    }
+}
+
+fn take_recent(objects: &Objects) -> Vec<Arc<Object>> {
+    let mut changed = objects.changed.lock();
+    changed.saved_entry = changed.entry;
+    std::mem::take(&mut changed.recent)
+}
+
+fn write(objects: &Objects, Object { key, fields }: &Object, record: Option<Bytes>) {
+    objects.records.lock().set(&key.class, keys::object(&key.name), fields.lock().version, record);
+}
+
+/// Other replicas may have the memory, and save the object. So a lack of it must end this process.
+fn fatal_if_out_of_memory<T>(
+    py: Python<'_>,
+    object: &Object,
+    result: PyResult<T>,
+) -> PyResult<PyResult<T>> {
+    if result.as_ref().is_err_and(|error| error.is_instance_of::<PyMemoryError>(py)) {
+        let object = object.key.described(py);
+        return Err(PyMemoryError::new_err(format!(
+            "{object} can't be pickled in the memory that is left"
+        )));
+    }
+    Ok(result)
+}
+
+fn failure(py: Python<'_>, object: &Object, error: &PyErr) -> Unsaved {
+    Unsaved::Failed(format!(
+        "{} can't be pickled: {}",
+        object.key.described(py),
+        describe(py, error)
+    ))
+}

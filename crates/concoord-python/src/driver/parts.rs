@@ -1,0 +1,185 @@
+//! Takes the state of an object apart, without running code of its classes.
+//!
+//! The result lists each container and instance in the state, with the values that it has now. That
+//! is enough to undo a change in place, to list the types, and to tell whether the state is *plain*:
+//! whether its pickle loads without code of a user.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use foldhash::fast::RandomState;
+use indexmap::IndexMap;
+use pyo3::exceptions::PyAttributeError;
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType};
+
+use super::exclusive::Exclusive;
+use super::python::{Any, Host};
+
+/// So many characters or bytes weigh as much as one part.
+const CHARACTERS_PER_PART: usize = 64;
+
+/// Keys that nest deeper don't count as plain.
+const KEY_DEPTH_MAX: usize = 4;
+
+/// See `Layout` in `_host/state/layouts.py`.
+#[derive(FromPyObject)]
+pub(crate) struct Layout {
+    pub(crate) cls: Py<PyAny>,
+    pub(crate) name: String,
+    pub(crate) is_opaque: bool,
+    pub(crate) is_mutable: bool,
+    is_plain: bool,
+    pub(crate) attributes: Vec<(String, Py<PyAny>)>,
+    read_items: Option<Py<PyAny>>,
+    key_step: Option<usize>,
+    pub(crate) unset: Py<PyAny>,
+}
+
+impl Layout {
+    /// Appends the attributes of a value, and at most so many of its items.
+    pub(crate) fn read(
+        &self,
+        value: &Any<'_>,
+        to: &mut Vec<Py<PyAny>>,
+        max: usize,
+    ) -> PyResult<()> {
+        let py = value.py();
+        if self.is_opaque {
+            return Ok(());
+        }
+        for (_, get) in &self.attributes {
+            to.push(match get.call1(py, (value,)) {
+                Err(error) if error.is_instance_of::<PyAttributeError>(py) => {
+                    self.unset.clone_ref(py)
+                }
+                attribute => attribute?,
+            });
+        }
+        if let Some(read) = &self.read_items {
+            for item in read.bind(py).call1((value,))?.try_iter()?.take(max) {
+                to.push(item?.unbind());
+            }
+        } else if let Ok(dict) = value.cast::<PyDict>() {
+            to.extend(dict.iter().take(max).flat_map(|(key, item)| [key.unbind(), item.unbind()]));
+        } else if let Ok(list) = value.cast::<PyList>() {
+            to.extend(list.iter().take(max).map(Bound::unbind));
+        } else if let Ok(tuple) = value.cast::<PyTuple>() {
+            to.extend(tuple.iter().take(max).map(Bound::unbind));
+        }
+        Ok(())
+    }
+}
+
+/// The layouts by the addresses of their classes, and by whether the class itself is the value.
+#[derive(Default)]
+pub(crate) struct Layouts(Exclusive<HashMap<(usize, bool), Arc<Layout>>>);
+
+impl Layouts {
+    pub(crate) fn of(&self, host: &Host, value: &Any<'_>) -> PyResult<Arc<Layout>> {
+        let is_class = value.is_instance_of::<PyType>();
+        let key =
+            (if is_class { value.as_ptr().addr() } else { value.get_type_ptr().addr() }, is_class);
+        if let Some(layout) = self.0.lock().get(&key) {
+            return Ok(Arc::clone(layout));
+        }
+        let layout = Arc::new(host.layout(value.py(), value)?.extract::<Layout>()?);
+        self.0.lock().insert(key, Arc::clone(&layout));
+        Ok(layout)
+    }
+
+    /// Takes values apart. Returns `None` if they weigh more than so many parts.
+    pub(crate) fn take_apart(
+        &self,
+        py: Python<'_>,
+        host: &Host,
+        roots: impl IntoIterator<Item = Py<PyAny>>,
+        weight_max: usize,
+    ) -> PyResult<Option<Parts>> {
+        let mut nodes = IndexMap::with_capacity_and_hasher(8, RandomState::default());
+        let (mut all, mut next, mut characters) = (Vec::with_capacity(32), 0, 0);
+        all.extend(roots);
+        while let Some(value) = all.get(next).map(|it: &Py<PyAny>| it.bind(py)) {
+            next += 1;
+            if is_text(value) {
+                characters += value.len()?;
+            } else if !is_scalar(value) && !nodes.contains_key(&value.as_ptr().addr()) {
+                let (value, start) = (value.clone(), all.len());
+                let layout = self.of(host, &value)?;
+                layout.read(&value, &mut all, weight_max)?;
+                let (value, parts) = (value.unbind(), start..all.len());
+                nodes.insert(value.as_ptr().addr(), Node { value, layout, parts });
+            }
+            if all.len() + characters / CHARACTERS_PER_PART > weight_max {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Parts { nodes, all }))
+    }
+}
+
+/// A value that is not a [scalar](is_scalar).
+pub(crate) struct Node {
+    pub(crate) value: Py<PyAny>,
+    pub(crate) layout: Arc<Layout>,
+    parts: Range<usize>,
+}
+
+/// A state at one moment.
+pub(crate) struct Parts {
+    /// By their addresses, in the order in which they were found.
+    nodes: IndexMap<usize, Node, RandomState>,
+    all: Vec<Py<PyAny>>,
+}
+
+impl Parts {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.values()
+    }
+
+    pub(crate) fn node_at(&self, address: usize) -> Option<&Node> {
+        self.nodes.get(&address)
+    }
+
+    pub(crate) fn node(&self, value: &Py<PyAny>) -> Option<&Node> {
+        self.node_at(value.as_ptr().addr())
+    }
+
+    /// Returns the attributes of a node, and then its items.
+    pub(crate) fn of(&self, node: &Node) -> &[Py<PyAny>] {
+        self.all.get(node.parts.clone()).expect("the node is one of these")
+    }
+
+    /// Returns the keys of a mapping, or the items of a set.
+    pub(crate) fn keys(&self, node: &Node) -> impl Iterator<Item = &Py<PyAny>> {
+        let items = self.of(node).iter().skip(node.layout.attributes.len());
+        node.layout.key_step.map(|step| items.step_by(step)).into_iter().flatten()
+    }
+
+    pub(crate) fn is_plain(&self) -> bool {
+        let has_plain_keys = |node| self.keys(node).all(|key| self.is_plain_key(key, 0));
+        self.nodes().all(|node| node.layout.is_plain && has_plain_keys(node))
+    }
+
+    /// Loading hashes each key. For an instance, that may run its code or fail in a cycle.
+    fn is_plain_key(&self, key: &Py<PyAny>, depth: usize) -> bool {
+        self.node(key).is_none_or(|node| {
+            !node.layout.is_mutable
+                && depth < KEY_DEPTH_MAX
+                && self.of(node).iter().all(|part| self.is_plain_key(part, depth + 1))
+        })
+    }
+}
+
+pub(crate) fn is_scalar(value: &Any<'_>) -> bool {
+    is_text(value)
+        || value.is_none()
+        || value.is_exact_instance_of::<PyInt>()
+        || value.is_exact_instance_of::<PyFloat>()
+        || value.is_exact_instance_of::<PyBool>()
+}
+
+fn is_text(value: &Any<'_>) -> bool {
+    value.is_exact_instance_of::<PyString>() || value.is_exact_instance_of::<PyBytes>()
+}

@@ -1,0 +1,173 @@
+//! All that the driver calls in Python. The Python classes of the same names describe the methods.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use concoord_protocol::version::Version;
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use pyo3::types::{PyDict, PyString, PyTuple};
+
+pub(crate) type Any<'py> = Bound<'py, PyAny>;
+
+/// Positional and keyword arguments.
+pub(crate) type Arguments<'py> = (Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
+
+/// Declares a type for a Python object, with the signatures of its methods.
+macro_rules! python_class {
+    ($(#[$doc:meta])* $class:ident {
+        $(fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
+    }) => {
+        $(#[$doc])*
+        #[derive(FromPyObject, IntoPyObject, IntoPyObjectRef)]
+        pub(crate) struct $class(pub(crate) Py<PyAny>);
+
+        impl<'py> $class {$(
+            pub(crate) fn $method(&self, py: Python<'py>, $($name: $type),*)
+                -> PyResult<python_class!(@type $($result)?)>
+            {
+                let method = pyo3::intern!(py, stringify!($method));
+                let result = self.0.bind(py).call_method1(method, ($($name,)*));
+                python_class!(@convert result $($result)?)
+            }
+        )*}
+    };
+    (@type) => { () };
+    (@type $result:ty) => { $result };
+    (@convert $value:ident) => { $value.map(drop) };
+    (@convert $value:ident $result:ty) => { $value?.extract::<$result>().map_err(Into::into) };
+}
+pub(crate) use python_class;
+
+python_class! {
+    /// `_host/host.py`.
+    Host {
+        fn load(names: &[String], sources: Option<BTreeMap<&str, &[u8]>>, default: &str) -> Any<'py>;
+        fn unrecorded() -> BTreeMap<String, Option<BTreeSet<String>>>;
+        fn take_objects() -> Vec<(String, String, Contents)>;
+        fn activate(running: impl IntoPyObject<'py>);
+        fn classes() -> Vec<Any<'py>>;
+
+        fn begin_entry(index: u64, time_ms: u64);
+        fn begin_reads(time_ms: u64);
+        fn begin_unit(seed: impl IntoPyObject<'py>);
+        fn end_request();
+
+        fn new_waits() -> ObjectWaits;
+        fn command(session: u64, thread: u64, sequence: u64, method: &str) -> Any<'py>;
+        fn take_woken(waits: &ObjectWaits) -> Vec<(u64, u64, String, Py<PyAny>)>;
+        fn unblock(signal: &Any<'py>) -> Any<'py>;
+        fn check_stack();
+        fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
+        fn warn(text: &str);
+
+        fn copy(value: impl IntoPyObject<'py>) -> Any<'py>;
+        fn detached(value: &Any<'py>) -> Any<'py>;
+        fn raised_again(error: &Any<'py>) -> Any<'py>;
+        fn copy_parts(error: &Any<'py>) -> Py<PyAny>;
+        fn replace_parts(error: &Any<'py>, copies: &Py<PyAny>);
+
+        fn layout(value: &Any<'py>) -> Any<'py>;
+        fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
+        fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;
+        fn load_opaque(pickled: &Py<PyAny>, kept: &Any<'py>, name: &str) -> Vec<Py<PyAny>>;
+        fn fail_undo(error: &Any<'py>);
+        fn dump_header(fields: impl IntoPyObject<'py>) -> PyBackedBytes;
+        fn load_header(pickled: &[u8]) -> Any<'py>;
+        fn collect_garbage();
+
+        fn json_arguments(class: &str, method: &str, given: Arguments<'py>) -> (Arguments<'py>, bool);
+        fn json_result(result: &Any<'py>) -> Any<'py>;
+        fn json_schemas() -> Any<'py>;
+        fn show_state(object: &Contents, start_ms: i64, path: Vec<Any<'py>>, offset: usize) -> Any<'py>;
+        fn show_waits(object: &Contents, name: &str, start_ms: i64) -> Any<'py>;
+        fn show_held(object: &Contents, class: &str, name: &str) -> Option<Any<'py>>;
+
+        fn export_page(page: Page<&[u8], &[u8]>, renamed: &BTreeMap<String, String>) -> PyBackedBytes;
+        fn migrate_page(pipe: i32, upgrade: (u64, u64, u64)) -> Page<PyBackedBytes, Contents>;
+    }
+}
+
+python_class! {
+    /// `_host/code/classes.py`.
+    HostedClass {
+        fn create_temporary(name: &Any<'py>) -> Any<'py>;
+        fn guards(instance: Option<Any<'py>>, name: &str, token: u64) -> bool;
+        fn check_method(instance: Option<Any<'py>>, name: &str, method: &Any<'py>, must_exist: bool);
+    }
+}
+
+python_class! {
+    /// `_host/state/records.py`.
+    RecordFormat {
+        fn load(name: &str, pickled: &[u8]) -> Contents;
+        fn dump(contents: &Contents) -> PyBackedBytes;
+        fn round_trip(name: &str, contents: &Contents) -> (PyBackedBytes, Contents);
+        fn has_sets(contents: &Contents) -> bool;
+        fn pickle_for_undo(instance: &Option<Py<PyAny>>, waits: Option<&Py<PyAny>>) -> Py<PyAny>;
+        fn undo(name: &str, instance: &Option<Py<PyAny>>, pickled: &Py<PyAny>) -> Py<PyAny>;
+    }
+}
+
+python_class! {
+    /// `_host/waits.py`.
+    ObjectWaits {
+        fn state() -> Any<'py>;
+        fn copy_state() -> (Py<PyAny>, bool);
+        fn restore(state: Option<&Py<PyAny>>);
+        fn latest_number() -> u64;
+
+        fn first_timers() -> Vec<Timer<'py>>;
+        fn lost_calls(session: u64) -> Vec<Timer<'py>>;
+        fn methods_after(number: u64) -> Vec<(Any<'py>, bool)>;
+        fn signatures() -> Vec<String>;
+        fn stop_timer(number: u64) -> bool;
+        fn stop_timers_after(number: u64);
+
+        fn sessions() -> (Vec<(u64, u64)>, bool, bool);
+        fn concerns(session: u64) -> bool;
+        fn is_parked(session: u64, sequence: u64) -> bool;
+        fn park(command: &Any<'py>, signal: &Any<'py>, wants_json: bool);
+        fn cancel(session: u64, sequence: u64) -> Any<'py>;
+        fn end_session(session: u64);
+        fn forget_object(error: &Any<'py>, last_number: Option<u64>);
+    }
+}
+
+impl ObjectWaits {
+    pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
+        Self(self.0.clone_ref(py))
+    }
+}
+
+/// What the record of an object contains: its instance, its waits, and how many ends of sessions it
+/// has seen.
+pub(crate) type Contents = (Py<PyAny>, Option<ObjectWaits>, u64);
+
+/// A class, its header, and the names of objects. Those that exist have a version and a value.
+pub(crate) type Page<Header, T> = (String, Option<Header>, Vec<(String, Option<(u64, T)>)>);
+
+/// A call that an object makes to itself.
+#[derive(FromPyObject)]
+pub(crate) struct Timer<'py> {
+    pub(crate) due: u64,
+    pub(crate) number: u64,
+    pub(crate) method: Bound<'py, PyString>,
+    pub(crate) args: Bound<'py, PyTuple>,
+    pub(crate) kwargs: Bound<'py, PyDict>,
+}
+
+/// The fields of `_host/rules.py` that concern the driver.
+#[derive(Clone, Copy, Default, FromPyObject)]
+pub(crate) struct Rules {
+    pub(crate) undoes_in_place: bool,
+    pub(crate) has_unique_timer_numbers: bool,
+    pub(crate) saves_early: bool,
+    pub(crate) lists_types: bool,
+}
+
+impl Rules {
+    /// Makes the Python part follow the rules of this version, and returns them.
+    pub(crate) fn follow(py: Python<'_>, version: Version) -> PyResult<Self> {
+        py.import("concoord._host.rules")?.call_method1("follow", (version.0,))?.extract()
+    }
+}

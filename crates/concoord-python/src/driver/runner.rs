@@ -1,0 +1,252 @@
+//! The state of the running step: its frames, its savepoints, and the effects that these undo.
+//!
+//! The code of users returns here through the functions of `concoord`. So all methods take `&self`,
+//! and none keeps a part locked while such code runs.
+
+mod before_image;
+pub(crate) mod notes;
+mod outbox;
+pub(crate) mod savepoints;
+pub(crate) mod woken;
+
+use std::sync::Arc;
+
+use foldhash::HashSet;
+use pyo3::exceptions::{PyException, PyTypeError};
+use pyo3::prelude::*;
+
+use self::before_image::BeforeImage;
+pub(crate) use self::before_image::KeptParts;
+use self::notes::Notes;
+use self::outbox::Outbox;
+use self::savepoints::{Owner, Savepoint, Savepoints};
+use self::woken::Woken;
+use super::classes::Key;
+use super::errors::{Signal, describe, exception, removed};
+use super::exclusive::Exclusive;
+use super::frames::{Frame, Frames, Mode};
+use super::object::Object;
+use super::objects::records::Records;
+use super::objects::table::Objects;
+use super::python::{Host, ObjectWaits, Rules};
+
+/// What the replica has said about the running step.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Context {
+    pub(crate) rules: Rules,
+    /// The log time, and the time of day.
+    pub(crate) clock_ms: u64,
+    pub(crate) time_ms: u64,
+    /// The least fencing token that the step may issue.
+    pub(crate) first_token: u64,
+}
+
+pub(crate) struct Runner {
+    pub(crate) objects: Objects,
+    pub(crate) frames: Arc<Frames>,
+    pub(crate) context: Exclusive<Context>,
+    pub(crate) savepoints: Exclusive<Savepoints>,
+    pub(crate) outbox: Exclusive<Outbox>,
+    pub(crate) woken: Woken,
+    pub(crate) notes: Notes,
+    /// The objects that the running call has used through `concoord.get`.
+    pub(crate) used: Exclusive<HashSet<Key>>,
+    /// The objects that are removed once their methods have ended.
+    pub(crate) removals: Exclusive<Vec<Key>>,
+    /// The exception that has caused the last undo, and copies of its parts from before.
+    undone_by: Exclusive<Option<(Py<PyAny>, Py<PyAny>)>>,
+}
+
+impl Runner {
+    pub(crate) fn new(
+        py: Python<'_>,
+        host: Host,
+        records: Arc<Exclusive<Records>>,
+    ) -> PyResult<Self> {
+        let (frames, context, savepoints, outbox, woken, used, removals, undone_by) =
+            Default::default();
+        let objects = Objects::open(py, host, records, Arc::clone(&frames))?;
+        let notes = Notes::new(objects.host.unrecorded(py)?);
+        Ok(Self {
+            objects,
+            frames,
+            context,
+            savepoints,
+            outbox,
+            woken,
+            notes,
+            used,
+            removals,
+            undone_by,
+        })
+    }
+
+    pub(crate) const fn host(&self) -> &Host {
+        &self.objects.host
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        self.context.lock().rules
+    }
+
+    /// Returns an object or its absence, for a step that may change it.
+    pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
+        self.woken.collect(py, self.host(), Some(key))?;
+        self.objects.change(py, key)
+    }
+
+    /// Returns the waits of a changed object, for one operation.
+    pub(crate) fn waits(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<ObjectWaits> {
+        self.woken.watch(py, self.host(), object)?;
+        if let Some(waits) = object.waits(py) {
+            return Ok(waits);
+        }
+        let waits = self.host().new_waits(py)?;
+        object.fields.lock().waits = Some(waits.clone_ref(py));
+        self.objects.indexes.invalidate(object);
+        Ok(waits)
+    }
+
+    /// Changes the waits of an object in a frame, since its locks may wake calls then.
+    pub(crate) fn with_waits<T>(
+        &self,
+        py: Python<'_>,
+        key: &Key,
+        change: impl FnOnce(ObjectWaits) -> PyResult<T>,
+    ) -> PyResult<T> {
+        let object = self.change(py, key)?;
+        self.frames.run(Frame::changing(&object), |_| change(self.waits(py, &object)?))
+    }
+
+    /// Removes an object now. Returns whether it existed.
+    pub(crate) fn remove(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
+        if !self.objects.exists(key) {
+            return Ok(false);
+        }
+        let object = self.change(py, key)?;
+        self.objects.replace(&object, None);
+        if object.waits(py).is_some() {
+            let error = exception(py, &removed(py, &key.name));
+            self.with_waits(py, key, |waits| waits.forget_object(py, &error, None))?;
+        }
+        Ok(true)
+    }
+
+    /// Removes an object once its methods have ended.
+    pub(crate) fn remove_later(&self, key: &Key) {
+        let mut removals = self.removals.lock();
+        if !removals.contains(key) {
+            self.notes.add_removal(key);
+            removals.push(key.clone());
+        }
+    }
+
+    /// Returns whether an object was to be removed.
+    pub(crate) fn take_removal(&self, key: &Key) -> bool {
+        self.removals.lock().extract_if(.., |each| each == key).count() > 0
+    }
+
+    /// Removes the objects whose methods have asked for that.
+    pub(crate) fn finish_removals(&self, py: Python<'_>) -> PyResult<()> {
+        let removals = std::mem::take(&mut *self.removals.lock());
+        removals.iter().rev().try_for_each(|key| self.remove(py, key).map(drop))
+    }
+
+    /// Runs code within a savepoint, and undoes its effects if `is_undone` says so.
+    pub(crate) fn with_savepoint<T>(
+        &self,
+        py: Python<'_>,
+        owner: Owner,
+        code: impl FnOnce() -> PyResult<T>,
+        is_undone: impl FnOnce(&PyResult<T>) -> bool,
+    ) -> PyResult<T> {
+        let depth = self.savepoints.lock().depth();
+        if depth == 0 {
+            self.forget_used();
+        }
+        let woken = self.woken.detach(py, self.host())?;
+        let (events, removals) = (self.outbox.lock().count(), self.removals.lock().clone());
+        let (images, notes) = (Default::default(), self.notes.count());
+        self.savepoints.lock().push(Savepoint { owner, images, woken, events, notes, removals });
+        let result = code();
+        let savepoint = self.savepoints.lock().pop();
+        assert_eq!(self.savepoints.lock().depth(), depth, "inner savepoints end first");
+        if is_undone(&result)
+            && let Err(error) = self.undo(py, &savepoint, result.as_ref().err())
+        {
+            self.host().fail_undo(py, &exception(py, &error))?;
+        }
+        for (key, image) in savepoint.images.into_iter().filter(|_| depth > 0) {
+            self.savepoints.lock().add(key, image);
+        }
+        result
+    }
+
+    /// Runs code that changes an object, and undoes its effects if it raises this signal.
+    pub(crate) fn undoing<T>(
+        &self,
+        py: Python<'_>,
+        signal: Signal,
+        object: &Arc<Object>,
+        code: impl FnOnce() -> PyResult<T>,
+    ) -> PyResult<T> {
+        let code = || self.prepare_undo(py, object).and_then(|()| code());
+        self.with_savepoint(py, Owner::Method, code, |result| signal.is_in(py, result))
+    }
+
+    /// Lets the innermost savepoint undo the next changes of an object.
+    pub(crate) fn prepare_undo(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<()> {
+        if !self.savepoints.lock().needs(&object.key) {
+            return Ok(());
+        }
+        let image =
+            BeforeImage::take(py, &self.objects, object, self.rules()).map_err(|error| {
+                if !error.is_instance_of::<PyException>(py) {
+                    return error;
+                }
+                PyTypeError::new_err(format!(
+                    "a transaction or an atomic method can't use {}, which can't be pickled: {}",
+                    object.key.described(py),
+                    describe(py, &error)
+                ))
+            })?;
+        self.savepoints.lock().add(object.key.clone(), image);
+        Ok(())
+    }
+
+    fn undo(&self, py: Python<'_>, savepoint: &Savepoint, cause: Option<&PyErr>) -> PyResult<()> {
+        self.woken.collect(py, self.host(), None)?;
+        if let Some(cause) = cause.filter(|_| self.rules().undoes_in_place).map(|it| it.value(py))
+            && !self.undone_by.lock().as_ref().is_some_and(|(earlier, _)| earlier.is(cause))
+        {
+            let copies = self.host().copy_parts(py, cause)?;
+            *self.undone_by.lock() = Some((cause.clone().into_any().unbind(), copies));
+        }
+        for (key, image) in &savepoint.images {
+            self.frames.run(Frame::new(key, Mode::Load), |_| image.restore(py, &self.objects))?;
+        }
+        self.woken.truncate(savepoint.woken);
+        self.outbox.lock().truncate(savepoint.events);
+        self.notes.undo(savepoint.notes);
+        self.removals.lock().clone_from(&savepoint.removals);
+        Ok(())
+    }
+
+    /// Ends a call. An exception may contain parts of its object, which an undo has changed since. Its
+    /// receiver gets them as they were when it was raised.
+    pub(crate) fn as_raised<T>(&self, py: Python<'_>, result: PyResult<T>) -> PyResult<T> {
+        let undone_by = self.undone_by.lock().take();
+        if let (Err(error), Some((cause, copies))) = (&result, undone_by)
+            && cause.is(error.value(py))
+        {
+            self.host().replace_parts(py, error.value(py), &copies)?;
+        }
+        result
+    }
+
+    pub(crate) fn forget_used(&self) {
+        let mut used = self.used.lock();
+        used.clear();
+        used.shrink_to(16);
+    }
+}

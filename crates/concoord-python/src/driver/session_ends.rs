@@ -1,0 +1,274 @@
+//! Ends the parked calls and locks of a session that has ended, and calls the hooks: the *sweep*.
+//!
+//! It may concern any number of objects, so a step does only part of it. Before a call changes an
+//! object, that object's share is done. A read-only call may still see the earlier state. The headers
+//! of the classes have what remains to be done.
+
+use std::sync::Arc;
+
+use concoord_protocol::call::{CallId, Outcome, Refusal};
+use pyo3::prelude::*;
+use pyo3::types::{PyString, PyTuple};
+
+use super::classes::{CANCELLED_HOOK, Class, Key, LOST_HOOK};
+use super::methods::run_unattended;
+use super::objects::headers::{Header, STRIKES_MAX};
+use super::objects::keys::{self, SESSION};
+use super::python::Timer;
+use super::runner::Runner;
+
+/// One step tells so many objects of a class that a session has ended.
+const SWEPT_MAX: usize = 500;
+
+#[derive(Clone)]
+pub(super) struct SessionEnds(pub(super) Arc<Runner>);
+
+impl SessionEnds {
+    fn header<T>(&self, class: &Class, with: impl FnOnce(&mut Header) -> T) -> T {
+        with(self.0.objects.headers.lock().of(class))
+    }
+
+    fn hooked(&self) -> impl Iterator<Item = &Arc<Class>> {
+        self.0.objects.classes.by_name.iter().filter(|class| class.has_lost_hook)
+    }
+
+    pub(super) fn end(&self, py: Python<'_>, session: u64) -> PyResult<()> {
+        // After a strike, leave the work of earlier sessions to `resume`: it might crash this step.
+        let is_safe = self.0.objects.headers.lock().strikes().sweep == 0;
+        for class in &self.0.objects.classes.as_loaded {
+            let must_wait = !is_safe && self.header(class, |it| !it.ending.is_empty());
+            if must_wait || !self.end_in_class(py, class, session)? {
+                self.header(class, |it| it.ending.push(session));
+            }
+        }
+        self.add_pending(session);
+        for class in self.hooked().filter(|_| is_safe) {
+            if self.header(class, |it| it.pending.len() == 1) {
+                self.walk(py, class)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the place of [`SessionEnds::end`], at which workers have crashed.
+    pub(super) fn end_later(&self, session: u64) {
+        for class in &self.0.objects.classes.as_loaded {
+            self.header(class, |it| it.ending.push(session));
+        }
+        self.add_pending(session);
+    }
+
+    fn add_pending(&self, session: u64) {
+        // A replaced hook still finishes what was pending at an upgrade.
+        for class in self.hooked().filter(|class| class.lost_hook_replacement.is_none()) {
+            self.header(class, |header| {
+                header.ended += 1;
+                header.pending.push(session);
+            });
+        }
+    }
+
+    /// Returns the class in which the sweep continues. Locks come before hooks.
+    pub(super) fn next_class(&self) -> Option<&Arc<Class>> {
+        let mut headers = self.0.objects.headers.lock();
+        let ending =
+            self.0.objects.classes.by_name.iter().find(|it| !headers.of(it).ending.is_empty());
+        ending.or_else(|| self.hooked().find(|it| !headers.of(it).pending.is_empty()))
+    }
+
+    /// Does the next part of the sweep.
+    pub(super) fn resume(&self, py: Python<'_>) -> PyResult<()> {
+        let Some(class) = self.next_class() else { return Ok(()) };
+        match self.header(class, |it| it.ending.first().copied()) {
+            None => self.walk(py, class)?,
+            Some(session) if self.end_in_class(py, class, session)? => {
+                self.header(class, finish_first)
+            }
+            Some(_) => {}
+        }
+        self.0.objects.headers.lock().strikes().sweep = 0;
+        Ok(())
+    }
+
+    /// Takes the place of [`SessionEnds::resume`], at which workers have crashed.
+    pub(super) fn blame(&self, py: Python<'_>) -> PyResult<()> {
+        let Some(class) = self.next_class() else { return Ok(()) };
+        if !self.0.objects.headers.lock().strikes().blame_sweep() {
+            return Ok(());
+        }
+        let name = &class.name;
+        let dropped = self.header(class, |header| match (header.ending.first(), header.muted) {
+            (None, _) => {
+                (header.pending, header.walk) = (Vec::new(), None);
+                format!("the pending calls of {name}.{LOST_HOOK}")
+            }
+            // Its locks are still released.
+            (Some(session), None) => {
+                header.muted = Some(*session);
+                format!("the calls that call_when_lost set in {name} for a session")
+            }
+            (Some(_), Some(_)) => {
+                finish_first(header);
+                format!("the end of a session in {name}")
+            }
+        });
+        report_dropped(py, &self.0, &dropped)
+    }
+
+    /// Cancels a parked call. Returns false if it no longer waits.
+    pub(super) fn cancel(&self, py: Python<'_>, call: CallId) -> PyResult<bool> {
+        let (runner, session, sequence) = (&self.0, call.session.0, call.sequence);
+        for class in &runner.objects.classes.as_loaded {
+            let Some(key) = self.concerned(py, class, &[session, sequence])?.pop() else {
+                continue;
+            };
+            self.release_ended(py, &key)?;
+            if !runner.objects.find(py, &key).ask(py, |it| it.is_parked(py, session, sequence))? {
+                continue;
+            }
+            let command =
+                runner.with_waits(py, &key, |waits| waits.cancel(py, session, sequence))?;
+            let method: String = command.getattr("command")?.extract()?;
+            runner.notes.add_wait_end(
+                key.names(),
+                &method,
+                call,
+                &Outcome::Refused(Refusal::Cancelled),
+            );
+            if class.has(py, CANCELLED_HOOK) {
+                let (hook, arguments) =
+                    (PyString::new(py, CANCELLED_HOOK), PyTuple::new(py, [command])?);
+                run_unattended(runner, &key, Some(session), &hook, (arguments, None))?;
+            }
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Returns the objects of the first keys in the index that begin with these numbers.
+    fn concerned(&self, py: Python<'_>, class: &Arc<Class>, numbers: &[u64]) -> PyResult<Vec<Key>> {
+        self.0.woken.collect(py, self.0.host(), None)?;
+        let prefix = keys::join(SESSION, numbers, "");
+        let found =
+            self.0.objects.indexes.session_keys(py, &class.name, &prefix, b"", SWEPT_MAX)?;
+        Ok(found.iter().map(|key| Key::new(class, keys::split::<2>(key).1)).collect())
+    }
+
+    /// Ends a session in its next objects of a class. Returns whether none is left.
+    fn end_in_class(&self, py: Python<'_>, class: &Arc<Class>, session: u64) -> PyResult<bool> {
+        let mut objects = self.concerned(py, class, &[session])?;
+        let is_done = objects.len() < SWEPT_MAX;
+        objects.sort_by(|one, other| one.name.cmp(&other.name));
+        objects.dedup();
+        self.0.objects.fetch(&objects);
+        // A session that has just ended comes after those in `ending`. One in `ending` must not run
+        // the work of later ones, which may crash workers.
+        let is_latest = self.header(class, |it| !it.ending.contains(&session));
+        for key in &objects {
+            if is_latest {
+                self.release_ended(py, key)?;
+            }
+            self.end_at(py, key, session)?;
+        }
+        Ok(is_done)
+    }
+
+    fn end_at(&self, py: Python<'_>, key: &Key, session: u64) -> PyResult<()> {
+        if !self.concerns(py, key, session)? {
+            return Ok(());
+        }
+        self.0.notes.add_session_end(key, session);
+        let waits = self.0.with_waits(py, key, |it| it.end_session(py, session).map(|()| it))?;
+        if self.header(&key.class, |it| it.muted != Some(session)) {
+            for call in waits.lost_calls(py, session)? {
+                // An earlier call may have cancelled this one.
+                if waits.stop_timer(py, call.number)? {
+                    fire(&self.0, key, call, Some(session))?;
+                }
+            }
+        }
+        // A call that sets itself again must not keep the session from ending.
+        let left = waits.lost_calls(py, session)?;
+        left.iter().try_for_each(|call| waits.stop_timer(py, call.number).map(drop))
+    }
+
+    fn concerns(&self, py: Python<'_>, key: &Key, session: u64) -> PyResult<bool> {
+        self.0.objects.find(py, key).ask(py, |waits| waits.concerns(py, session))
+    }
+
+    /// Nothing may run on an object that still has calls or locks of an ended session.
+    pub(super) fn release_ended(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
+        let ending = self.header(&key.class, |it| it.ending.clone());
+        ending.into_iter().try_for_each(|session| self.end_at(py, key, session))
+    }
+
+    /// Whether [`SessionEnds::release_ended`] has anything to do.
+    pub(super) fn has_ended_at(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
+        let ending = self.header(&key.class, |it| it.ending.clone());
+        ending.into_iter().try_fold(false, |has, it| Ok(has || self.concerns(py, key, it)?))
+    }
+
+    /// Calls `__concoord_lost__` of the next objects of a class.
+    fn walk(&self, py: Python<'_>, class: &Arc<Class>) -> PyResult<()> {
+        let (walk, pending) = self.header(class, |it| (it.walk.clone(), it.pending.len()));
+        let (sessions, start) = walk.unwrap_or_else(|| (pending, Vec::new()));
+        let names = self.0.objects.names(class, "", &start, SWEPT_MAX);
+        let objects: Vec<_> = names.iter().map(|name| Key::new(class, name)).collect();
+        self.0.objects.fetch(&objects);
+        for key in &objects {
+            self.release_ended(py, key)?;
+            self.call_lost_hook(py, key)?;
+        }
+        self.header(class, |header| {
+            header.walk =
+                names.get(SWEPT_MAX - 1).map(|it| (sessions, keys::after(&keys::object(it))));
+            if header.walk.is_none() {
+                header.pending.drain(..sessions);
+            }
+        });
+        Ok(())
+    }
+
+    /// Calls `__concoord_lost__` of an object for the sessions that it has not seen end.
+    pub(super) fn call_lost_hook(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
+        let (pending, ended) = self.header(&key.class, |it| (it.pending.clone(), it.ended));
+        if pending.is_empty() {
+            return Ok(());
+        }
+        let found = self.0.objects.find(py, key);
+        let unseen = ended.saturating_sub(found.fields.lock().sessions_seen) as usize;
+        if unseen == 0 || !found.exists() {
+            return Ok(());
+        }
+        self.0.change(py, key)?.fields.lock().sessions_seen = ended;
+        for &session in pending.iter().skip(pending.len().saturating_sub(unseen)) {
+            self.0.host().begin_unit(py, ("lost", key.names(), session))?;
+            let (hook, arguments) = (PyString::new(py, LOST_HOOK), PyTuple::new(py, [session])?);
+            run_unattended(&self.0, key, Some(session), &hook, (arguments, None))?;
+        }
+        Ok(())
+    }
+}
+
+fn finish_first(header: &mut Header) {
+    header.ending.remove(0);
+    header.muted = None;
+}
+
+/// Makes the call of a timer, or with a session that of `call_when_lost`.
+pub(super) fn fire(
+    runner: &Runner,
+    key: &Key,
+    timer: Timer<'_>,
+    session: Option<u64>,
+) -> PyResult<()> {
+    runner.host().begin_unit(timer.method.py(), ("timer", key.names(), timer.number))?;
+    run_unattended(runner, key, session, &timer.method, (timer.args, Some(timer.kwargs)))
+}
+
+/// Logs that work is left undone.
+pub(super) fn report_dropped(py: Python<'_>, runner: &Runner, work: &str) -> PyResult<()> {
+    runner
+        .host()
+        .warn(py, &format!("dropped {work}: workers crashed there {STRIKES_MAX} times in a row"))
+}
