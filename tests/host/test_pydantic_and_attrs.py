@@ -53,10 +53,10 @@ from support.dev import CONCOORD
 from support.frames import WorkerProcess
 
 import concoord
-from concoord import _records, _traceback, standin
+from concoord import _traceback, standin
 from concoord._concoord import decode, encode
 from concoord._host import version
-from concoord._models import effort
+from concoord._values import effort, instances, kinds
 from concoord.proxy import Map, PriorityQueue, Queue
 from concoord.testing import Cluster, LocalObjects
 
@@ -217,9 +217,9 @@ def test_class_whose_validator_changes_a_type_has_to_turn_the_check_off() -> Non
         pass
 
     with pytest.raises(pydantic.ValidationError) as raised:
-        _records.check_argument(Kind(pet=Cat()))
+        kinds.check_argument(Kind(pet=Cat()))
     assert 'class Kind(BaseModel, revalidate_instances="never")' in raised.value.__notes__[0]
-    _records.check_argument(Free(pet=Cat()))
+    kinds.check_argument(Free(pet=Cat()))
 
 
 def test_check_calls_no_predicate_or_discriminator() -> None:
@@ -236,9 +236,9 @@ def test_check_calls_no_predicate_or_discriminator() -> None:
             pydantic.Discriminator(tag),
         ]
 
-    _records.check_argument(Home.model_construct(name="a", pet=Cat()))
+    kinds.check_argument(Home.model_construct(name="a", pet=Cat()))
     with pytest.raises(pydantic.ValidationError) as raised:
-        _records.check_argument(Home.model_construct(name=1, pet=PEN))
+        kinds.check_argument(Home.model_construct(name=1, pet=PEN))
     assert {place[0] for _, place in problems(raised)} == {"name", "pet"}
     assert calls == []
 
@@ -576,9 +576,9 @@ def test_predicate_agrees_with_the_encoder() -> None:
         pass
 
     for value in [*VALUES, None, 1j, Size.SMALL, KeyError(), datetime.date.min, bytearray()]:
-        assert _records.can_encode(type(value))
+        assert instances.can_encode(type(value))
         encode(copy.copy(value))
     for value in [object(), collections.OrderedDict(), Numbers(), range(1)]:
-        assert not _records.can_encode(type(value))
+        assert not instances.can_encode(type(value))
         with pytest.raises(TypeError, match="cannot encode"):
             encode(value)

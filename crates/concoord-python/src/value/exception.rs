@@ -1,5 +1,5 @@
 //! Converts exceptions. They are encoded as the name of their class, their arguments and
-//! attributes. `concoord._records` has the part in Python. It never imports a module that a peer
+//! attributes. `concoord._values.exceptions` has the part in Python. It never imports a module that a peer
 //! names.
 
 use concoord_protocol::value::{Collection, Exception, ExceptionDetails};
@@ -27,7 +27,7 @@ pub(super) struct Parts<'py> {
 
 impl<'py> Parts<'py> {
     pub(super) fn of(exception: &Bound<'py, PyBaseException>) -> PyResult<Self> {
-        let records = exception.py().import("concoord._records")?;
+        let records = exception.py().import("concoord._values.exceptions")?;
         records.call_method1("serialize_exception", (exception,))?.extract()
     }
 }
@@ -80,7 +80,7 @@ impl Decoder {
         let ExceptionDetails { bases, attributes } = details.as_deref().unwrap_or(&none);
         let attributes = self.attributes(py, attributes)?;
         let parts = (module, name, self.tuple(py, args)?, bases, attributes, traceback);
-        py.import("concoord._records")?.call_method1("deserialize_exception", parts)
+        py.import("concoord._values.exceptions")?.call_method1("deserialize_exception", parts)
     }
 
     /// Returns the error to raise for an exception that a method raised on the replica. Its cause

@@ -1,4 +1,4 @@
-//! Converts instances of dataclasses, models, named tuples and enums. `concoord._records` has the
+//! Converts instances of dataclasses, models, named tuples and enums. `concoord._values.instances` has the
 //! part in Python.
 
 use concoord_protocol::value::{Instance, InstanceKind, Value};
@@ -17,7 +17,7 @@ type Parts<'py> = (usize, bool, bool, String, String, Named<'py>, Named<'py>);
 impl<'py> Encoder<'py> {
     /// Writes a dataclass, model, named tuple or enum member. Any other object has no encoding.
     pub(super) fn instance(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
-        let records = object.py().import("concoord._records")?;
+        let records = object.py().import("concoord._values.instances")?;
         let parts = records.call_method1("serialize", (object,))?.extract::<Option<Parts<'_>>>()?;
         let parts = parts.ok_or_else(|| Unencodable::class(&object.get_type()))?;
         let (kind, hashable, ordered, module, name, fields, uncompared) = parts;
@@ -61,7 +61,7 @@ impl Decoder {
         let uncompared = self.attributes(py, uncompared)?;
         let is_argument = self == Self::Checking;
         let parts = (kind, hashable, ordered, module, name, fields, uncompared, is_argument);
-        py.import("concoord._records")?.call_method1("deserialize", parts)
+        py.import("concoord._values.instances")?.call_method1("deserialize", parts)
     }
 
     pub(super) fn attributes<'py>(

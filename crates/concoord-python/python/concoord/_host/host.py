@@ -19,8 +19,8 @@ from concoord._host.waits import Client, Command, ObjectWaits, PlainCommand, cal
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
-from concoord._models.effort import call_budget
 from concoord._unrecorded import unrecorded_methods
+from concoord._values.effort import call_budget
 
 if TYPE_CHECKING:
     from concoord._concoord import Running

@@ -25,8 +25,8 @@ from concoord._host.runtime.copies import copy, detached
 from concoord._host.state import pickling, sentinels
 from concoord._in_process import InProcess
 from concoord._interface import CREATE, REMOVE, module_name, needed_by
-from concoord._models.effort import call_budget
-from concoord._records import check_argument
+from concoord._values.effort import call_budget
+from concoord._values.kinds import check_argument
 from concoord.exception import (
     BlockingReturn,
     ConflictError,

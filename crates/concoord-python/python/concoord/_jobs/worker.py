@@ -23,11 +23,12 @@ import traceback
 from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
-from concoord import _records, _traceback
+from concoord import _traceback
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
 from concoord._concoord import decode
 from concoord._jobs.attempt import PASSING, RETRY_SECONDS, AsyncJob, Job, encoded_result, log
+from concoord._values import instances
 from concoord.exception import ClosedError, ConcoordError, FatalJobError, JobInterrupted
 from concoord.object.jobs import COUNT_MAX
 from concoord.object.storedjob import ERROR_CHARS_MAX, TRACEBACK_CHARS_MAX, check_number
@@ -171,7 +172,7 @@ class Worker:
 
 def _decoded(arguments: bytes) -> Any:
     """Return the arguments of a task. Another attempt may find a worker whose classes fit them."""
-    with _records.misfits() as misfits:
+    with instances.misfits() as misfits:
         decoded = decode(arguments)
     if misfits:
         message = (

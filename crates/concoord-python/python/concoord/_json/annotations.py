@@ -21,6 +21,7 @@ from concoord._json.errors import MismatchError
 from concoord._json.records import Field
 from concoord._json.schemas import Definitions
 from concoord._json.shape import ANY, SINGLE, Memo, Shape, choice, flags
+from concoord._values.kinds import attributes_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -169,7 +170,7 @@ class Shapes:
             return self._named.setdefault(key, models.model(cls, self.definitions))
         if issubclass(cls, dict) and hasattr(cls, "__required_keys__"):
             return self._define(key, cls.__name__, (dict,), lambda: self._dict(cls, variables))
-        if records.attributes_of(cls) is not None:
+        if attributes_of(cls) is not None:
             return self._define(key, cls.__name__, (cls,), lambda: self._record(cls, variables))
         return ANY
 
@@ -184,7 +185,7 @@ class Shapes:
         return records.typed_dict(fields)
 
     def _record(self, cls: type, variables: dict[Any, Shape]) -> Shape:
-        attributes = records.attributes_of(cls) or []
+        attributes = attributes_of(cls) or []
         names = {it.key: it.name for it in attributes}
 
         def shape(name: str, annotation: Any, allows_none: bool) -> Shape:

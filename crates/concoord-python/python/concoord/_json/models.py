@@ -14,8 +14,8 @@ from typing import Any
 from concoord._json.errors import ERRORS_MAX, MismatchError, Path, constructed
 from concoord._json.schemas import Definitions, Schema, expected, names_of, type_of
 from concoord._json.shape import SINGLE, Memo, Shape
-from concoord._models import checks
-from concoord._models.effort import Effort, call_budget, refuse_huge_numbers
+from concoord._values import checks
+from concoord._values.effort import Effort, call_budget, refuse_huge_numbers
 
 
 def is_pydantic(annotation: object) -> bool:

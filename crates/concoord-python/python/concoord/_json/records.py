@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import dataclasses
-import inspect
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host.fields import is_named_tuple
 from concoord._json.errors import ERRORS_MAX, MismatchError, Path, constructed
 from concoord._json.schemas import Schema, expected
 from concoord._json.shape import ANY, Memo, Shape
@@ -14,43 +11,14 @@ from concoord._json.shape import ANY, Memo, Shape
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from concoord._values.adapter import Attribute
+
 
 class Field(NamedTuple):
     """A key of a JSON object."""
 
     shape: Shape
     is_required: bool
-
-
-class Attribute(NamedTuple):
-    """A field of an instance."""
-
-    name: str
-    key: str
-    """Its name in JSON and in the constructor. They differ for private attributes of attrs."""
-    annotation: Any
-    defaults_to_none: bool
-
-
-def attributes_of(cls: type) -> list[Attribute] | None:
-    """Return the fields of a dataclass, an attrs class or a named tuple; else `None`."""
-    record: Any = cls
-    if dataclasses.is_dataclass(cls):
-        fields = dataclasses.fields(cls)
-        return [Attribute(it.name, it.name, it.type, it.default is None) for it in fields]
-    if hasattr(record, "__attrs_attrs__"):
-        return [
-            Attribute(it.name, getattr(it, "alias", it.name), it.type or Any, it.default is None)
-            for it in record.__attrs_attrs__
-        ]
-    if is_named_tuple(cls):
-        types = {k: v for it in record.__mro__ for k, v in inspect.get_annotations(it).items()}
-        defaults = record._field_defaults
-        return [
-            Attribute(it, it, types.get(it, Any), defaults.get(it, ...) is None)
-            for it in record._fields
-        ]
-    return None
 
 
 def object_schema(fields: dict[str, Field], pick: Callable[[Shape], Schema]) -> Schema:

@@ -10,10 +10,9 @@ import enum
 from typing import Any
 
 from concoord._concoord import encode
-from concoord._host.fields import is_named_tuple
 from concoord._json import models
-from concoord._json.records import attributes_of
 from concoord._json.shape import SINGLE
+from concoord._values.kinds import attributes_of, is_named_tuple
 
 DEPTH_MAX = 96
 """The limit that the encoding has."""

@@ -28,7 +28,7 @@ from concoord._interface import (
     needed_by,
     wants_command,
 )
-from concoord._records import find_only_in
+from concoord._values.instances import find_only_in
 from concoord.exception import NonDeterministicError
 
 if TYPE_CHECKING:

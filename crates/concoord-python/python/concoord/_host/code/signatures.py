@@ -16,10 +16,10 @@ import types
 import typing
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host.fields import is_named_tuple
 from concoord._host.runtime.functions import without_atomic
 from concoord._interface import callables_of
-from concoord._records import can_encode_subclass
+from concoord._values.instances import can_encode_subclass
+from concoord._values.kinds import is_named_tuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -27,11 +27,11 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host.code.load import load_class
-from concoord._host.fields import fields_of, is_generated, is_hashed_by_fields, is_model
 from concoord._host.migration.checks import MIGRATE, MigrationError
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling
 from concoord._host.state.model_state import FIELDS_SET, slots_of
+from concoord._values.kinds import fields_of, is_generated, is_hashed_by_fields, is_model
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
 if TYPE_CHECKING:

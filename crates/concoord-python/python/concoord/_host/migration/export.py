@@ -8,13 +8,6 @@ import functools
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host.fields import (
-    fields_of,
-    is_generated,
-    is_hashed_by_fields,
-    is_model,
-    is_named_tuple,
-)
 from concoord._host.migration.by_name import (
     Format,
     Names,
@@ -27,6 +20,13 @@ from concoord._host.migration.by_name import (
     load_tuple,
 )
 from concoord._host.state import pickling
+from concoord._values.kinds import (
+    fields_of,
+    is_generated,
+    is_hashed_by_fields,
+    is_model,
+    is_named_tuple,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
-from concoord._models import errors
+from concoord._values import errors
 
 T = TypeVar("T")
 

@@ -20,10 +20,10 @@ import types
 import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host.fields import LIBRARIES
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
 from concoord._host.state.serializer import SNAPSHOT
+from concoord._values.kinds import LIBRARIES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -21,7 +21,7 @@ from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import rules
-from concoord._models import generics
+from concoord._values import generics
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -1,10 +1,16 @@
-"""Types for the fields of models, such as `HttpUrl`. Each has one plain value, named `root`."""
+"""The adapter for the types of fields, such as `HttpUrl`. Each has one plain value, `root`."""
 
 from __future__ import annotations
 
 import importlib
 import sys
 from typing import Any
+
+from concoord._values.adapter import (
+    Parts,
+    Values,
+)
+from concoord.standin import DATACLASS
 
 ROOT = "root"
 """The name that `RootModel` has for its value, too."""
@@ -42,7 +48,7 @@ def standard_class(module: str, name: str) -> type | None:
     return getattr(importlib.import_module(module), name) if _STANDARD.get(name) == module else None
 
 
-def plain_type(cls: type) -> type | None:
+def _plain_type(cls: type) -> type | None:
     """Return the type of the value in an instance, or `None` if this is another class."""
     if standard_module(cls) is not None:
         return str
@@ -50,14 +56,21 @@ def plain_type(cls: type) -> type | None:
     return next((_PLAIN[name] for name in names if name in _PLAIN), None)
 
 
-def root(value: Any) -> Any:
+def matches(cls: Any) -> bool:
+    """Return whether a class is such a type."""
+    return _plain_type(cls) is not None
+
+
+def take_apart(value: Any) -> Parts:
     """Return the plain value in an instance."""
     if hasattr(value, "get_secret_value"):
-        return value.get_secret_value()
-    return int(value) if isinstance(value, int) else str(value)
+        root = value.get_secret_value()
+    else:
+        root = int(value) if isinstance(value, int) else str(value)
+    return Parts(DATACLASS, False, [(ROOT, root)], [])
 
 
-def create(cls: type, plain: type, fields: dict[str, Any]) -> Any:
+def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create an instance, or return `None` if the fields are not those of one."""
-    fits = fields.keys() == {ROOT} and isinstance(fields[ROOT], plain)
+    fits = fields.keys() == {ROOT} and isinstance(fields[ROOT], _plain_type(cls) or ())
     return cls(fields[ROOT]) if fits else None

@@ -11,7 +11,7 @@ import itertools
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._models.core_schemas import Schema, all_in
+from concoord._values.core_schemas import Schema, all_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -1,22 +1,45 @@
-"""Takes instances of attrs classes apart, and creates them."""
+"""The adapter for attrs classes."""
 
 from __future__ import annotations
 
 import sys
 from typing import Any
 
-from concoord._host.fields import fields_of
-from concoord._models import BUILT, Attributes, Values
+from concoord._values.adapter import (
+    BUILT,
+    Attribute,
+    Attributes,
+    Default,
+    Fields,
+    Parts,
+    Values,
+    add_attribute,
+    undeclared,
+)
+from concoord.standin import DATACLASS
 
 CACHED_HASH = "_attrs_cached_hash"
 
 
-def is_attrs(cls: type) -> bool:
+def matches(cls: Any) -> bool:
     """Return whether attrs has defined the fields of a class."""
     return hasattr(cls, "__attrs_attrs__")
 
 
-def is_ordered(cls: Any) -> bool:
+def defaults(cls: Any) -> Fields:
+    """Return the fields with their defaults."""
+    return {field.name: _default(field) for field in cls.__attrs_attrs__}
+
+
+def attributes(cls: Any) -> list[Attribute]:
+    """Return the fields with their annotations."""
+    return [
+        Attribute(it.name, getattr(it, "alias", it.name), it.type or Any, it.default is None)
+        for it in cls.__attrs_attrs__
+    ]
+
+
+def _is_ordered(cls: Any) -> bool:
     """Return whether `<` orders instances as tuples of their compared fields."""
     code = getattr(cls.__lt__, "__code__", None)
     if code is None or code.co_filename != sys.modules["attr._make"].__file__:
@@ -27,14 +50,15 @@ def is_ordered(cls: Any) -> bool:
     return flags == sorted(flags, reverse=True) and not any(it.order_key for it in compared)
 
 
-def parts(value: Any) -> tuple[Attributes, Attributes]:
-    """Return the fields by which an instance compares, and the other fields."""
+def take_apart(value: Any) -> Parts:
+    """Return the fields by which an instance compares, and all other attributes."""
     compared: Attributes = []
     others: Attributes = []
     for field in type(value).__attrs_attrs__:
         if hasattr(value, field.name):
             (compared if field.eq else others).append((field.name, getattr(value, field.name)))
-    return compared, [*others, (BUILT, [])]
+    further = undeclared(value, {CACHED_HASH, BUILT, *dict(compared + others)})
+    return Parts(DATACLASS, _is_ordered(type(value)), compared, [*further, *others, (BUILT, [])])
 
 
 def slots(error: BaseException) -> Attributes:
@@ -50,18 +74,26 @@ def is_field(cls: type, name: str) -> bool:
     return any(field.name == name for field in getattr(cls, "__attrs_attrs__", ()))
 
 
-def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
-    """Create an instance, or return `None` if the class has other fields.
+def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
+    """Create an instance, or return `None` if the class has other fields."""
+    if issubclass(cls, BaseException):
+        return None
+    instance = _with_fields(cls, fields, others, is_argument=is_argument)
+    for name, value in others.items() if instance is not None else ():
+        add_attribute(instance, name, value)
+    return instance
 
-    Remove from `others` what the instance has got.
-    """
+
+def _with_fields(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
+    """Create it with its fields, and remove these from `others`."""
     declared = {field.name: field for field in cls.__attrs_attrs__}
     values = {**fields, **{name: others.pop(name) for name in declared if name in others}}
     if others.pop(BUILT, None) is None:
         return _from_input(cls, declared, values)
-    defaults = fields_of(cls) or {}
     missing = [name for name in declared if name not in values]
-    required = [name for name in missing if declared[name].init and defaults[name] is None]
+    required = [
+        name for name in missing if declared[name].init and _default(declared[name]) is None
+    ]
     unknown = [name for name in values if name not in declared]
     if required or unknown:
         if not is_argument:
@@ -74,7 +106,7 @@ def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> An
     for name, value in values.items():
         object.__setattr__(instance, name, value)
     for name in missing:
-        if (default := defaults[name]) is not None:
+        if (default := _default(declared[name])) is not None:
             object.__setattr__(instance, name, default(instance))
     if CACHED_HASH in getattr(getattr(cls.__hash__, "__code__", None), "co_names", ()):
         object.__setattr__(instance, CACHED_HASH, None)
@@ -102,3 +134,21 @@ def _from_input(cls: Any, declared: Values, values: Values) -> Any:
     instance = object.__new__(cls)
     vars(cls).get("__attrs_init__", cls.__init__)(instance, **arguments)
     return instance
+
+
+def _default(field: Any) -> Default | None:
+    attr, default = sys.modules["attr"], field.default
+    if default is attr.NOTHING:
+        return None
+
+    def compute(instance: Any) -> Any:
+        value = default
+        if isinstance(default, attr.Factory):
+            value = default.factory(instance) if default.takes_self else default.factory()
+        # An `attrs.Converter` wraps a function that may need the instance and the field.
+        converter = field.converter
+        wanted = {"takes_self": instance, "takes_field": field}
+        extra = [each for flag, each in wanted.items() if getattr(converter, flag, False)]
+        return getattr(converter, "converter", converter)(value, *extra) if converter else value
+
+    return compute

@@ -1,4 +1,4 @@
-"""Takes pydantic models apart, and creates them."""
+"""The adapter for the models of pydantic 2."""
 
 from __future__ import annotations
 
@@ -6,13 +6,41 @@ import functools
 import sys
 from typing import Any
 
-from concoord._models import BUILT, Attributes, Values, checks, generics
-from concoord._models.effort import Budget, Effort, call_budget, refuse_huge_numbers
+from concoord._values import checks, generics
+from concoord._values.adapter import (
+    BUILT,
+    Default,
+    Fields,
+    Parts,
+    Values,
+)
+from concoord._values.effort import Budget, Effort, call_budget, refuse_huge_numbers
+from concoord.standin import DATACLASS
 
 _MISSING = object()
 
 
-def parts(model: Any) -> tuple[Attributes, Attributes]:
+def matches(cls: Any) -> bool:
+    """Return whether a class is a model of pydantic 2."""
+    base = getattr(sys.modules.get("pydantic.main"), "BaseModel", None)
+    return base in cls.__mro__ and hasattr(base, "model_dump")
+
+
+def defaults(cls: Any) -> Fields:
+    """Return the fields with their defaults."""
+    return {name: default_of(field) for name, field in cls.model_fields.items()}
+
+
+def default_of(field: Any) -> Default | None:
+    """Return the default of a `pydantic.Field`."""
+    if field.is_required():
+        return None
+    if getattr(field, "default_factory_takes_validated_data", False):
+        return lambda instance: field.default_factory(dict(getattr(instance, "__dict__", {})))
+    return lambda _: field.get_default(call_default_factory=True)
+
+
+def take_apart(model: Any) -> Parts:
     """Return the fields and extras of a model, and what else makes up the instance."""
     cls: Any = type(model)
     fields = [*_fields(model).items(), *(model.__pydantic_extra__ or {}).items()]
@@ -20,10 +48,11 @@ def parts(model: Any) -> tuple[Attributes, Attributes]:
     if (arguments := generics.describe(cls)) is not None:
         others.append((generics.ARGUMENTS, arguments))
     given = model.__pydantic_fields_set__
-    return fields, [*others, (BUILT, [name for name, _ in fields if name not in given])]
+    others.append((BUILT, [name for name, _ in fields if name not in given]))
+    return Parts(DATACLASS, False, fields, others)
 
 
-def create(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
+def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create a model, or return `None` if the class has other fields."""
     if BUILT not in others:
         return _from_input(cls, fields, is_argument=is_argument)

@@ -14,7 +14,7 @@ from concoord import _traceback
 from concoord._concoord import encode
 
 if TYPE_CHECKING:
-    from concoord._models import Attributes, Values
+    from concoord._values.adapter import Attributes, Values
 
 NAME = "pydantic_core._pydantic_core", "ValidationError"
 

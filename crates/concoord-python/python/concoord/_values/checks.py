@@ -16,12 +16,12 @@ import operator
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._models import generics
-from concoord._models.core_schemas import CHILDREN, Schema, all_in, map_under
-from concoord._models.effort import Effort, call_budget
+from concoord._values import generics
+from concoord._values.core_schemas import CHILDREN, Schema, all_in, map_under
+from concoord._values.effort import Effort, call_budget
 
 if TYPE_CHECKING:
-    from concoord._models import Values
+    from concoord._values.adapter import Values
 
 _ONLY_FOR_INPUT = frozenset({"validation_alias", "on_error", "now_op", "serialization", "metadata"})
 """`now_op` is among them, since a date does not stay in the future."""

@@ -1,0 +1,5 @@
+"""Describes the classes of users' values: their fields, how to take them apart, how to build them.
+
+Each kind of class has one module, its adapter. `adapter.py` is their interface, and `kinds.py`
+finds the one for a class. They use pydantic or attrs only if the program has imported it.
+"""

@@ -1,0 +1,78 @@
+"""The adapter for dataclasses, also those of pydantic."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+from typing import Any
+
+from concoord._values.adapter import (
+    Attribute,
+    Default,
+    Fields,
+    Parts,
+    Values,
+    add_attribute,
+    constant,
+    undeclared,
+)
+from concoord._values.pydantic_models import default_of
+from concoord.standin import DATACLASS
+
+
+def matches(cls: Any) -> bool:
+    """Return whether a class is a dataclass."""
+    return dataclasses.is_dataclass(cls)
+
+
+def defaults(cls: Any) -> Fields:
+    """Return the fields with their defaults."""
+    # In a dataclass of pydantic, the default may be a `pydantic.Field`.
+    checked = getattr(cls, "__pydantic_fields__", {})
+    return {
+        it.name: default_of(checked[it.name]) if it.name in checked else _default(it)
+        for it in dataclasses.fields(cls)
+    }
+
+
+def attributes(cls: Any) -> list[Attribute]:
+    """Return the fields with their annotations."""
+    return [
+        Attribute(it.name, it.name, it.type, it.default is None) for it in dataclasses.fields(cls)
+    ]
+
+
+def take_apart(value: Any) -> Parts:
+    """Return the fields by which an instance compares, and all other attributes."""
+    fields = {field.name: field for field in dataclasses.fields(value)}
+    # A field may not be set yet.
+    present = {name: getattr(value, name) for name in fields if hasattr(value, name)}
+    compared = [(name, each) for name, each in present.items() if fields[name].compare]
+    others = [(name, each) for name, each in present.items() if not fields[name].compare]
+    is_ordered = inspect.getattr_static(type(value), "__dataclass_params__").order
+    return Parts(DATACLASS, is_ordered, compared, others + undeclared(value, fields))
+
+
+def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
+    """Create an instance, or return `None` if the class lacks a field."""
+    own = {field.name for field in dataclasses.fields(cls)}
+    if not fields.keys() <= own:
+        return None
+    try:
+        instance = object.__new__(cls)
+    except TypeError:  # an abstract class, or one with a base written in C
+        return None
+    for name, value in {**fields, **others}.items():
+        if name in own:
+            # The `__setattr__` of a frozen class raises an error.
+            object.__setattr__(instance, name, value)
+        else:
+            add_attribute(instance, name, value)
+    return instance
+
+
+def _default(field: dataclasses.Field[Any]) -> Default | None:
+    factory = field.default_factory
+    if factory is not dataclasses.MISSING:
+        return lambda _: factory()
+    return None if field.default is dataclasses.MISSING else constant(field.default)

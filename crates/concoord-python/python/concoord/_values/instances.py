@@ -1,0 +1,177 @@
+"""Sends instances of the classes of users.
+
+An instance is encoded as the name of its class and the values of its attributes. The receiver looks
+for the class among the modules that it has imported: a name from the network never imports
+anything. A worker looks only among the modules that its hosted modules have imported. The instance
+is created without `__init__`, `__reduce__` or `__setstate__`. A program that lacks the class gets a
+stand-in (`standin.py`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import datetime
+import decimal
+import inspect
+import sys
+import uuid
+from typing import TYPE_CHECKING, Any, cast
+
+from concoord._block import Placeholder
+from concoord._host import rules
+from concoord._interface import main_module, module_name
+from concoord._values import (
+    attrs_classes,
+    enums,
+    field_types,
+    generics,
+    named_tuples,
+    pydantic_models,
+)
+from concoord._values.adapter import (
+    PLAIN,
+    Adapter,
+    Attributes,
+    Values,
+)
+from concoord._values.kinds import adapter_of
+from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterator
+
+_VALIDATING: list[Adapter] = [pydantic_models, attrs_classes, field_types]
+"""These run validators. Release 2.0 lacks them."""
+
+_WITH_OWN_KIND: dict[int, Adapter] = {ENUM: enums, VALUE_ENUM: enums, NAMED_TUPLE: named_tuples}
+
+_EXACT = frozenset({
+    *PLAIN, type(None), bool, complex, bytearray, memoryview, datetime.datetime, datetime.date,
+    datetime.time, datetime.timedelta, decimal.Decimal, uuid.UUID, Record, Row,
+})  # fmt: skip
+"""The classes whose own instances have an encoding, unlike those of their subclasses."""
+
+_modules: Container[str] | None = None
+
+_misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")
+
+
+@contextlib.contextmanager
+def misfits() -> Iterator[list[Record | Row]]:
+    """Collect the stand-ins that a block creates although their class is imported."""
+    before = _misfits.set([])
+    try:
+        yield _misfits.get()
+    finally:
+        _misfits.reset(before)
+
+
+def find_only_in(modules: Container[str]) -> None:
+    """From now on, look for classes in these modules only."""
+    global _modules
+    _modules = modules
+
+
+def can_encode(cls: type) -> bool:
+    """Return whether instances of exactly this class have an encoding, if their parts have one."""
+    return cls in _EXACT or issubclass(cls, BaseException) or adapter_of(cls) is not None
+
+
+def can_encode_subclass(cls: type) -> bool:
+    """Return whether this class has an encoding, or any imported class that counts as one."""
+    subclasses: list[type] = type.__subclasses__(cls)
+    is_base = any(issubclass(each, cls) for each in _EXACT)
+    return is_base or can_encode(cls) or any(map(can_encode_subclass, subclasses))
+
+
+def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attributes] | None:
+    """Return the parts of a dataclass, model, named tuple or enum member, and otherwise `None`.
+
+    The parts are: kind, hashable, ordered, module, class name, compared attributes, other
+    attributes.
+    """
+    cls = type(value)
+    if cls is Placeholder:
+        value._refuse()  # noqa: SLF001 - of this package
+    if cls is Record:
+        _, (origin, fields, others) = value.__reduce__()
+        return (*cast("Origin", origin), list(fields.items()), list(others.items()))
+    if cls is Row:
+        return (*cast("Origin", value.__concoord_origin__), list(value._asdict().items()), [])
+    if (adapter := _usable_adapter(cls)) is None:
+        return None
+    kind, is_ordered, compared, others = adapter.take_apart(value)
+    named = generics.origin(cls) if adapter in _VALIDATING else cls
+    name = field_types.standard_module(cls) or module_name(named), named.__qualname__
+    return kind, kind != DATACLASS or cls.__hash__ is not None, is_ordered, *name, compared, others
+
+
+def deserialize(
+    kind: int,
+    hashable: bool,
+    ordered: bool,
+    module: str,
+    name: str,
+    fields: Attributes,
+    others: Attributes,
+    is_argument: bool = False,
+) -> Any:
+    """Create an instance of the class, or a stand-in if the class is missing or has changed."""
+    cls = field_types.standard_class(module, name) or find(module, name)
+    values = dict(fields), dict(others)
+    instance = None if cls is None else _build(cls, kind, *values, is_argument=is_argument)
+    if instance is not None:
+        return instance
+    origin = Origin(kind, hashable, ordered, module, name)
+    named = dict(fields)
+    stand_in = Row(origin, named) if kind == NAMED_TUPLE else Record(origin, named, dict(others))
+    if cls is not None:
+        _misfits.get([]).append(stand_in)
+    return stand_in
+
+
+def find(module: str, name: str) -> type | None:
+    """Return an imported class by its name, without running any code."""
+    if _modules is not None and module not in _modules:
+        return None
+    found: Any = sys.modules.get("__main__" if module == main_module() else module)
+    for part in name.split("."):
+        # Not `getattr`: a module's `__getattr__` may import other modules.
+        found = getattr(found, "__dict__", {}).get(part)
+        if not issubclass(type(found), type):
+            return None
+    # Only under its own name, not the name of another module that imported it.
+    is_original = (module_name(found), found.__qualname__) == (module, name)
+    return found if is_original else None
+
+
+def _usable_adapter(cls: type) -> Adapter | None:
+    adapter = adapter_of(cls)
+    return adapter if rules.current.knows_models or adapter not in _VALIDATING else None
+
+
+def _build(cls: type, kind: int, fields: Values, others: Values, *, is_argument: bool) -> Any:
+    """Create an instance. Return `None` if the class has another kind or other fields."""
+    adapter = _usable_adapter(cls)
+    own_kind = adapter if adapter in _WITH_OWN_KIND.values() else None
+    if adapter is None or own_kind is not _WITH_OWN_KIND.get(kind):
+        return None
+    if adapter not in _VALIDATING:
+        return adapter.build(cls, fields, others, is_argument=is_argument)
+    if inspect.isabstract(cls):
+        return None
+    try:
+        if adapter is pydantic_models and generics.ARGUMENTS in others:
+            cls = generics.apply(cls, others[generics.ARGUMENTS], _find_argument)
+        return adapter.build(cls, fields, others, is_argument=is_argument)
+    except Exception as error:
+        if is_argument or isinstance(error, (ValueError, TypeError, MemoryError)):
+            raise
+        # A validator may raise anything. For a `ValueError`, a client gets an `Unreadable`.
+        raise ValueError(repr(error)) from error
+
+
+def _find_argument(module: str, name: str) -> type | None:
+    found = find(module, name)
+    return found if found is not None and can_encode(found) else None
