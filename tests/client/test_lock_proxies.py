@@ -392,6 +392,16 @@ def test_on_lost_is_called_when_the_session_is_lost(cluster: Cluster) -> None:
     lock.close()
 
 
+def test_on_lost_of_an_asyncio_proxy_is_called_too(cluster: Cluster) -> None:
+    cluster.start(COUNTER, 1, "--session-timeout", "2")
+    was_called = threading.Event()
+    lock = aio.Lock(cluster.bootstrap, name="deploy", timeout=20, on_lost=was_called.set)
+    asyncio.run(lock.acquire())
+    cluster.kill(0)
+    assert was_called.wait(20)
+    assert lock.lost
+
+
 def test_ctrl_c_removes_the_call_from_the_wait_queue(shared: Cluster) -> None:
     first = Lock(shared.bootstrap, name="deploy")
     second = Lock(shared.bootstrap, name="deploy")

@@ -7,34 +7,18 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from concoord._argument_types import check_callable, check_type, wrong_type
+from concoord._argument_types import check_callable, wrong_type
 from concoord._block import open_block, outside_of_block, refuse_in_block
+from concoord._client.base_holder import HOLDER_SLOTS, BaseHolder
+from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.loop_calls import call, callers, task_caller
-from concoord._client.ownership import (
-    Ownership,
-    closed_client,
-    earlier_token,
-    has_to_release,
-    held_token,
-)
-from concoord._client.proxy import (
-    DESCRIBE,
-    SESSION_ENDED,
-    WATCH,
-    check_arguments,
-    check_token,
-    described,
-    parties,
-)
-from concoord._client.session import Session, connection_arguments, lending_client
-from concoord._client.subscriptable import Subscriptable
+from concoord._client.proxy import SESSION_ENDED, WATCH, parties
 from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
 from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
     LockLost,
-    NoSuchMethodError,
     SessionExpiredError,
     WatchLostError,
 )
@@ -46,6 +30,7 @@ if TYPE_CHECKING:
 
     from concoord._client.builtin_objects import Roles
     from concoord._client.proxy import Party
+    from concoord._client.session import Session
 
 
 class Watch:
@@ -104,12 +89,10 @@ async def _changes(
             await call(client, WATCH, (False,), {}, watcher)
 
 
-class Proxy(Subscriptable):
+class Proxy(BaseProxy):
     """A proxy of a replicated object. `await` each of its methods."""
 
-    __slots__ = ("__weakref__", "_client", "_ownership", "_starting_watch")
-
-    _class: ClassVar[str] = ""
+    __slots__ = ("_starting_watch",)
 
     def __init__(
         self,
@@ -126,25 +109,21 @@ class Proxy(Subscriptable):
         first call creates the object with them if it does not exist. If it exists with another
         limit, the call raises `LimitError`.
         """
-        check_type("name", name, str, "a str")
-        check_arguments(type(self), arguments)
-        if session is None:
-            self._client = Client.lazy(*connection_arguments(bootstrap, timeout), type(self), name)
-            self._ownership = Ownership.OWNED
-        else:
-            self._borrow_session(lending_client(session).object(type(self), name))
-        if arguments:
-            self._client = self._client.created_with(arguments)
+        self._open_client(bootstrap, timeout, name, session, arguments)
+
+    def _use(self, client: Client) -> None:
+        self._client = client
         # The latest watch, unless it is known to have begun.
         self._starting_watch: asyncio.Task[int] | None = None
 
-    def _borrow_session(self, client: Client) -> None:
-        self._client = client
-        self._ownership = Ownership.of_borrower()
+    async def _reply(self, sent: Any) -> Any:
+        return await sent
 
-    async def _return_session(self) -> None:
-        """Close a borrower. Subclasses also give up what it holds."""
-        self._client = closed_client(type(self), self._client)
+    def _send(self, client: Client, method: str, *args: Any) -> Any:
+        return call(client, method, args, {})
+
+    async def _close_client(self) -> None:
+        await asyncio.get_running_loop().run_in_executor(None, self._client.close)
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         # Join at once, so that a call without `await` is not lost.
@@ -186,10 +165,7 @@ class Proxy(Subscriptable):
                 )
                 raise TypeError(message)
             token = holder.token
-        proxy = type(self).__new__(type(self))
-        proxy._borrow_session(self._client.guarded(holder._client, token))  # noqa: SLF001 - of this module
-        proxy._starting_watch = None  # noqa: SLF001 - as above
-        return proxy
+        return self._guarded_copy(holder._client, token)
 
     def watch(self) -> Watch:
         """Return the changes of the object from now on, in order, for `async for`.
@@ -207,38 +183,22 @@ class Proxy(Subscriptable):
         return watch
 
     @property
-    def session(self) -> Session:
-        """The session of this proxy. Other proxies may share it."""
-        return Session._of(self._client)  # noqa: SLF001 - of this module
-
-    @property
     def state(self) -> str:
         """The state of the session, as in `Session.state`."""
         return self.session.state
 
     async def text(self) -> str:
         """Call `str()` on the replicated object, and return the result."""
-        try:
-            text: str = await call(self._client, "__str__", (), {})
-        except NoSuchMethodError:
-            text = await call(self._client, "__repr__", (), {})
+        text: str = await self._remote_text()
         return text
 
     async def holders(self) -> list[Party]:
         """Return the holders of the object, in the order in which they acquired it."""
-        try:
-            return parties(await call(self._client, DESCRIBE, (True,), {}))
-        except LookupError:
-            # The object does not exist yet.
-            return []
+        return parties(await self._described_holders())
 
     async def close(self) -> None:
         """Close the proxy, as `concoord.Proxy.close` does. A borrowed session stays open."""
-        if self._ownership is Ownership.BORROWED:
-            self._ownership = Ownership.RETURNED
-            await self._return_session()
-        elif self._ownership is Ownership.OWNED:
-            await asyncio.get_running_loop().run_in_executor(None, self._client.close)
+        await self._close_proxy()
 
     async def __aenter__(self) -> Self:
         """Return the proxy. The end of the `async with` block closes it."""
@@ -259,50 +219,23 @@ class Proxy(Subscriptable):
     __enter__: None
     __len__: None
 
-    def __repr__(self) -> str:
-        """Return the class, the name of the object and the replicas."""
-        return described(self, self._client)
 
-
-class Holder(Proxy):
+class Holder(BaseHolder, Proxy):
     """A proxy of an object that tasks acquire and release.
 
     If a task loses its lock, it gets `LockLost` at its next call and at the end of its `async with`
     block. If a condition's `wait` is cancelled, the task no longer holds the lock.
     """
 
-    __slots__ = ("_borrowed", "_earlier_token")
+    __slots__ = HOLDER_SLOTS
 
     _roles: ClassVar[Roles]
 
-    def _borrow_session(self, client: Client) -> None:
-        super()._borrow_session(client)
-        # Without a running event loop, there is no task that holds anything.
-        self._earlier_token = 0
-        with contextlib.suppress(RuntimeError):
-            self._earlier_token = earlier_token(self._own)
+    def _of_caller(self, client: Client) -> Client:
+        return client.called_by(task_caller())
 
-    async def _return_session(self) -> None:
-        if open_block() and held_token(self._own) > self._earlier_token:
-            self._ownership = Ownership.BORROWED
-            refuse_in_block("close() of a held lock")
-        own, self._borrowed = self._own, self._client
-        del self._client
-        # The cluster also applies a release that gets no reply in time.
-        with contextlib.suppress(ConcoordError):
-            while held_token(own) > self._earlier_token:
-                await call(self._borrowed, own.release_method(), (), {})
-
-    if not TYPE_CHECKING:  # type checkers would accept any attribute
-
-        def __getattr__(self, name: str) -> Any:
-            """Return the client of a closed borrower. It is open for tasks that must release."""
-            if name != "_client":
-                return object.__getattribute__(self, name)
-            with contextlib.suppress(RuntimeError):
-                if has_to_release(self._borrowed.called_by(task_caller())):
-                    return self._borrowed
-            return closed_client(type(self), self._borrowed)
+    async def _release_held(self, client: Client) -> None:
+        await call(client, self._of_caller(client).release_method(), (), {})
 
     async def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         result = await call(self._client, method, args, kwargs)
@@ -310,23 +243,8 @@ class Holder(Proxy):
             return _is_acquired(result)
         if token_method := self._roles.token_methods.get(method):
             # The lock has a new token. Fetch it now: the property `token` can't await a call.
-            self._own.know_token(await call(self._client, token_method, (), {}))
+            self._of_caller(self._client).know_token(await call(self._client, token_method, (), {}))
         return result
-
-    @property
-    def _own(self) -> Client:
-        """The client, with the running task as its caller."""
-        return self._client.called_by(task_caller())
-
-    @property
-    def token(self) -> int:
-        """The fencing token of this task's latest acquisition."""
-        return self._own.token()
-
-    @property
-    def lost(self) -> bool:
-        """Whether the lock is lost, or may be: no reply came for the session timeout."""
-        return self._client.lost
 
     async def __aenter__(self) -> int:  # type: ignore[override]
         """Acquire. Return the fencing token."""
@@ -339,7 +257,7 @@ class Holder(Proxy):
     async def __aexit__(self, kind: object = None, *_: object) -> None:
         """Release the lock. Raise `LockLost` if it was lost during the block."""
         try:
-            await call(self._client, self._own.release_method(), (), {})
+            await self._release_held(self._client)
         except LockLost as lost:
             # If the task itself caused the loss, the exception that ends the block is more useful.
             if kind is None or not lost.is_own:

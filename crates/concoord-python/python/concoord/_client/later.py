@@ -97,7 +97,7 @@ class FutureProxy(Proxy):
         super()._use(client)
         self._unfinished: set[Future[Any]] = set()
 
-    def _return_session(self) -> None:
+    async def _return_session(self) -> None:
         # Keep the futures: those of calls that were not sent must get `ClosedError`.
         self._client = closed_client(type(self), self._client)
 

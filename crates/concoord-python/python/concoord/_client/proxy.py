@@ -3,27 +3,25 @@
 from __future__ import annotations
 
 import contextlib
-import inspect
 import itertools
 import math
 import sys
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, SupportsIndex, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from concoord._argument_types import check_type
 from concoord._block import outside_of_block
+from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.batch import Batch
+from concoord._client.blocking import finish
 from concoord._client.example_proxies import with_truth
-from concoord._client.ownership import Ownership, closed_client
-from concoord._client.session import Session, connection_arguments, lending_client
+from concoord._client.session import Session, connection_arguments
 from concoord._client.source import Style, class_name, class_source
-from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import Client
 from concoord._duration import Duration
-from concoord._interface import CREATE, INIT, interface_of, parse_interface
+from concoord._interface import CREATE, interface_of, parse_interface
 from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
-    NoSuchMethodError,
     SessionExpiredError,
     WatchLostError,
 )
@@ -36,7 +34,6 @@ if TYPE_CHECKING:
     from concoord._interface import Interface
 
 WATCH = "__concoordwatch__"
-DESCRIBE = "__concoorddescribe__"
 SESSION_ENDED = "the session ended, so changes were missed: read the object and watch it again"
 _WATCHERS = itertools.count(1)
 """Caller numbers of watches. Each watch has its own, so that it is independent of the others."""
@@ -64,7 +61,7 @@ class Party(NamedTuple):
     """
 
 
-class Proxy(Subscriptable):
+class Proxy(BaseProxy):
     """A proxy of a replicated object. Its methods are called on the replicas.
 
     Threads may share a proxy. A forked process gets its own connection and session at its first
@@ -72,9 +69,7 @@ class Proxy(Subscriptable):
     `str()` on the object.
     """
 
-    __slots__ = ("__weakref__", "_call", "_client", "_ownership")
-
-    _class: ClassVar[str] = ""
+    __slots__ = ("_call",)
 
     def __init__(
         self,
@@ -102,44 +97,26 @@ class Proxy(Subscriptable):
         value=2)`. They create the object if it does not exist. If it exists with another limit,
         this raises `LimitError`.
         """
-        check_type("name", name, str, "a str")
-        check_arguments(type(self), arguments)
-        if session is None:
-            self._own_session(self._new_client(*connection_arguments(bootstrap, timeout), name))
-        elif bootstrap:
-            message = "give either bootstrap or session: a session is already connected"
-            raise ValueError(message)
-        else:
-            self._borrow_session(lending_client(session).object(type(self), name))
+        if bootstrap and session is not None:
+            raise ValueError("give either bootstrap or session: a session is already connected")
+        self._open_client(bootstrap, timeout, name, session, arguments)
         if arguments:
-            self._use(self._client.created_with(arguments))
             # Create the object now, so that another limit raises `LimitError` here.
             self._client.call(CREATE, **arguments)
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
         return Client(bootstrap, timeout, type(self), name)
 
-    def _own_session(self, client: Client) -> None:
-        self._ownership = Ownership.OWNED
-        self._use(client)
+    async def _reply(self, sent: Any) -> Any:
+        return sent
 
-    def _borrow_session(self, client: Client) -> None:
-        self._ownership = Ownership.of_borrower()
-        self._use(client)
-
-    def _return_session(self) -> None:
-        """Close a borrower. Subclasses also give up what it holds."""
-        self._use(closed_client(type(self), self._client))
+    def _send(self, client: Client, method: str, *args: Any) -> Any:
+        return client.call(method, *args)
 
     def _use(self, client: Client) -> None:
         self._client = client
         # Bound once, so that a method calls Rust directly.
         self._call = client.call
-
-    @property
-    def session(self) -> Session:
-        """The session of this proxy. Other proxies may share it."""
-        return Session._of(self._client)  # noqa: SLF001
 
     def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy of the same object whose calls run only while `holder` stays held.
@@ -161,9 +138,7 @@ class Proxy(Subscriptable):
                 "another object needs its fencing token as the second argument"
             ) + (", but the token is None" if token is None else "")
             raise TypeError(message)
-        guarded = type(self).__new__(type(self))
-        guarded._borrow_session(self._client.guarded(*guard))  # noqa: SLF001
-        return guarded
+        return self._guarded_copy(*guard)
 
     def _client_and_token(self) -> tuple[Client, int] | None:
         """Return the client and this thread's fencing token; `None` if this is not a lock."""
@@ -199,11 +174,7 @@ class Proxy(Subscriptable):
 
         If the object's class has its own method `text`, use `concoord.text(proxy)` instead.
         """
-        try:
-            text: str = self._client.call("__str__")
-        except NoSuchMethodError:
-            # Python's `str` also falls back to `__repr__`.
-            text = self._client.call("__repr__")
+        text: str = finish(self._remote_text())
         return text
 
     def holders(self) -> list[Party]:
@@ -211,11 +182,7 @@ class Proxy(Subscriptable):
 
         If the object's class has its own method `holders`, use `concoord.holders(proxy)` instead.
         """
-        try:
-            return parties(self._client.call(DESCRIBE, True))
-        except LookupError:
-            # The object does not exist yet.
-            return []
+        return parties(finish(self._described_holders()))
 
     def close(self) -> None:
         """Close the proxy. Its later calls raise `ClosedError`.
@@ -228,11 +195,7 @@ class Proxy(Subscriptable):
 
         If the object's class has its own method `close`, use `concoord.close(proxy)` instead.
         """
-        if self._ownership is Ownership.BORROWED:
-            self._ownership = Ownership.RETURNED
-            self._return_session()
-        elif self._ownership is Ownership.OWNED:
-            self._client.close()
+        finish(self._close_proxy())
 
     def __enter__(self) -> Self:
         """Return the proxy. The end of the `with` block closes it."""
@@ -241,10 +204,6 @@ class Proxy(Subscriptable):
     def __exit__(self, *_: object) -> None:
         """Close the proxy."""
         Proxy.close(self)
-
-    def __repr__(self) -> str:
-        """Return the class, the name of the object and the replicas."""
-        return described(self, self._client)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the proxy without its connection. The copy connects for itself."""
@@ -260,16 +219,6 @@ def _copied(cls: type[Proxy], arguments: tuple[Any, ...], guard: Any, creation: 
     return proxy
 
 
-def check_arguments(proxy: type, arguments: dict[str, Any]) -> None:
-    """Raise `TypeError` if objects of the class can't be created with these arguments."""
-    if arguments:
-        init = getattr(proxy, INIT, None)
-        if init is None:
-            message = f"{proxy.__name__} takes no arguments"
-            raise TypeError(message)
-        inspect.signature(init).bind(None, **arguments)
-
-
 def check_class(cls: object) -> None:
     """Raise `TypeError` unless the argument of `proxy_for` is a class."""
     if not isinstance(cls, type):
@@ -277,21 +226,9 @@ def check_class(cls: object) -> None:
         raise TypeError(message)
 
 
-def check_token(token: object) -> None:
-    """Raise `TypeError` unless the argument of `guarded_by` is an int or `None`."""
-    check_type("token", token, SupportsIndex | None, "a fencing token, which is an int")
-
-
-def parties(description: dict[str, Any]) -> list[Party]:
-    """Extract the holders from the description of an object."""
-    holders = description["holders"]
+def parties(holders: list[dict[str, Any]]) -> list[Party]:
+    """Convert the holders in the description of an object."""
     return [Party(**{**it, "since": it["since"] or math.nan}) for it in holders]
-
-
-def described(proxy: object, client: Client) -> str:
-    """Return the `repr` of a proxy: class, name and replicas."""
-    name = f" {client.name!r}" if client.name else ""
-    return f"<{type(proxy).__name__}{name} at {client.bootstrap}>"
 
 
 def _changes(client: Client) -> Iterator[Any]:

@@ -7,7 +7,6 @@ The type arguments are the results: values for threads, and coroutines for async
 
 from __future__ import annotations
 
-import inspect
 import math
 import time
 from typing import Any, Generic, Literal, TypeVar, cast
@@ -30,6 +29,7 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     """The methods of a queue that only pass a call on."""
 
     _call: Any
+    _reply: Any
 
     def find(
         self,
@@ -82,8 +82,7 @@ class BaseHandle(Generic[Changed]):
 
     async def _outcome(self, method: str = "outcome", *args: Any) -> Any:
         """Return the state, the result and the last error. For a thread, this never suspends."""
-        reply = self._call(method, *args)
-        return await reply if inspect.isawaitable(reply) else reply
+        return await self._jobs._reply(self._call(method, *args))  # noqa: SLF001 - of this package
 
     async def _result(self, timeout: Duration | None) -> Any:
         timeout = math.inf if timeout is None else to_seconds("timeout", timeout)

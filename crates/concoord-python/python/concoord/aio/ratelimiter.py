@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import functools
-import time
 from typing import TYPE_CHECKING
 
+from concoord._client import rate_limits
 from concoord._client.aio import Proxy
 from concoord._duration import Duration, optional_seconds
 from concoord.object.ratelimiter import check_limit
-from concoord.proxy.ratelimiter import FRESH_SECONDS, is_stale, upgrade_advice
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -24,7 +22,7 @@ class RateLimiter(Proxy):
 
     __slots__ = ("_limit",)
 
-    _class = "concoord.object.ratelimiter.RateLimiter"
+    _class = rate_limits.CLASS
 
     def __init__(
         self,
@@ -51,32 +49,20 @@ class RateLimiter(Proxy):
         timeout: Duration | None = None,
     ) -> float:
         """Wait until the limit of `key` allows `cost` units. Return the time of the grant."""
-        request = functools.partial(self._call, "acquire", key, cost=cost, **self._limit)
-        seconds = optional_seconds("timeout", timeout)
-        start = time.monotonic()
-        granted: float = await request(timeout=seconds)
-        waited = time.monotonic() - start
-        if waited > FRESH_SECONDS and is_stale(
-            await self._call("now") - granted, cost, self._limit
-        ):
-            granted = await request(timeout=seconds and max(0, seconds - waited))
-        return granted
+        return await rate_limits.acquire(self, key, cost, timeout)
 
     async def refund(self, key: str | int = "", *, cost: int = 1) -> None:
         """Give back `cost` units that `key` has acquired and not needed. `cost` may be 0."""
-        with upgrade_advice(self._client):
-            await self._call("refund", key, cost=cost, **self._limit)
+        await rate_limits.call_newer(self, "refund", key, cost=cost, **self._limit)
 
     async def remaining(self, key: str | int = "") -> int:
         """Return how many units `key` can get without waiting. It is 0 while callers wait."""
-        with upgrade_advice(self._client):
-            units: int = await self._call("remaining", key, **self._limit)
+        units: int = await rate_limits.call_newer(self, "remaining", key, **self._limit)
         return units
 
     async def reset(self, key: str | int = "") -> None:
         """Forget the units that `key` has used, so that its whole burst is available."""
-        with upgrade_advice(self._client):
-            await self._call("reset", key)
+        await rate_limits.call_newer(self, "reset", key)
 
     def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy with the same limit, as `Proxy.guarded_by` does."""

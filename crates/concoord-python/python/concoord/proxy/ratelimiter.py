@@ -2,48 +2,23 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import time
 from typing import TYPE_CHECKING, Any
 
+from concoord._client import rate_limits
+from concoord._client.blocking import finish
 from concoord._client.proxy import Proxy
-from concoord._client.upgrade_advice import outdated_class
 from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord._duration import Duration, optional_seconds
-from concoord.exception import NoSuchMethodError
 from concoord.object.ratelimiter import check_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from typing_extensions import Self
 
     from concoord._client.session import Session
 
 __all__ = ["RateLimiter"]
-
-FRESH_SECONDS = 0.2
-"""A caller always uses a grant that is younger than this."""
-
-
-def is_stale(age: float, cost: int, limit: dict[str, float]) -> bool:
-    """Return whether a grant is so old that its caller must ask for another one.
-
-    After a pause of the client or its network, the grants of all its waiters arrive at once. A
-    caller asks again only once, so that it also proceeds over a slow network.
-    """
-    return age > max(FRESH_SECONDS, cost * limit["per"] / limit["rate"])
-
-
-@contextlib.contextmanager
-def upgrade_advice(client: Client) -> Iterator[None]:
-    """Explain why the cluster lacks a method: it stores the class of an earlier release."""
-    try:
-        yield
-    except NoSuchMethodError as error:
-        raise outdated_class(client, RateLimiter._class, error) from None  # noqa: SLF001 - of this module
 
 
 class RateLimiter(Proxy):
@@ -58,7 +33,7 @@ class RateLimiter(Proxy):
 
     __slots__ = ("_limit",)
 
-    _class = "concoord.object.ratelimiter.RateLimiter"
+    _class = rate_limits.CLASS
 
     def __init__(
         self,
@@ -97,36 +72,23 @@ class RateLimiter(Proxy):
         since 1970. Raise `RateLimitedError` after `timeout` seconds, or at once if the wait would
         be longer. `cost` may not exceed `burst`.
         """
-        request = functools.partial(self._call, "acquire", key, cost=cost, **self._limit)
-        seconds = optional_seconds("timeout", timeout)
-        start = time.monotonic()
-        granted: float = request(timeout=seconds)
-        waited = time.monotonic() - start
-        # In a batch, a call has no result yet.
-        if granted and waited > FRESH_SECONDS:
-            age = self._call("now") - granted
-            if is_stale(age, cost, self._limit):
-                granted = request(timeout=seconds and max(0, seconds - waited))
-        return granted
+        return finish(rate_limits.acquire(self, key, cost, timeout))
 
     def refund(self, key: str | int = "", *, cost: int = 1) -> None:
         """Give back `cost` units that `key` has acquired and not needed. `cost` may be 0.
 
         Waiting callers get the units at once. A key never has more than `burst` units.
         """
-        with upgrade_advice(self._client):
-            self._call("refund", key, cost=cost, **self._limit)
+        finish(rate_limits.call_newer(self, "refund", key, cost=cost, **self._limit))
 
     def remaining(self, key: str | int = "") -> int:
         """Return how many units `key` can get without waiting. It is 0 while callers wait."""
-        with upgrade_advice(self._client):
-            units: int = self._call("remaining", key, **self._limit)
+        units: int = finish(rate_limits.call_newer(self, "remaining", key, **self._limit))
         return units
 
     def reset(self, key: str | int = "") -> None:
         """Forget the units that `key` has used, so that its whole burst is available."""
-        with upgrade_advice(self._client):
-            self._call("reset", key)
+        finish(rate_limits.call_newer(self, "reset", key))
 
     def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy with the same limit, as `Proxy.guarded_by` does."""

@@ -142,8 +142,8 @@ class Schedule(BaseSchedule[None], Proxy):
         rule = self.rule()
         return None if rule is None else rule.next_due
 
-    def _return_session(self) -> None:
-        super()._return_session()
+    async def _return_session(self) -> None:
+        await super()._return_session()
         wait(self._calls.give_back(self._client), CLOSE_SECONDS)
 
 

@@ -1,0 +1,122 @@
+"""What the proxies for threads and for asyncio share.
+
+Whatever makes several calls, or looks at a result, is written once, as a coroutine. It suspends
+only in `_reply`. For a thread it never does, so `finish` runs it without an event loop.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import TYPE_CHECKING, Any, ClassVar, SupportsIndex
+
+from concoord._argument_types import check_type
+from concoord._client.ownership import Ownership, closed_client
+from concoord._client.session import Session, connection_arguments, lending_client
+from concoord._client.subscriptable import Subscriptable
+from concoord._concoord import Client
+from concoord._duration import Duration
+from concoord._interface import INIT
+from concoord.exception import NoSuchMethodError
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+DESCRIBE = "__concoorddescribe__"
+
+
+class BaseProxy(Subscriptable):
+    """Has the client of a proxy, and knows whether it owns the session."""
+
+    __slots__ = ("__weakref__", "_client", "_ownership")
+
+    _class: ClassVar[str] = ""
+
+    async def _reply(self, sent: Any) -> Any:
+        """Return the result of a call, given what `_call` or `_send` has returned."""
+        raise NotImplementedError
+
+    def _send(self, client: Client, method: str, *args: Any) -> Any:
+        """Call a method through a client, also while the proxy collects its own calls."""
+        raise NotImplementedError
+
+    def _open_client(
+        self,
+        bootstrap: str,
+        timeout: Duration,
+        name: str,
+        session: object,
+        arguments: dict[str, Any],
+    ) -> None:
+        check_type("name", name, str, "a str")
+        if arguments:
+            if (init := getattr(type(self), INIT, None)) is None:
+                raise TypeError(f"{type(self).__name__} takes no arguments")
+            inspect.signature(init).bind(None, **arguments)
+        if session is None:
+            self._own_session(self._new_client(*connection_arguments(bootstrap, timeout), name))
+        else:
+            self._borrow_session(lending_client(session).object(type(self), name))
+        if arguments:
+            self._use(self._client.created_with(arguments))
+
+    def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
+        return Client.lazy(bootstrap, timeout, type(self), name)
+
+    def _own_session(self, client: Client) -> None:
+        self._ownership = Ownership.OWNED
+        self._use(client)
+
+    def _borrow_session(self, client: Client) -> None:
+        self._ownership = Ownership.of_borrower()
+        self._use(client)
+
+    async def _return_session(self) -> None:
+        """Close a borrower. Subclasses also give up what it holds."""
+        self._use(closed_client(type(self), self._client))
+
+    def _use(self, client: Client) -> None:
+        self._client = client
+
+    async def _close_client(self) -> None:
+        self._client.close()
+
+    async def _close_proxy(self) -> None:
+        if self._ownership is Ownership.BORROWED:
+            self._ownership = Ownership.RETURNED
+            await self._return_session()
+        elif self._ownership is Ownership.OWNED:
+            await self._close_client()
+
+    def _guarded_copy(self, holder: Client, token: int) -> Self:
+        guarded = type(self).__new__(type(self))
+        guarded._borrow_session(self._client.guarded(holder, token))  # noqa: SLF001 - of this class
+        return guarded
+
+    async def _remote_text(self) -> Any:
+        try:
+            return await self._reply(self._send(self._client, "__str__"))
+        except NoSuchMethodError:
+            # Python's `str` also falls back to `__repr__`.
+            return await self._reply(self._send(self._client, "__repr__"))
+
+    async def _described_holders(self) -> Any:
+        try:
+            return (await self._reply(self._send(self._client, DESCRIBE, True)))["holders"]
+        except LookupError:
+            # The object does not exist yet.
+            return []
+
+    @property
+    def session(self) -> Session:
+        """The session of this proxy. Other proxies may share it."""
+        return Session._of(self._client)  # noqa: SLF001
+
+    def __repr__(self) -> str:
+        """Return the class, the name of the object and the replicas."""
+        name = f" {self._client.name!r}" if self._client.name else ""
+        return f"<{type(self).__name__}{name} at {self._client.bootstrap}>"
+
+
+def check_token(token: object) -> None:
+    """Raise `TypeError` unless the argument of `guarded_by` is an int or `None`."""
+    check_type("token", token, SupportsIndex | None, "a fencing token, which is an int")
