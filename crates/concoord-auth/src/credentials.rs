@@ -11,7 +11,6 @@ use nix::unistd::{AccessFlags, access};
 use crate::key_file::{KeyFileError, read_token};
 use crate::token::Token;
 use crate::user::User;
-use crate::{key, token};
 
 /// The environment variable that names the file with the keys or the token.
 pub const KEY_FILE_VARIABLE: &str = "CONCOORD_KEY_FILE";
@@ -66,16 +65,6 @@ impl Credentials {
             Self::Named(_) | Self::Default => read_token(&self.path()),
         }
     }
-}
-
-/// Returns whether a text contains a key or a token. People paste them where a path belongs.
-#[must_use]
-pub fn contains_secret(text: &str) -> bool {
-    // The id of the key and the encoded secret follow the prefix.
-    const ENCODED_BYTES_MIN: usize = 50;
-    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
-    let mut rests = [key::PREFIX, token::PREFIX].into_iter().flat_map(|it| text.split(it).skip(1));
-    rests.any(|rest| rest.bytes().take_while(is_encoded).count() >= ENCODED_BYTES_MIN)
 }
 
 fn default_path(config: Option<PathBuf>, user: &User) -> PathBuf {

@@ -36,10 +36,9 @@ use tempfile::{NamedTempFile, PersistError};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::credentials::contains_secret;
 use crate::identity::Identity;
 use crate::key::{self, ClusterKey, KeyError, KeyRing};
-use crate::token::{self, Token, TokenError};
+use crate::token::{self, Token, TokenError, contains_secret};
 use crate::user::User;
 
 /// Maximum bytes of a file. It has room for hundreds of keys, and prevents an endless read.

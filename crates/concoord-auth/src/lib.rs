@@ -37,7 +37,7 @@ mod token;
 mod user;
 
 pub use channel::Channel;
-pub use credentials::{Credentials, KEY_FILE_VARIABLE, contains_secret};
+pub use credentials::{Credentials, KEY_FILE_VARIABLE};
 pub use expiry::Expiry;
 pub use identity::{Identity, IdentityError, MissingRight};
 pub use key::{ClusterKey, KeyError, KeyRing, PublicKey};
@@ -45,5 +45,5 @@ pub use key_file::{KeyFileError, KeyStore, Place, read_key, write_token};
 pub use password::SessionPasswords;
 pub use rights::{Pattern, PatternError, Right, Rights};
 pub use signature::{Signature, Signed};
-pub use token::{NO_TOKEN, TOKEN_BYTES_MAX, Token, TokenError, announced_bytes};
+pub use token::{NO_TOKEN, TOKEN_BYTES_MAX, Token, TokenError, announced_bytes, contains_secret};
 pub use user::User;

@@ -218,6 +218,16 @@ pub enum TokenError {
     Identity(#[from] IdentityError),
 }
 
+/// Returns whether a text contains a key or a token. People paste them where a path belongs.
+#[must_use]
+pub fn contains_secret(text: &str) -> bool {
+    // The id of the key and the encoded secret follow the prefix.
+    const ENCODED_BYTES_MIN: usize = 50;
+    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+    let mut rests = [crate::key::PREFIX, PREFIX].into_iter().flat_map(|it| text.split(it).skip(1));
+    rests.any(|rest| rest.bytes().take_while(is_encoded).count() >= ENCODED_BYTES_MIN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

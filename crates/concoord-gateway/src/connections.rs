@@ -27,7 +27,7 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::GatewayConfig;
-use crate::budget::Budget;
+use crate::peer::HttpPeer;
 use crate::problem::Problem;
 use crate::routes::Gateway;
 
@@ -65,23 +65,6 @@ impl Certificate {
             .with_no_client_auth()
             .with_single_cert(read_certificates(chain)?, read_private_key(key)?)?;
         Ok(Self(Arc::new(config).into()))
-    }
-}
-
-/// The other end of a connection.
-pub(crate) struct HttpPeer {
-    pub(crate) ip: IpAddr,
-    /// Counts the connection towards the budget of its first valid token.
-    permit: OnceLock<OwnedSemaphorePermit>,
-}
-
-impl HttpPeer {
-    /// The connection has shown the token with this budget.
-    pub(crate) fn admit(&self, budget: &Budget) -> Result<(), Problem> {
-        if self.permit.get().is_none() {
-            drop(self.permit.set(budget.charge_connection()?));
-        }
-        Ok(())
     }
 }
 

@@ -29,6 +29,7 @@ mod known_cluster;
 mod objects;
 mod openapi;
 mod overview;
+mod peer;
 mod problem;
 mod query;
 mod reply;

@@ -12,8 +12,8 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 
 use crate::calls::HttpCall;
-use crate::connections::HttpPeer;
 use crate::endpoint::{Endpoint, JsonEndpoint};
+use crate::peer::HttpPeer;
 use crate::problem::{Problem, ProblemKind};
 use crate::reply::{self, HttpReply};
 use crate::request::{header, integers, parameters};

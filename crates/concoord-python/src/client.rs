@@ -21,7 +21,6 @@ use crate::exceptions::to_exception;
 use crate::exit;
 use crate::gather::Gather;
 use crate::interface::{self, InterfaceTuple};
-use crate::native_method;
 use crate::sent_calls::SentCalls;
 use crate::transaction;
 use crate::value::{Receiver, encode_arguments, to_python};
@@ -238,7 +237,7 @@ impl Client {
         if !concoord::acquires(&slf.get().object, method.to_str()?) {
             return Ok(result);
         }
-        Ok(PyBool::new(slf.py(), native_method::is_acquired(&result)).to_owned().into_any())
+        Ok(PyBool::new(slf.py(), is_acquired(&result)).to_owned().into_any())
     }
 
     /// Releases the latest acquisition of the caller, with the method that matches it.
@@ -565,4 +564,9 @@ pub(crate) fn interruptible<T: Send>(
         Some(error) => Err(error),
         None => result.map_err(|error| to_exception(py, &error)),
     }
+}
+
+/// Whether a call that acquires succeeded: it then returned a token.
+pub(crate) fn is_acquired(token: &Bound<'_, PyAny>) -> bool {
+    !token.is_none() && !token.is_instance_of::<PyBool>()
 }

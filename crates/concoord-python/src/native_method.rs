@@ -26,9 +26,9 @@
 
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyDict, PyList, PyString, PyTuple};
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
-use crate::client::Client;
+use crate::client::{Client, is_acquired};
 
 /// A method of a proxy class that acquires or releases.
 #[pyclass(frozen, module = "concoord._concoord")]
@@ -171,9 +171,4 @@ fn exit<'py>(
         return Ok(py.None().into_bound(py));
     }
     Err(error)
-}
-
-/// Whether a call that acquires succeeded: it then returned a token.
-pub(crate) fn is_acquired(token: &Bound<'_, PyAny>) -> bool {
-    !token.is_none() && !token.is_instance_of::<PyBool>()
 }

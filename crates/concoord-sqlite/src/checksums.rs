@@ -31,9 +31,8 @@ use std::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::error::{Result, damaged};
-use crate::file::{self, Kind};
+use crate::file::{self, FRAME_HEADER_BYTES, Kind, PAGE_BYTES};
 use crate::lock;
-use crate::vfs::{FRAME_HEADER_BYTES, PAGE_BYTES};
 
 const WAL_HEADER_BYTES: usize = 32;
 const FRAME_BYTES: usize = FRAME_HEADER_BYTES + PAGE_BYTES;

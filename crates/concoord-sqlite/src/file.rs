@@ -9,6 +9,11 @@ use crate::error::{Result, failed};
 #[cfg(test)]
 use crate::faults::{Call, replace};
 
+pub(crate) const PAGE_BYTES: usize = 4096;
+
+/// Bytes before each page in the WAL.
+pub(crate) const FRAME_HEADER_BYTES: usize = 24;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Database,

@@ -19,7 +19,7 @@ use rusqlite::Connection;
 
 use crate::error::{Result, damaged};
 use crate::file;
-use crate::vfs::PAGE_BYTES;
+use crate::file::PAGE_BYTES;
 
 /// Must come first, so that the empty table gets the second page.
 pub(crate) const SCHEMA: &str = "

@@ -19,16 +19,12 @@ use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use crate::checksums::Checksums;
 use crate::error::is_full;
-use crate::file::Kind;
+use crate::file::{FRAME_HEADER_BYTES, Kind, PAGE_BYTES};
 
-pub(crate) const PAGE_BYTES: usize = 4096;
 pub(crate) const SEAL_BYTES: usize = 12;
 
 /// SQLite reads so much of the first page without a lock, and later reads all of it.
 const HEADER_BYTES: usize = 100;
-
-/// Bytes before each page in the WAL.
-pub(crate) const FRAME_HEADER_BYTES: usize = 24;
 
 const NAME: &CStr = c"concoord";
 

@@ -12,7 +12,8 @@ use concoord_os::{unpadded, variable};
 use concoord_protocol::address::Address;
 
 use crate::Error;
-use crate::names::{self, DNS_PORT, parse_name};
+use crate::names::message::parse_name;
+use crate::names::resolver::DNS_PORT;
 use crate::transport::MemoryConnector;
 
 /// The port of an address without a port.
@@ -156,14 +157,6 @@ impl Bootstrap {
             }
         });
         entries.collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    /// Looks up all names at the same time, and returns all addresses.
-    ///
-    /// # Errors
-    /// [`Error::Unreachable`] if no address was found within `timeout`.
-    pub fn look_up(&self, timeout: Duration) -> Result<Vec<SocketAddr>, Error> {
-        names::look_up(self, timeout)
     }
 
     /// Returns the names with their indices, in the given order.

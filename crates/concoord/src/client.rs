@@ -12,8 +12,8 @@ mod io_thread;
 mod shared;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concoord_protocol::call::{Guard, ObjectName};
@@ -25,11 +25,10 @@ pub use self::completion_queue::{Completion, CompletionQueue, PreparedCall, Star
 use self::shared::Shared;
 use crate::bootstrap::Bootstrap;
 use crate::reply::{self, ReleasableReply};
-use crate::resource::LedgerHandle;
 use crate::session::{
-    Creation, NewCall, Query, ReleaseOnCancel, Reply, Session, SessionHealth, Ticket,
+    Creation, Ledger, NewCall, Query, ReleaseOnCancel, Reply, Session, SessionHealth, Ticket,
 };
-use crate::{Arguments, Error, Value};
+use crate::{Arguments, Error, Value, request};
 
 /// The options of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +85,7 @@ impl Options {
         method: &str,
         arguments: &Arguments,
     ) -> Result<NewCall, Error> {
-        let arguments = reply::encode(method, arguments, self.class.as_deref())?;
+        let arguments = request::encode(method, arguments, self.class.as_deref())?;
         Ok(self.encoded_call(call_options, thread, method, arguments))
     }
 
@@ -393,11 +392,9 @@ impl Client {
         )
     }
 
-    /// Returns access to the record of what the callers hold.
-    #[must_use]
-    pub fn ledger_handle(&self) -> LedgerHandle {
-        let shared = self.shared();
-        LedgerHandle::new(Arc::clone(&shared.ledger), shared.clock_start)
+    /// Returns the ledger of the session, and the start of its clock.
+    pub(crate) fn ledger(&self) -> (Arc<Mutex<Ledger>>, Instant) {
+        (Arc::clone(&self.shared().ledger), self.shared().clock_start)
     }
 
     pub(crate) const fn bootstrap(&self) -> &Bootstrap {
@@ -441,7 +438,11 @@ impl Drop for Client {
 
 impl ProcessState {
     fn new(process: u32, session: Session) -> Self {
-        Self { process, shared: Arc::new(Shared::new(session)), next: OnceLock::new() }
+        Self {
+            process,
+            shared: Arc::new(Shared::new(session, io_thread::run)),
+            next: OnceLock::new(),
+        }
     }
 }
 

@@ -4,8 +4,6 @@ use std::{fmt, io};
 use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::value::{Exception, ValueError};
 
-use crate::session::Loss;
-
 /// The reason why a call has no result.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
@@ -153,4 +151,24 @@ fn describe(exception: &Exception) -> String {
         [Value::Str(message)] => format!("{name}: {message}"),
         args => format!("{name}: {args:?}"),
     }
+}
+
+/// Why a caller no longer holds what it acquired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Loss {
+    /// The session ended: the cluster expired it, or the client closed it.
+    #[error("its session ended")]
+    SessionEnded,
+    /// Another client released it, or reinitialized the object.
+    #[error("another client released it")]
+    Released,
+    /// The caller gave up a call that needed it, such as a condition's `wait`.
+    #[error("the call that was to acquire it again was given up")]
+    GivenUp,
+    /// The release of the caller was not answered in time. The cluster still applies it.
+    #[error("its release was not answered in time")]
+    ReleaseUnanswered,
+    /// A parent process holds it.
+    #[error("the parent process acquired it")]
+    Forked,
 }

@@ -116,6 +116,7 @@ mod names;
 mod origin;
 pub mod proxy;
 mod reply;
+mod request;
 mod resource;
 mod route;
 #[cfg(test)]

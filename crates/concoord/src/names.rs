@@ -23,7 +23,7 @@
 #[doc(hidden)] // Public only for the fuzzer.
 pub mod message;
 mod query;
-mod resolver;
+pub(crate) mod resolver;
 
 use std::fmt::Write as _;
 use std::io;
@@ -35,10 +35,8 @@ use std::time::{Duration, Instant};
 use concoord_protocol::address::Address;
 use domain::base::iana::Rtype;
 use domain::rdata::Srv;
-pub(crate) use message::parse_name;
-use message::{Data, Name, Question, Record, name_in_domain};
+use message::{Data, Name, Question, Record, name_in_domain, parse_name};
 use query::{DnsAnswer, ServerFailure, query_servers};
-pub(crate) use resolver::DNS_PORT;
 use resolver::Resolver;
 
 use crate::Error;
@@ -88,21 +86,26 @@ fn join(failures: &[ServerFailure]) -> String {
     failures.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns all addresses of a bootstrap; see [`Bootstrap::look_up`].
-pub(crate) fn look_up(bootstrap: &Bootstrap, timeout: Duration) -> Result<Vec<SocketAddr>, Error> {
-    let end = Instant::now() + timeout;
-    let (results_tx, results_rx) = mpsc::channel();
-    look_up_all(bootstrap, &move |nth, result| {
-        // The receiver is gone after the timeout.
-        drop(results_tx.send((nth, result)));
-    });
-    let mut route = Route::looking_up(bootstrap.clone());
-    while let Ok((nth, result)) =
-        results_rx.recv_timeout(end.saturating_duration_since(Instant::now()))
-    {
-        route.name_looked_up(nth, result);
+impl Bootstrap {
+    /// Looks up all names at the same time, and returns all addresses.
+    ///
+    /// # Errors
+    /// [`Error::Unreachable`] if no address was found within `timeout`.
+    pub fn look_up(&self, timeout: Duration) -> Result<Vec<SocketAddr>, Error> {
+        let end = Instant::now() + timeout;
+        let (results_tx, results_rx) = mpsc::channel();
+        look_up_all(self, &move |nth, result| {
+            // The receiver is gone after the timeout.
+            drop(results_tx.send((nth, result)));
+        });
+        let mut route = Route::looking_up(self.clone());
+        while let Ok((nth, result)) =
+            results_rx.recv_timeout(end.saturating_duration_since(Instant::now()))
+        {
+            route.name_looked_up(nth, result);
+        }
+        route.into_addresses(timeout)
     }
-    route.into_addresses(timeout)
 }
 
 /// Looks up each name in its own thread, and calls `on_result` with the index of the name and its

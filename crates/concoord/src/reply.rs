@@ -1,54 +1,15 @@
-//! Encodes arguments and decodes replies, for both clients.
+//! Decodes replies, for both clients.
 
-use bytes::Bytes;
-use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::call::Outcome;
 use concoord_protocol::history_query::HistoryStatus;
 use concoord_protocol::interface::Interface;
-use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::Status;
-use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::QuotaStatus;
-use concoord_protocol::value::{SizeLimit, ValueError, ValueWriter};
+use concoord_protocol::value::ValueError;
 
+use crate::request::lacks_transactions;
 use crate::session::Reply;
-use crate::{Arguments, Error, Value};
-
-/// Encodes the arguments. Checks their size and that of the method's name.
-pub(crate) fn encode(
-    method: &str,
-    arguments: &Arguments,
-    class: Option<&str>,
-) -> Result<Bytes, Error> {
-    check_method(method, class)?;
-    if arguments.is_empty() {
-        // A writer would allocate.
-        return Ok(Bytes::new());
-    }
-    let mut to = ValueWriter::new(SizeLimit::of(ARGUMENT_BYTES_MAX));
-    to.arguments(arguments).map_err(Error::Encode)?;
-    to.finish().map_err(|error| Error::TooLarge { bytes: error.bytes, max: ARGUMENT_BYTES_MAX })
-}
-
-/// Checks the size of a method's name.
-pub(crate) fn check_method(method: &str, class: Option<&str>) -> Result<(), Error> {
-    if method.len() > METHOD_BYTES_MAX {
-        return Err(Error::Refusal(Refusal::NoSuchMethod {
-            class: class.unwrap_or("the").to_owned(),
-            method: method.to_owned(),
-        }));
-    }
-    Ok(())
-}
-
-/// Checks the size of the name of an object or a class, as replicas do. They would close the
-/// connection if a message had a very long one.
-pub(crate) fn check_name(name: &str) -> Result<(), Error> {
-    if name.len() > NAME_BYTES_MAX {
-        let words = format!("the name of an object has at most {NAME_BYTES_MAX} bytes");
-        return Err(Error::Refusal(Refusal::NoSuchObject(words)));
-    }
-    Ok(())
-}
+use crate::{Error, Value};
 
 /// Decodes the reply to a call.
 ///
@@ -70,13 +31,6 @@ pub fn value(reply: Reply) -> Result<Value, Error> {
         )),
         Outcome::Refused(refusal) => Err(Error::Refusal(refusal)),
     }
-}
-
-/// Whether the cluster has taken a transaction for the call of a method, as version 1 does.
-pub(crate) fn lacks_transactions(refusal: &Refusal) -> bool {
-    let name = Operation::Transaction.method();
-    matches!(refusal, Refusal::NoSuchMethod { method, .. } if method == name)
-        || matches!(refusal, Refusal::Denied(text) if text.contains(&format!(".{name}`")))
 }
 
 /// The reply of a call that acquired or took something. If its result can't be delivered to the

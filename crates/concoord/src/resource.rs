@@ -428,6 +428,13 @@ pub(crate) use resources;
 impl Client {
     resources!(Resource<'_>);
 
+    /// Returns access to the record of what the callers hold.
+    #[must_use]
+    pub fn ledger_handle(&self) -> LedgerHandle {
+        let (ledger, clock_start) = self.ledger();
+        LedgerHandle::new(ledger, clock_start)
+    }
+
     /// Returns the reentrant lock with this name, for the current thread.
     #[must_use]
     pub fn rlock(&self, name: &str) -> Resource<'_> {

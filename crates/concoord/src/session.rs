@@ -87,13 +87,14 @@ use concoord_protocol::view::ClusterId;
 use self::calls::Calls;
 pub use self::calls::NewCall;
 pub use self::creation::Creation;
-pub use self::ledger::{KnownToken, Ledger, Loss};
+pub use self::ledger::{KnownToken, Ledger};
 use self::link::Link;
 use self::polls::Polls;
 pub use self::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
 use crate::Error;
 use crate::bootstrap::Bootstrap;
-use crate::reply::check_name;
+pub use crate::error::Loss;
+use crate::request::check_name;
 use crate::route::Route;
 
 /// How long a client that closes waits until [`Session::is_releasing`] is false. This is enough to

@@ -5,7 +5,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
 use concoord_protocol::value::ValueError;
 
-use crate::{Arguments, CallOptions, Client, Error, Guard, ObjectName, Value, reply};
+use crate::{Arguments, CallOptions, Client, Error, Guard, ObjectName, Value, request};
 
 /// Calls that [`Client::transaction`] sends as one. They run in order, and nothing runs between
 /// them. If one fails, all are undone.
@@ -109,7 +109,7 @@ impl Transaction {
     ) -> Result<(), Error> {
         transaction::check_call(self.calls.positional.len(), &object.class, method)
             .map_err(|flaw| Error::Refused(flaw.to_string()))?;
-        let arguments = reply::encode(method, arguments, Some(&object.class))?;
+        let arguments = request::encode(method, arguments, Some(&object.class))?;
         let bytes = self.bytes + arguments.len();
         if bytes > ARGUMENT_BYTES_MAX {
             return Err(Error::TooLarge { bytes, max: ARGUMENT_BYTES_MAX });

@@ -171,9 +171,14 @@ fn files_of_a_crate_import_each_other_in_no_cycle() {
     assert!(imports("concoord-server")["crate::net::endpoint"].contains("crate::node::run_error"));
     assert!(imports("concoord-cli")["crate::snapshot"].contains("crate::replica"));
     assert!(imports("concoord-core")["crate::replica::peers"].contains("crate::replica::base"));
-    for crate_name in ["concoord-protocol", "concoord-core", "concoord-server", "concoord-cli"] {
+    for root in files(&["crates"], "/src/lib.rs") {
+        let crate_name = root.split('/').nth(1).unwrap();
         let mut left = imports(crate_name);
-        if ["concoord-core", "concoord-protocol"].contains(&crate_name) {
+        // Tests have hooks in the files that they make fail.
+        left.retain(|module, _| {
+            (crate_name, module.as_str()) != ("concoord-sqlite", "crate::faults")
+        });
+        if !["concoord-server", "concoord-cli"].contains(&crate_name) {
             // Here a module may use the types of the modules that it is a part of.
             for (module, named) in &mut left {
                 named.retain(|other| !module.starts_with(&format!("{other}::")));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::{Client, thread_number};
 use crate::reply::{self, ReleasableReply};
+use crate::request::check_method;
 use crate::session::{NewCall, Reply, Session, Ticket};
 use crate::{Arguments, CallOptions, Error, Value};
 
@@ -185,7 +186,7 @@ impl Client {
         arguments: Bytes,
         timeout: Duration,
     ) -> Result<PreparedCall, Error> {
-        reply::check_method(method, self.options.class.as_deref())?;
+        check_method(method, self.options.class.as_deref())?;
         let new_call = self.options.encoded_call(call_options, thread_number(), method, arguments);
         Ok(PreparedCall { new_call, timeout })
     }

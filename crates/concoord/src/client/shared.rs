@@ -10,7 +10,6 @@ use bytes::BytesMut;
 use concoord_auth::Channel;
 
 use super::completion_queue::BackgroundCalls;
-use super::io_thread;
 use crate::Error;
 use crate::bootstrap::Bootstrap;
 use crate::error::Attempts;
@@ -25,6 +24,8 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) state: Mutex<State>,
+    /// What the I/O thread runs. It starts with the first call.
+    run_io: fn(&Arc<Self>, &Bootstrap),
     /// Wakes the I/O thread.
     pub(super) io_wakeup: Condvar,
     pub(super) clock_start: Instant,
@@ -68,10 +69,11 @@ pub(super) struct Inbox {
 }
 
 impl Shared {
-    pub(super) fn new(session: Session) -> Self {
+    pub(super) fn new(session: Session, run_io: fn(&Arc<Self>, &Bootstrap)) -> Self {
         let ledger = Arc::clone(session.shared_ledger());
         Self {
             state: Mutex::new(State { session, ..State::default() }),
+            run_io,
             io_wakeup: Condvar::new(),
             clock_start: Instant::now(),
             ledger,
@@ -212,7 +214,7 @@ impl Shared {
         let bootstrap = bootstrap.clone();
         let spawned = thread::Builder::new()
             .name("concoord".into())
-            .spawn(move || io_thread::run(&shared, &bootstrap));
+            .spawn(move || (shared.run_io)(&shared, &bootstrap));
         if let Err(error) = spawned {
             let attempt = ("the I/O thread of the client".into(), error.to_string());
             return Err(Error::Unreachable {

@@ -50,7 +50,7 @@ use concoord_protocol::view::ClusterId;
 use super::Ticket;
 use super::creation::Creation;
 use super::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
-use crate::reply::lacks_transactions;
+use crate::request::lacks_transactions;
 
 /// Beyond this number of bytes of open arguments, further calls wait. It is half of what a replica
 /// accepts from one connection before it closes it, so one more call always fits.

@@ -28,7 +28,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ClusterId;
 
 use super::NewCall;
-use crate::{Arguments, Error, reply};
+use crate::{Arguments, Error, request};
 
 /// The arguments that an object is created with. Clones share the record of where it was created.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Creation {
     /// # Errors
     /// [`Error::Encode`], [`Error::TooLarge`].
     pub fn new(arguments: &Arguments) -> Result<Self, Error> {
-        let arguments = reply::encode(Operation::Create.method(), arguments, None)?;
+        let arguments = request::encode(Operation::Create.method(), arguments, None)?;
         Ok(Self(Arc::new(State { arguments, created_in: AtomicU64::new(0) })))
     }
 

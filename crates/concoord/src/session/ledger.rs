@@ -54,27 +54,8 @@ use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
 
 use self::record::{EntryState, ObjectRecord};
 use super::{NewCall, ReleaseOnCancel, Reply, Ticket};
+use crate::error::Loss;
 use crate::{Error, Value};
-
-/// Why a caller no longer holds what it acquired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Loss {
-    /// The session ended: the cluster expired it, or the client closed it.
-    #[error("its session ended")]
-    SessionEnded,
-    /// Another client released it, or reinitialized the object.
-    #[error("another client released it")]
-    Released,
-    /// The caller gave up a call that needed it, such as a condition's `wait`.
-    #[error("the call that was to acquire it again was given up")]
-    GivenUp,
-    /// The release of the caller was not answered in time. The cluster still applies it.
-    #[error("its release was not answered in time")]
-    ReleaseUnanswered,
-    /// A parent process holds it.
-    #[error("the parent process acquired it")]
-    Forked,
-}
 
 /// What the ledger knows about the fencing token of a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -48,7 +48,10 @@ pub(super) async fn log(pipe: impl AsyncRead + Unpin, tail: Option<Rc<Tail>>) {
         let ended = reader.fill().await.is_err();
         while let Some(line) = take_line(&mut reader.pending, ended) {
             // The worker gives the lines of Python's `logging` these prefixes.
-            match line.split_once(':').map(|(level, text)| (level, text.strip_prefix(' ').unwrap_or(text))) {
+            match line
+                .split_once(':')
+                .map(|(level, text)| (level, text.strip_prefix(' ').unwrap_or(text)))
+            {
                 Some(("ERROR", text)) => tracing::error!(target: "worker", "{text}"),
                 Some(("WARNING", text)) => tracing::warn!(target: "worker", "{text}"),
                 Some(("INFO", text)) => tracing::info!(target: "worker", "{text}"),
