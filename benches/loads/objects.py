@@ -1,0 +1,115 @@
+"""Processor time of calls to many hosted objects, beside another revision; 25 minutes.
+
+Each revision has durable replicas that also host `Jobs`. The time is that of a replica with its
+worker, and includes checkpoints and commits. A figure is the median of alternating rounds.
+"""
+
+import contextlib
+import json
+import os
+import signal
+import time
+from argparse import Namespace
+from collections.abc import Callable
+
+from runner import builds, servers
+from runner.builds import Build, path
+from runner.rounds import Figures, alternate, medians
+from runner.servers import FOLDER
+from runner.tables import Rows
+from support.cluster import DURABLE, Cluster
+from support.processes import children_of, cpu_seconds, memory_of
+
+PAGE = 5000
+ADD, MOVE = ("--method=add", "--args=[1]"), ("--method=move", '--args=["{other}", 1]')
+
+
+def options(add: Callable) -> None:
+    add("revision", help="the revision to compare this checkout with")
+    add("--base-concoord", type=path, help="the same as --program, for that revision")
+    add("--folder", **FOLDER)
+    add("--classes", nargs="+", default=("Account", "Order"))
+    add("--objects", type=int, nargs="+", default=(100_000, 1_000_000))
+    add("--replicas", type=int, default=1)
+    add("--rounds", type=int, default=5)
+    add("--seconds", type=float, default=5, help="how long each load runs")
+
+
+def run(options: Namespace) -> Rows:
+    before = builds.revision("before", options.revision, options.base_concoord)
+    both = before, builds.revision("now", None, options.program)
+    for build in both:
+        builds.install(build.python, "-m", "pip", "install", "--quiet", "pydantic")
+    for count in options.objects:
+        for name in options.classes:
+            with contextlib.ExitStack() as stack:
+                shops = [Shop(stack, build, f"shop.{name}", count, options) for build in both]
+                for row in compare(shops, count, options):
+                    yield {"class": name, "objects": count, **row}
+
+
+class Shop:
+    """The replicas of one revision, with their objects."""
+
+    def __init__(
+        self, stack: contextlib.ExitStack, build: Build, cls: str, count: int, options: Namespace
+    ) -> None:
+        """Start the replicas, and create the objects."""
+        self.name, self._seconds = build.name, options.seconds
+        self._classes = "-o", cls, "-o", "concoord.object.jobs.Jobs"
+        self._cluster: Cluster = stack.enter_context(
+            servers.replicas(build, cls, DURABLE, count=0, disk=options.folder)
+        )
+        self._cluster.start(cls, options.replicas, *self._classes[2:])
+        for start in range(0, count, PAGE):
+            self._cluster.ask("call", "--json", "create_all", [start, min(start + PAGE, count)])
+
+    def _bench(self, load: tuple[str, ...]) -> list[str]:
+        named = () if "-o" in load else self._classes[:2]
+        return ["bench", "--json", f"--seconds={self._seconds}", *named, *load]
+
+    def cost(self, load: tuple[str, ...]) -> Figures:
+        """Run a load. Return the figures of one replica with its worker."""
+        pids = servers.pids(self._cluster)
+        used = cpu_seconds(pids)
+        result = json.loads(self._cluster.ask(*self._bench(load)))
+        used = (cpu_seconds(pids) - used) / len(pids)
+        return {"µs/call": used / result["calls"] * 1e6, "MiB": memory_of(pids[0]) / 2**20}
+
+    def recovery(self, load: tuple[str, ...], killed: str) -> Figures:
+        """Kill all workers or all replicas under a load. Return the time until the next reply."""
+        cluster, numbers = self._cluster, sorted(self._cluster.running)
+        bench = cluster.spawn("load", *cluster.program, *self._bench(load), "-b", cluster.bootstrap)
+        time.sleep(self._seconds / 2)
+        start = time.monotonic()
+        for n in numbers:
+            if killed == "replica":
+                cluster.kill(n)
+            else:
+                os.kill(children_of(cluster.replicas[n].pid)[0], signal.SIGKILL)
+        bench.kill()
+        bench.wait()
+        if killed == "replica":
+            cluster.serve(numbers, *self._classes)
+        cluster.ask("call", "--json", "add", [1])
+        return {"seconds": time.monotonic() - start}
+
+
+def compare(shops: list[Shop], count: int, options: Namespace) -> Rows:
+    """Measure the cost with each number of objects, and the recovery with the largest one."""
+    many = "--clients=64", f"--names={count}"
+    loads = {"a call": (*many, *ADD), "an atomic change of two": (*many, *MOVE)}
+    if count == min(options.objects):
+        loads["one hot object"], loads["one client"] = ("--clients=64", *ADD), ("--clients=1", *ADD)
+        loads["a built-in object"] = "--clients=64", "-o", "concoord.object.counter.Counter"
+    results = alternate(lambda shop, load: shop.cost(loads[load]), shops, loads, options.rounds)
+    if count == max(options.objects):
+        kills = {f"a killed {it}": it for it in ("worker", "replica")}
+        results |= alternate(
+            lambda shop, it: shop.recovery((*many, *MOVE), kills[it]), shops, kills, options.rounds
+        )
+    for load, rounds in results.items():
+        old, new = map(medians, rounds.values())
+        for unit in old:
+            figures = {"before": old[unit], "now": new[unit], "ratio": new[unit] / old[unit]}
+            yield {"load": load, "unit": unit, **figures}
