@@ -4,6 +4,7 @@ import contextlib
 import os
 import random
 import signal
+import time
 
 import concoord
 from concoord.threadingobject.dlock import DLock
@@ -69,6 +70,9 @@ class Account:
     def tie(self, size):
         self.value = [self, b"x" * size]
 
+    def save_slowly(self):
+        self.notes.append(Slow())
+
     def spoil(self, how):
         self.value = (lambda: 0) if how == "dump" else Unloadable(1, 2)
 
@@ -79,6 +83,11 @@ class Account:
     @concoord.readonly
     def texts(self):
         return [text for text, _, _ in self.notes]
+
+
+class Slow:
+    def __getstate__(self):
+        time.sleep(0.5)
 
 
 class Unloadable(Exception):  # noqa: N818

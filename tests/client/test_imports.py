@@ -13,6 +13,7 @@ import pytest
 
 import concoord
 from concoord._host import waits
+from concoord._host.legacy.shared_waits import Waits
 from concoord._old_names import MOVED
 
 ROOT = Path(concoord.__file__).parents[1]
@@ -68,6 +69,11 @@ def test_folder_does_not_import(folder: str, other: str) -> None:
     assert not {name for name in reached_from(folder) if name.startswith(f"concoord.{other}")}
 
 
+def test_only_legacy_modules_import_legacy_modules() -> None:
+    users = {name for name, used in IMPORTS.items() if any(".legacy." in it for it in used)}
+    assert {name.split(".")[2] for name in users} == {"legacy"}
+
+
 @pytest.mark.parametrize(("old", "new"), MOVED.items())
 def test_old_name_imports_the_moved_module(old: str, new: str) -> None:
     program = f"import {old}, {new}; assert {old} is {new}"
@@ -88,7 +94,7 @@ assert importlib.util.find_spec("{package}.unknown") is None
 
 def test_pickle_has_the_bytes_of_release_2_0() -> None:
     value = (
-        waits.Waits(),
+        Waits(),
         waits.Command(waits.Client(1, 2), 3, "get"),
         concoord.wake,
         concoord.Party,

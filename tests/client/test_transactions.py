@@ -21,7 +21,6 @@ from teller import Closed, Overdrawn
 
 import concoord
 from concoord import aio
-from concoord._host import timer_host
 from concoord.exception import (
     AccessDeniedError,
     ConflictError,
@@ -191,13 +190,13 @@ def test_timers_and_removals_take_effect_only_with_a_commit() -> None:
     assert ledger.look()[2] == ["first", "kept"]
 
 
-def test_overdue_timers_fire_before_the_calls_and_are_not_undone(monkeypatch) -> None:
-    monkeypatch.setattr(timer_host, "TIMERS_MAX", 1)
+def test_overdue_timers_fire_before_the_calls_and_are_not_undone() -> None:
     place = Place(None)
     ledgers = [place.ledger(name) for name in "abcde"]
     *_, read, changed = ledgers
+    place.ledger("0").run([["later", "earlier"]] * 2000)
     transact(place, *(lambda it=it: it.run([["later", "late"]]) for it in ledgers))
-    # Unlike `advance`, this leaves the timers to the next entries, and each of these fires one.
+    # Unlike `advance`, this leaves the timers to the next entries, and each of these fires 500.
     place.objects._clock_ms += 1000
     with pytest.raises(Overdrawn):
         transact(place, lambda: changed.run([["note", "undone"], ["fail"]]))

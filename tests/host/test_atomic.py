@@ -181,7 +181,7 @@ def test_failing_atomic_method_leaves_neither_its_new_object_nor_its_timers() ->
     objects = LocalObjects(Order, Account)
     with pytest.raises(Overdrawn):
         objects.get(Order, "unknown").pay()
-    assert objects._host.wake_at() is None
+    assert objects._driver.wake_at() is None
     assert objects.names(Order) == []
     # Here a decorator fails, after the atomic method has changed another object.
     with pytest.raises(Overdrawn):

@@ -15,7 +15,6 @@ from support.frames import WorkerProcess
 from test_stored_objects import call, continued, look
 
 import concoord
-from concoord._host.state.inspection import HELD_MAX
 from concoord.aio.schedule import Schedule as AwaitedSchedule
 from concoord.proxy.schedule import Schedule
 from concoord.testing import Cluster
@@ -100,6 +99,6 @@ def test_page_of_held_objects_reads_little_more_than_it_shows(monkeypatch) -> No
             worker.store, "_answer", lambda it: listed.append(answer(it)) or listed[-1]
         )
         shown = [it["name"] for it in look(worker, "", of=door)]
-    assert shown == names[501::2][:HELD_MAX]
+    assert shown == names[501::2][:50]
     assert [key[1:].decode() for key in worker.store.read if key[:1] == b"o"] == shown
-    assert len(re.findall(rb"l\d{4}", b"".join(listed))) < 3 * HELD_MAX
+    assert len(re.findall(rb"l\d{4}", b"".join(listed))) < 3 * len(shown)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import shutil
+import struct
 from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 from support.frames import CallInfo, Parked, Woken, WorkerProcess
 from support.paths import CLASSES, ROOT
-
-from concoord._host.state.records import SESSION, SESSION_KEY
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -61,8 +60,12 @@ def woken_by_free(worker: WorkerProcess) -> list[int]:
 
 def watched(worker: WorkerProcess) -> set[int]:
     """Return the sessions for which `call_when_lost` has a pending call."""
-    keys = [key for key in worker.snapshot()[worker.of] if key.startswith(SESSION)]
-    return {session for _, session, sequence in map(SESSION_KEY.unpack_from, keys) if not sequence}
+    keys = [key for key in worker.snapshot()[worker.of] if key.startswith(b"s")]
+    return {
+        session
+        for _, session, sequence in map(struct.Struct(">cQQ").unpack_from, keys)
+        if not sequence
+    }
 
 
 @pytest.mark.parametrize("of", CASES)

@@ -55,7 +55,7 @@ from support.frames import WorkerProcess
 import concoord
 from concoord import _traceback, standin
 from concoord._concoord import decode, encode
-from concoord._host import version
+from concoord._host import rules
 from concoord._values import effort, instances, kinds
 from concoord.proxy import Map, PriorityQueue, Queue
 from concoord.testing import Cluster, LocalObjects
@@ -560,8 +560,7 @@ def test_worker_of_version_1_has_no_models(monkeypatch: pytest.MonkeyPatch) -> N
     with pytest.raises(pydantic.ValidationError) as raised:
         Item()
     sent = encode([PEN, Slot(9), raised.value])
-    monkeypatch.setattr(version, "is_worker", True)
-    monkeypatch.setattr(version, "current", version.V1)
+    monkeypatch.setattr(rules, "current", rules.VERSION_1)
     for value in [PEN, Slot(9), pydantic.SecretStr("a")]:
         with pytest.raises(TypeError, match="cannot encode"):
             encode(value)

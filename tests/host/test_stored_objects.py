@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import random
 import re
@@ -12,16 +11,12 @@ import socket
 import sys
 import time
 from pathlib import Path
-from unittest import mock
 
 import pytest
-import stored
 from support import frames
 from support.frames import CallInfo, Parked, Raised, Woken, WorkerProcess
 
 from concoord._host import waits
-from concoord._host.code.classes import Classes, HostedClass
-from concoord._host.objects import Objects
 
 ACCOUNT, HOOKED = "stored.Account", "stored.Hooked"
 LOST, WAKE, CANCEL = "__concoordlost__", "__concoordwake__", "__concoordcancel__"
@@ -431,27 +426,23 @@ def test_large_object_with_a_set_is_loaded_only_by_checkpoints_that_save_it(capf
     assert capfd.readouterr().err.count("'large' of stored.Account has more than 2 MiB") == 1
 
 
-def test_few_large_objects_with_sets_make_a_checkpoint_due_after_a_rest(
-    monkeypatch, tmp_path
-) -> None:
-    records = mock.Mock(cache_limit=(10, True), get=lambda _, keys: [None] * len(keys))
-    records.encode_changes.return_value = b""
-    objects = Objects(Classes({ACCOUNT: HostedClass(ACCOUNT, stored.Account)}), records)
+def test_few_large_objects_with_sets_make_a_checkpoint_due_after_a_rest() -> None:
+    def is_due_after(count: int) -> bool:
+        forget_growth(worker)
+        worker.apply(*(call(name, "tag", 1) for name in range(count)))
+        look(worker, 9)
+        return worker.is_checkpoint_due
 
-    def change(count: int, now: int) -> bool:
-        """Return whether a checkpoint is due, and make one that takes a second."""
-        monkeypatch.setattr("concoord._host.objects._real_time", lambda: now)
-        for key in [(ACCOUNT, str(name)) for name in range(count)]:
-            objects.change(key)
-            objects.replace(key, stored.Account())
-            objects.changed[key].instance.fill(3 << 19)
-        monkeypatch.setattr("concoord._host.objects._real_time", itertools.count(now).__next__)
-        with (tmp_path / "changes").open("wb") as file:
-            objects.save(now, file.fileno(), file.fileno())
-        return objects.take_checkpoint_due()
-
-    change(5, now=0)
-    assert [change(5, now=10), change(4, now=30), change(5, now=50)] == [False, False, True]
+    with WorkerProcess(ACCOUNT) as first:
+        first.apply(*(call(name, "fill", 3 << 19) for name in range(5)))
+        first.checkpoint()
+        with continued(first) as worker:
+            for name in range(5):
+                look(worker, name)
+            assert [is_due_after(4), is_due_after(5)] == [False, True]
+            worker.apply(call(0, "save_slowly"))
+            worker.checkpoint()
+            assert not is_due_after(5)
 
 
 def test_signal_with_a_handler_does_not_end_an_idle_worker() -> None:

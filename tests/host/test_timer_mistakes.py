@@ -61,7 +61,7 @@ def test_timer_needs_seconds_and_a_method_that_exists() -> None:
         objects.get(Alarm).set(1, "rung")
     with pytest.raises(AttributeError, match="Alarm has no method 'rung'"):
         objects.get(Alarm, "new", first="rung")
-    assert (objects.names(Alarm), objects._host.wake_at()) == ([""], None)
+    assert (objects.names(Alarm), objects._driver.wake_at()) == ([""], None)
 
 
 @pytest.mark.parametrize(("cls", "method"), [(Alarm, "stored"), (DynamicAlarm, "dynamic")])

@@ -20,7 +20,6 @@ from support.frames import (
 )
 from support.paths import ROOT
 
-from concoord._host.waits import Waits
 from concoord.exception import ObjectRemovedError
 
 if TYPE_CHECKING:
@@ -489,7 +488,6 @@ def test_many_woken_calls_are_reported_in_parts() -> None:
 
 
 def test_timer_in_the_far_future_fits_into_the_message_to_the_replica() -> None:
-    waits = Waits()
-    waits.key = "", ""
-    waits.set_timer(1e30, "never", (), {})
-    assert waits.wake_at() < 2**64
+    with WorkerProcess("stored.Account") as worker:
+        worker.call("later", 1e30)
+        assert worker.wake_at == 2**63 - 1

@@ -11,8 +11,6 @@ from support import frames
 from support.frames import WorkerProcess
 from test_stored_objects import WAKE, call, lost
 
-from concoord._host.sweep_host import SWEPT_MAX
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -43,7 +41,7 @@ def test_lost_hook_is_noted_only_if_it_shows_an_effect(worker: WorkerProcess) ->
 
 
 def test_end_of_a_session_is_noted_if_an_inner_call_overtakes_the_sweep(worker) -> None:
-    names = [f"<{number:04}>" for number in range(SWEPT_MAX + 1)]
+    names = [f"<{number:04}>" for number in range(501)]  # more than one step sweeps
     worker.apply(*(call(name, "acquire", session=2, of=DOOR) for name in names))
     overtaking = call("first", "pass_to", names[-1], None, of=DOOR)
     notes = notes_of(worker, lost(2), overtaking, overtaking, (WAKE,), (WAKE,))

@@ -7,10 +7,12 @@ import dataclasses
 import random
 
 import pytest
+from support.frames import CallInfo, WorkerProcess
 
 import concoord
 from concoord import Caller, decode, encode
-from concoord._host import object_waits
+from concoord._host import waits
+from concoord._host.runtime import functions
 from concoord._host.waits import Client, Command
 from concoord.exception import (
     AccessDeniedError,
@@ -352,8 +354,10 @@ def test_jobs_that_must_wait_are_not_read_by_take(objects, monkeypatch):
         queue.start("unknown")
     queue.start("task", id="last")
     take(queue)
-    used, enter = set(), objects._host._use
-    monkeypatch.setattr(objects._host, "_use", lambda key: (used.add(key), enter(key)))
+    used, refer = set(), functions.Reference.__getattr__
+    monkeypatch.setattr(
+        functions.Reference, "__getattr__", lambda it, name: used.add(it) or refer(it, name)
+    )
     assert take(queue)[0]["id"] == "last"
     assert take(queue) == []
     assert len(used) <= 5
@@ -382,29 +386,28 @@ def test_job_with_a_smaller_limit_is_not_overtaken_and_blocks_none_once_cancelle
 
 def test_call_that_parks_is_checked_alone_for_the_undo(monkeypatch):
     def park(number, value):
-        monkeypatch.setattr(type(waits), "command", Command(Client(1, 0), number, "wait"))
-        waits.blocking_outcome(BlockingReturn(value))
-        return waits.is_plain()
+        own.park(Command(Client(1, 0), number, "wait"), BlockingReturn(value), wants_json=False)
+        return own.copy_state()[1]
 
-    waits, checked, is_plain = object_waits.ObjectWaits(), [], object_waits._is_plain
-    monkeypatch.setattr(object_waits, "_is_plain", lambda it: checked.append(it) or is_plain(it))
+    own, checked, check = waits.ObjectWaits(), [], waits._is_immutable
+    monkeypatch.setattr(waits, "_is_immutable", lambda it: checked.append(it) or check(it))
     assert all(park(number, None) for number in range(100))
     assert len(checked) <= 101
     assert (park(100, []), park(101, None)) == (False, False)
 
 
-def test_jobs_end_above_a_quota_although_pages_cannot_split(objects, monkeypatch):
-    monkeypatch.setattr(jobpage, "KEYS_MAX", 4)
-    queue = objects.get(Jobs)
-    for _ in range(30):
-        queue.start("task")
-    objects._host.may_create = False
-    with pytest.raises(QuotaError):
-        queue.start("task")
-    assert not queue.store_step("deleted", 1, "step", b"", 0)
-    while taken := take(queue):
-        assert queue.finish(taken[0]["id"], taken[0]["token"], b"")
-    assert len(queue.find("done")["jobs"]) == 30
+def test_jobs_end_above_a_quota_although_pages_cannot_split():
+    def call(method, *arguments):
+        return worker.apply((method, arguments, CallInfo(may_create=False)))[-1]
+
+    count = 2 * jobpage.KEYS_MAX
+    with WorkerProcess("concoord.object.jobs.Jobs") as worker:
+        worker.apply(*[("start", ["task"])] * count)
+        assert isinstance(call("start", "task").error, QuotaError)
+        assert not call("store_step", "deleted", 1, "step", b"", 0)
+        while taken := call("take", "worker", {"task": POLICY}, 1, 0):
+            assert call("finish", taken[0]["id"], taken[0]["token"], b"") is True
+        assert len(call("find", "done", None, None, count)["jobs"]) == count
 
 
 def test_queue_remembers_a_planner_until_its_session_ends(objects):

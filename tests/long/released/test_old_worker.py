@@ -7,6 +7,8 @@ import pytest
 from long.released import builds
 from support.scenarios import Workers, first_difference
 
+from concoord._host import rules
+
 pytestmark = [pytest.mark.long, pytest.mark.timeout(7200)]
 
 SEEDS = int(os.environ.get("WORKER_SEEDS", "1000"))
@@ -29,3 +31,34 @@ def test_results_are_those_of_release_2_1(old, version, first_seed, cached_objec
 def test_objects_move_from_version_1_to_2_as_in_release_2_1(old):
     with Workers(cached_objects=4) as new:
         assert first_difference(old, new, range(SEEDS // 20), 1, 2) is None
+
+
+def rule_of_version_3(name):
+    return 2, f"rules.VERSION_2 = dataclasses.replace(rules.VERSION_2, {name}=True)"
+
+
+PLANTED = {
+    **{
+        name: rule_of_version_3(name)
+        for name, is_old in vars(rules.VERSION_2).items()
+        if not is_old
+    },
+    "arguments are shared": (2, "Host.copy = lambda _, value: value"),
+    "woken calls follow an undo": (2, "Host.detached = lambda _, value: value"),
+    "timers of a failed constructor stay": (2, "ObjectWaits.stop_timers_after = lambda *_: None"),
+    "locks outlive their session": (1, "ObjectWaits.end_session = lambda *_: None"),
+}
+
+IMPORTS = """
+import dataclasses
+from concoord._host import rules
+from concoord._host.host import Host
+from concoord._host.waits import ObjectWaits
+"""
+
+
+@pytest.mark.parametrize("name", PLANTED)
+def test_planted_change_is_found(old, name):
+    version, change = PLANTED[name]
+    with Workers(prelude=IMPORTS + change) as new:
+        assert first_difference(old, new, range(300), version) is not None

@@ -1,0 +1,42 @@
+"""Workers agree at the latest version, whatever their caches, restarts and ways to save objects."""
+
+import os
+
+import pytest
+from support.frames import VERSION
+from support.scenarios import Workers, first_difference
+
+SEEDS = int(os.environ.get("WORKER_SEEDS", "200"))
+
+FEW_AND_MANY = [
+    range(2),
+    pytest.param(range(2, SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
+]
+
+GENERAL_PATH = """
+from concoord._host.state.records import RecordFormat
+copies, load = {}, RecordFormat.load
+
+def dump(self, contents):
+    pickled, copies[pickled] = self.round_trip("", contents)
+    return pickled
+
+RecordFormat.dump = dump
+RecordFormat.load = lambda self, name, it: copies.pop(it, None) or load(self, name, it)
+"""
+"""Gives plain objects the trial load of the others, and continues with the copy that this makes."""
+
+
+@pytest.mark.parametrize("seeds", FEW_AND_MANY)
+@pytest.mark.parametrize("prelude", ["", GENERAL_PATH], ids=["short", "general"])
+def test_workers_with_different_caches_and_restarts_agree(seeds, prelude):
+    with Workers(cached_objects=1) as one, Workers(cached_objects=5000, prelude=prelude) as other:
+        assert first_difference(one, other, seeds, VERSION) is None
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("first", [1, 2])
+def test_workers_agree_while_the_version_is_raised(first):
+    with Workers(cached_objects=1) as one, Workers(cached_objects=5000) as other:
+        assert first_difference(one, other, range(SEEDS // 20), first, VERSION) is None
