@@ -71,7 +71,7 @@ class Order:
         return getattr(concoord.get(Order, name), method)(*arguments or [self.marks])
 
     def complain(self, text):
-        logging.getLogger("shop").info("fine")
+        logging.getLogger("shop").warning("fine")
         logging.error(text)
         raise ValueError(text)
 

@@ -108,7 +108,7 @@ def test_traceback_has_the_frames_of_the_user_and_the_log_has_level_and_object(c
         order.ask("b", "complain", "bad")
     assert re.findall(r", in (\w+)", str(it.value.__cause__)) == ["ask", "complain"]
     cluster.until(lambda: re.search(r"ERROR.* version3.Order 'b': root:bad", cluster.log(0)))
-    assert re.search(r"INFO.* version3.Order 'b': fine", cluster.log(0))
+    assert re.search(r"WARN.* version3.Order 'b': fine", cluster.log(0))
 
 
 def test_local_objects_warn_once_of_a_result_that_a_cluster_cannot_send(monkeypatch):

@@ -107,7 +107,7 @@ impl<'py> ClientCall<'_, 'py> {
         if is_marked(&self.call.arguments) {
             (arguments, wants_json) = host.json_arguments(py, &object.class, method, arguments)?;
         }
-        let result = match self.runner.as_raised(py, call(arguments)) {
+        let result = match call(arguments) {
             Ok(value) if wants_json => host.json_result(py, &value),
             Err(error) if wants_json && Signal::of(py, &error) == Signal::Unblock => {
                 let signal = error.value(py);

@@ -18,7 +18,7 @@ use crate::value::encode;
 /// 2^53, so that JavaScript can pass them on.
 pub(crate) const FIRST_TIMER_NUMBER: u64 = 1 << 48;
 
-/// The numbers grow at least so fast. So they don't return if an upgrade removes a header.
+/// The numbers grow at least so fast. So none is used twice, even if an upgrade removes a header.
 const TIMER_NUMBERS_PER_ENTRY: u64 = 1024;
 
 #[pyclass(frozen, module = "concoord._concoord")]

@@ -250,7 +250,7 @@ impl<'a, 'py> Target<'a, 'py> {
             ..Frame::new(&self.key, mode)
         };
         runner.frames.run(frame, |frame| {
-            let result = code(frame).or_else(|error| runner.as_raised(py, Err(error)))?;
+            let result = code(frame)?;
             if is_scalar(&result) { Ok(result) } else { runner.host().copy(py, result) }
         })
     }

@@ -160,7 +160,7 @@ pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult
     let key = &frame.key;
     let events = runner.outbox.lock().count();
     if key.class.has(py, REMOVING_HOOK)
-        && let Err(error) = runner.as_raised(py, call_removing_hook(py, runner, frame))
+        && let Err(error) = call_removing_hook(py, runner, frame)
     {
         if error.value(py).is_exact_instance_of::<RefusedError>() {
             return Err(error);
@@ -212,7 +212,7 @@ pub(super) fn run_unattended(
     runner.notes.begin_unit(key, method.to_str().unwrap_or_default(), &arguments, session);
     let result = runner.frames.run(Frame::changing(&object), |_| {
         let result = instance.call_method(method, arguments.0, arguments.1.as_ref());
-        unblocked(py, runner, runner.as_raised(py, result))
+        unblocked(py, runner, result)
     });
     runner.notes.end(py, &result);
     runner.outbox.lock().end_unit(result.is_ok());

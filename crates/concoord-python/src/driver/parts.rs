@@ -72,6 +72,15 @@ impl Layout {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    Any,
+    /// A plain state of at most so many parts.
+    Plain {
+        weight_max: usize,
+    },
+}
+
 /// The layouts by the addresses of their classes, and by whether the class itself is the value.
 #[derive(Default)]
 pub(crate) struct Layouts(Exclusive<HashMap<(usize, bool), Arc<Layout>>>);
@@ -89,14 +98,16 @@ impl Layouts {
         Ok(layout)
     }
 
-    /// Takes values apart. Returns `None` if they weigh more than so many parts.
+    /// Takes values apart. Returns `None` as soon as they prove not to be wanted.
     pub(crate) fn take_apart(
         &self,
         py: Python<'_>,
         host: &Host,
         roots: impl IntoIterator<Item = Py<PyAny>>,
-        weight_max: usize,
+        wanted: Wanted,
     ) -> PyResult<Option<Parts>> {
+        let weight_max =
+            if let Wanted::Plain { weight_max } = wanted { weight_max } else { usize::MAX };
         let mut nodes = IndexMap::with_capacity_and_hasher(8, RandomState::default());
         let (mut all, mut next, mut characters) = (Vec::with_capacity(32), 0, 0);
         all.extend(roots);
@@ -107,6 +118,9 @@ impl Layouts {
             } else if !is_scalar(value) && !nodes.contains_key(&value.as_ptr().addr()) {
                 let (value, start) = (value.clone(), all.len());
                 let layout = self.of(host, &value)?;
+                if wanted != Wanted::Any && !layout.is_plain {
+                    return Ok(None);
+                }
                 layout.read(&value, &mut all, weight_max)?;
                 let (value, parts) = (value.unbind(), start..all.len());
                 nodes.insert(value.as_ptr().addr(), Node { value, layout, parts });
@@ -115,7 +129,7 @@ impl Layouts {
                 return Ok(None);
             }
         }
-        Ok(Some(Parts { nodes, all }))
+        Ok(Some(Parts { nodes, all }).filter(|it| wanted == Wanted::Any || it.has_plain_keys()))
     }
 }
 
@@ -134,7 +148,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub(crate) fn nodes(&self) -> impl DoubleEndedIterator<Item = &Node> {
         self.nodes.values()
     }
 
@@ -157,9 +171,8 @@ impl Parts {
         node.layout.key_step.map(|step| items.step_by(step)).into_iter().flatten()
     }
 
-    pub(crate) fn is_plain(&self) -> bool {
-        let has_plain_keys = |node| self.keys(node).all(|key| self.is_plain_key(key, 0));
-        self.nodes().all(|node| node.layout.is_plain && has_plain_keys(node))
+    fn has_plain_keys(&self) -> bool {
+        self.nodes().flat_map(|node| self.keys(node)).all(|key| self.is_plain_key(key, 0))
     }
 
     /// Loading hashes each key. For an instance, that may run its code or fail in a cycle.

@@ -53,8 +53,6 @@ pub(crate) struct Runner {
     pub(crate) used: Exclusive<HashSet<Key>>,
     /// The objects that are removed once their methods have ended.
     pub(crate) removals: Exclusive<Vec<Key>>,
-    /// The exception that has caused the last undo, and copies of its parts from before.
-    undone_by: Exclusive<Option<(Py<PyAny>, Py<PyAny>)>>,
 }
 
 impl Runner {
@@ -63,22 +61,10 @@ impl Runner {
         host: Host,
         records: Arc<Exclusive<Records>>,
     ) -> PyResult<Self> {
-        let (frames, context, savepoints, outbox, woken, used, removals, undone_by) =
-            Default::default();
+        let (frames, context, savepoints, outbox, woken, used, removals) = Default::default();
         let objects = Objects::open(py, host, records, Arc::clone(&frames))?;
         let notes = Notes::new(objects.host.unrecorded(py)?);
-        Ok(Self {
-            objects,
-            frames,
-            context,
-            savepoints,
-            outbox,
-            woken,
-            notes,
-            used,
-            removals,
-            undone_by,
-        })
+        Ok(Self { objects, frames, context, savepoints, outbox, woken, notes, used, removals })
     }
 
     pub(crate) const fn host(&self) -> &Host {
@@ -176,8 +162,10 @@ impl Runner {
         {
             self.host().fail_undo(py, &exception(py, &error))?;
         }
-        for (key, image) in savepoint.images.into_iter().filter(|_| depth > 0) {
-            self.savepoints.lock().add(key, image);
+        for (key, image) in savepoint.images {
+            if self.savepoints.lock().needs(&key) {
+                self.savepoints.lock().add(key, image);
+            }
         }
         result
     }
@@ -216,32 +204,20 @@ impl Runner {
 
     fn undo(&self, py: Python<'_>, savepoint: &Savepoint, cause: Option<&PyErr>) -> PyResult<()> {
         self.woken.collect(py, self.host(), None)?;
-        if let Some(cause) = cause.filter(|_| self.rules().undoes_in_place).map(|it| it.value(py))
-            && !self.undone_by.lock().as_ref().is_some_and(|(earlier, _)| earlier.is(cause))
-        {
-            let copies = self.host().copy_parts(py, cause)?;
-            *self.undone_by.lock() = Some((cause.clone().into_any().unbind(), copies));
-        }
+        // The exception may contain parts of an object. It keeps them as they were when it was raised.
+        let cause = cause.filter(|_| self.rules().undoes_in_place).map(|it| it.value(py));
+        let copies = cause.map(|cause| self.host().copy_parts(py, cause)).transpose()?;
         for (key, image) in &savepoint.images {
             self.frames.run(Frame::new(key, Mode::Load), |_| image.restore(py, &self.objects))?;
+        }
+        if let Some((cause, copies)) = cause.zip(copies) {
+            self.host().replace_parts(py, cause, &copies)?;
         }
         self.woken.truncate(savepoint.woken);
         self.outbox.lock().truncate(savepoint.events);
         self.notes.undo(savepoint.notes);
         self.removals.lock().clone_from(&savepoint.removals);
         Ok(())
-    }
-
-    /// Ends a call. An exception may contain parts of its object, which an undo has changed since. Its
-    /// receiver gets them as they were when it was raised.
-    pub(crate) fn as_raised<T>(&self, py: Python<'_>, result: PyResult<T>) -> PyResult<T> {
-        let undone_by = self.undone_by.lock().take();
-        if let (Err(error), Some((cause, copies))) = (&result, undone_by)
-            && cause.is(error.value(py))
-        {
-            self.host().replace_parts(py, error.value(py), &copies)?;
-        }
-        result
     }
 
     pub(crate) fn forget_used(&self) {

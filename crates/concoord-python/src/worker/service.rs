@@ -253,7 +253,7 @@ impl<'py> Service<'py> {
             |it, to| driver.apply(py, &Wire(version), it, to),
             || driver.wake_at(py),
         )?;
-        if Saver::is_checkpoint_due(driver.objects(), self.rules)
+        if Saver::take_checkpoint_due(driver.objects(), self.rules)
             || self.growth.has_grown(self.connection.last_flush)
         {
             self.connection.send(&FromWorker::CheckpointDue);

@@ -10,7 +10,7 @@
 //! # Steps
 //!
 //! 1. The log names the entries. The leader proposes [`Command::Checkpoint`] when enough has
-//!    changed. An entry that adds a member, raises the version or advances an upgrade is a
+//!    changed. An entry that adds a member, ends version 1 or advances an upgrade is a
 //!    checkpoint as well.
 //! 2. After such an entry, the state machine hands over its changed records. The worker is asked for
 //!    its own, behind the steps that it has yet to run.

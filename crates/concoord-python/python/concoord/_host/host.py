@@ -72,7 +72,7 @@ class Host:
             first, code = self.hosted.load(names, sources)
         self.first = (first, separate.waits, 0) if names else None
         self.default_class = default if names[:1] == [default] else None
-        # Who has stored the code was warned already.
+        # Stored code got its warnings when it was deployed.
         return *code, self.hosted.warnings() if sources is None else []
 
     def take_objects(self) -> list[tuple[str, str, Contents]]:

@@ -47,6 +47,7 @@ struct Counts {
     saved_bytes: usize,
     /// The sizes that these records had before.
     replaced_bytes: usize,
+    asked_at: Option<[usize; 3]>,
 }
 
 #[derive(Default)]
@@ -97,24 +98,31 @@ impl Backlog {
 
     /// `recent` of the changed objects may yet be saved early. The number of all objects has changed
     /// by `count_change`.
-    pub(super) fn is_checkpoint_due(
-        &self,
+    pub(super) fn take_checkpoint_due(
+        &mut self,
         recent: usize,
         count_change: usize,
         cache_limit: usize,
     ) -> bool {
-        let counts = &self.counts;
+        let counts = &mut self.counts;
         let factor = (counts.resident_bytes / RESIDENT_BYTES).clamp(1, FACTOR_MAX);
         let unsaved = if self.last_export.is_some_and(|at| at.elapsed() < UPGRADE_TIME) {
             counts.changed + counts.saved
         } else {
             counts.changed.saturating_sub(recent)
         };
-        unsaved.max(count_change) >= factor * CHANGED_MAX
+        let is_due = unsaved.max(count_change) >= factor * CHANGED_MAX
             || counts.changed > CHANGED_MIN && counts.changed_size > cache_limit
             || counts.reloaded > RELOADED_MAX
             || counts.saved >= SAVED_MAX
             || counts.saved_bytes >= SAVED_BYTES_MAX
-            || counts.saved_bytes.abs_diff(counts.replaced_bytes) >= factor * GROWTH_BYTES_MAX
+            || counts.saved_bytes.abs_diff(counts.replaced_bytes) >= factor * GROWTH_BYTES_MAX;
+        // A checkpoint may crash workers, so ask again only after further changes.
+        let level = [
+            (counts.changed + counts.saved) / CHANGED_MAX,
+            counts.reloaded,
+            counts.changed_size / cache_limit.max(1),
+        ];
+        is_due && counts.asked_at.replace(level) != Some(level)
     }
 }

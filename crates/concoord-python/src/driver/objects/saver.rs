@@ -27,6 +27,7 @@ use super::type_list::TypeList;
 use crate::driver::classes::Key;
 use crate::driver::errors::describe;
 use crate::driver::object::Object;
+use crate::driver::parts::Wanted;
 use crate::driver::python::{Contents, Rules};
 
 /// An object that weighs more parts is not saved early. This is a rule of the cluster version.
@@ -69,10 +70,14 @@ impl Saver {
         Self { types: types.collect(), ..Self::default() }
     }
 
-    pub(crate) fn is_checkpoint_due(objects: &Objects, rules: Rules) -> bool {
+    pub(crate) fn take_checkpoint_due(objects: &Objects, rules: Rules) -> bool {
         let recent = if rules.saves_early { objects.changed.lock().recent.len() } else { 0 };
         let count_change = objects.headers.lock().count_change() as usize;
-        objects.backlog.lock().is_checkpoint_due(recent, count_change, objects.cache.lock().limit())
+        objects.backlog.lock().take_checkpoint_due(
+            recent,
+            count_change,
+            objects.cache.lock().limit(),
+        )
     }
 
     pub(crate) fn note_export(objects: &Objects) {
@@ -206,11 +211,15 @@ impl Saver {
     ) -> PyResult<Option<usize>> {
         let (old_bytes, mut record) = (object.fields.lock().size, None);
         if let Some(contents) = object.contents(py) {
+            if old_bytes > RESIDENT_BYTES {
+                return Ok(None);
+            }
             let waits = contents.1.as_ref().map(|it| it.state(py)).transpose()?;
             let roots = std::iter::once(contents.0.clone_ref(py)).chain(waits.map(Bound::unbind));
-            let parts = objects.layouts.take_apart(py, &objects.host, roots, weight_max);
+            let parts =
+                objects.layouts.take_apart(py, &objects.host, roots, Wanted::Plain { weight_max });
             let parts = fatal_if_out_of_memory(py, object, parts)?.ok().flatten();
-            let Some(parts) = parts.filter(|it| it.is_plain()) else { return Ok(None) };
+            let Some(parts) = parts else { return Ok(None) };
             let pickled =
                 fatal_if_out_of_memory(py, object, object.key.class.format.dump(py, &contents))?;
             let Some(pickled) = pickled.ok().filter(|it| it.len() <= RESIDENT_BYTES) else {

@@ -11,6 +11,9 @@
 //! A timer has its method, the number of its positional arguments, and the names of the others. The
 //! list only grows, until the last object is removed. It is the single line [`UNKNOWN`] if some record
 //! is not plain, is very large, or is older than the list.
+//!
+//! Replicas may have different lists, since they migrate different states of an object. Each list
+//! covers all records, but a decision that depends on one must go through the log.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -109,7 +112,8 @@ impl TypeList {
     }
 }
 
-/// Visits the names of the attributes that a value has. One that is no text is a line break.
+/// Visits the names of the attributes that a value has. A name that is no `str` makes the list
+/// unknown, as one with a line break does.
 fn visit_attributes(py: Python<'_>, parts: &Parts, node: &Node, mut visit: impl FnMut(&str)) {
     for ((name, _), value) in node.layout.attributes.iter().zip(parts.of(node)) {
         if name == "__dict__" {

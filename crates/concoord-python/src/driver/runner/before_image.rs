@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
 
 use crate::driver::object::Object;
 use crate::driver::objects::table::Objects;
-use crate::driver::parts::{Node, Parts, is_scalar};
+use crate::driver::parts::{Node, Parts, Wanted, is_scalar};
 use crate::driver::python::{Any, Host, Rules};
 
 pub(super) struct BeforeImage {
@@ -49,8 +49,8 @@ impl BeforeImage {
         let layout = instance.as_ref().map(|it| layouts.of(host, it.bind(py))).transpose()?;
         let form = if rules.undoes_in_place && layout.is_none_or(|layout| layout.is_mutable) {
             let roots = instance.iter().chain(deep_waits).map(|it| it.clone_ref(py));
-            let parts = layouts.take_apart(py, host, roots, usize::MAX)?;
-            Form::of(py, host, parts.expect("there is no limit"))?
+            let parts = layouts.take_apart(py, host, roots, Wanted::Any)?;
+            Form::of(py, host, parts.expect("any state is wanted"))?
         } else {
             Form::Pickled(object.key.class.format.pickle_for_undo(py, &instance, deep_waits)?)
         };
@@ -87,10 +87,22 @@ impl Form {
         if !parts.nodes().any(|node| node.layout.is_opaque) {
             return Ok(Self::InPlace(parts));
         }
-        let is_opaque = |part| parts.node(part).is_some_and(|node| node.layout.is_opaque);
-        let copies_immutable =
-            parts.nodes().any(|it| !it.layout.is_mutable && parts.of(it).iter().any(is_opaque));
-        let kept = Bound::new(py, KeptParts { parts, copies_immutable })?;
+        // A tuple can't take the copy of an item, so it is copied, too.
+        let mut copied = HashSet::default();
+        loop {
+            let count = copied.len();
+            for node in parts.nodes().rev().filter(|node| !node.layout.is_mutable) {
+                if node.layout.is_opaque
+                    || parts.of(node).iter().any(|it| copied.contains(&address(it)))
+                {
+                    copied.insert(address(&node.value));
+                }
+            }
+            if copied.len() == count {
+                break;
+            }
+        }
+        let kept = Bound::new(py, KeptParts { parts, copied })?;
         let pickled = host.dump_opaque(py, kept.get().copied().collect(), &kept)?;
         Ok(Self::WithCopies(kept.unbind(), pickled))
     }
@@ -100,14 +112,13 @@ impl Form {
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct KeptParts {
     parts: Parts,
-    /// A tuple can't take the copy of an item. If any has an opaque one, tuples are copied, too.
-    copies_immutable: bool,
+    /// The addresses of the others.
+    copied: HashSet<usize>,
 }
 
 impl KeptParts {
     fn is_copied(&self, node: &Node) -> bool {
-        let is_like_tuple = !node.layout.is_mutable && !self.parts.of(node).is_empty();
-        node.layout.is_opaque || self.copies_immutable && is_like_tuple
+        self.copied.contains(&address(&node.value))
     }
 
     fn copied(&self) -> impl Iterator<Item = &Py<PyAny>> {

@@ -62,9 +62,9 @@ impl Savepoints {
         self.stack.last().is_some_and(|savepoint| !savepoint.images.contains_key(key))
     }
 
-    /// Gives the innermost savepoint an image, unless it has an earlier one.
+    /// Gives the innermost savepoint an image that it needs.
     pub(super) fn add(&mut self, key: Key, image: BeforeImage) {
-        self.stack.last_mut().expect("a savepoint is open").images.entry(key).or_insert(image);
+        self.stack.last_mut().expect("a savepoint is open").images.insert(key, image);
     }
 
     pub(crate) fn add_tentative(&mut self, key: &Key) {

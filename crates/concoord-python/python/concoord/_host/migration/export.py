@@ -19,7 +19,7 @@ from concoord._host.migration.by_name import (
     load_state,
     load_tuple,
 )
-from concoord._host.state import pickling
+from concoord._host.state import pickling, sentinels
 from concoord._values.kinds import (
     fields_of,
     is_generated,
@@ -63,6 +63,9 @@ class Export:
         if isinstance(value, (type, FunctionType)):
             return self._reduce_definition(value)
         cls: Any = type(value)
+        if names := sentinels.names_of(value):
+            # The new code may lack some, such as that of an unused import.
+            return sentinels.sentinel, (cls, *names)
         if cls not in self._reducers:
             self._reducers[cls] = _reducer_of(cls)
             if self._reducers[cls] is None and (fields := fields_of(cls)):

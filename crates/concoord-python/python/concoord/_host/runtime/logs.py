@@ -16,10 +16,6 @@ def install() -> None:
     """Adapt all handlers that write to the replica. One of ours would disable `basicConfig`."""
     handler_class: Any = logging.StreamHandler
     handler_class.format = _format
-    # The replica decides which levels it shows.
-    logging.getLogger().setLevel(logging.INFO)
-    if logging.lastResort is not None:
-        logging.lastResort.setLevel(logging.INFO)
 
 
 def _format(handler: logging.StreamHandler[Any], record: logging.LogRecord) -> str:

@@ -11,11 +11,11 @@ import copyreg
 import datetime
 import decimal
 import enum
+import inspect
 import itertools
 import operator
 import pickle
 import struct
-import sys
 import types
 import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
 from concoord._host.state.serializer import SNAPSHOT
+from concoord._values.field_types import standard_module
 from concoord._values.kinds import LIBRARIES
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ def layout_of(value: Any) -> Layout:
     opaque = layout._replace(is_opaque=True, is_plain=False)
     if not _loads_as_itself(cls):
         return opaque
-    if value is cls or cls in CONSTANTS or cls is _zone_class():
+    if value is cls or cls in CONSTANTS or _is_library_constant(cls):
         return layout
     if cls in copyreg.dispatch_table:
         return opaque
@@ -94,11 +95,12 @@ def layout_of(value: Any) -> Layout:
         attributes.append(("__dict__", operator.attrgetter("__dict__")))
     is_mutable = base not in {tuple, frozenset}
     # Loading sets slots and adds items through methods of the class, and hashes immutable keys.
-    hooks = [*LOAD_HOOKS, *(() if is_mutable else ("__hash__", "__eq__"))]
+    hooks = [*LOAD_HOOKS, *(() if is_mutable else ("__hash__", "__eq__", "__iter__"))]
     hooks += ["__setattr__"] if slots and not hasattr(cls, "__setstate__") else []
+    hides_slot = any(inspect.getattr_static(cls, it) is not slots_of(cls)[it] for it in slots)
     return layout._replace(
         is_mutable=is_mutable,
-        is_plain=base in {cls, object, tuple} and not _overrides(cls, hooks),
+        is_plain=base in {cls, object, tuple} and not hides_slot and not _overrides(cls, hooks),
         attributes=attributes,
         read_items=_READERS.get(base),
         key_step=2 if issubclass(base, dict) else 1 if base in {set, frozenset} else None,
@@ -115,11 +117,16 @@ def refill(value: Any, cls: Any, parts: list[Any]) -> None:
             slot.__delete__(value) if part is UNSET else slot.__set__(value, part)
     if cls.__dictoffset__ and (attributes := next(rest)) is not value.__dict__:
         object.__setattr__(value, "__dict__", attributes)
+    items = list(rest)
     if issubclass(base, dict):
-        _refill_mapping(value, base, list(rest))
+        _refill_mapping(value, base, items)
+    elif base is collections.deque and base.__len__(value) == len(items):
+        # Any other change would end a loop over it.
+        for at, item in enumerate(items):
+            base.__setitem__(value, at, item)
     elif base in {list, set, collections.deque}:
         base.clear(value)
-        (base.update if base is set else base.extend)(value, rest)
+        (base.update if base is set else base.extend)(value, items)
 
 
 def _refill_mapping(value: Any, base: Any, items: list[Any]) -> None:
@@ -145,8 +152,9 @@ _READERS: dict[type, Callable[[Any], Iterable[Any]]] = {
 }
 
 
-def _zone_class() -> Any:
-    return getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None)
+def _is_library_constant(cls: type) -> bool:
+    module = cls.__module__.partition(".")[0]
+    return module in {"zoneinfo", "fractions"} or standard_module(cls) is not None
 
 
 def _base_of(cls: type) -> Any:
@@ -172,8 +180,9 @@ def _loads_as_itself(value: Any) -> bool:
 def _is_plain_enum(cls: Any) -> bool:
     hooks = "_missing_", "__reduce_ex__", "__hash__", "__eq__"
     members = cls.__members__.values()
-    has_plain_values = all(type(it._value_) in {str, int, bytes, bool} for it in members)
-    return type(cls) is enum.EnumMeta and has_plain_values and not _overrides(cls, hooks)
+    if type(cls) is not enum.EnumMeta or _overrides(cls, hooks):
+        return False
+    return all(type(it._value_) in {str, int, bytes} and _loads_as_itself(it) for it in members)
 
 
 def _overrides(cls: type, hooks: Iterable[str]) -> bool:

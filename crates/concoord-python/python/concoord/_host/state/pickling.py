@@ -6,6 +6,7 @@ other. Then a thread with a large stack tries again. Loading needs no recursion.
 
 from __future__ import annotations
 
+import copyreg
 import io
 import pickle
 import sys
@@ -27,9 +28,14 @@ FRAME_BYTES = 1024
 
 HAS_FIXED_C_RECURSION_LIMIT = (3, 12) <= sys.version_info < (3, 14)
 
+reducers: dict[type, Callable[[Any], Any]] = {}
+"""Like those of `copyreg`, but the module `copy` and the pickles of users don't see these."""
+
 
 def dumps(value: Any, **hooks: Hook) -> bytes:
     """Pickle a value, however deep it is. `hooks` replace attributes of `pickle.Pickler`."""
+    if reducers:
+        hooks.setdefault("dispatch_table", {**copyreg.dispatch_table, **reducers})
     try:
         return _dumps(_compiled_pickler, value, hooks) if hooks else pickle.dumps(value, PROTOCOL)
     except RecursionError:

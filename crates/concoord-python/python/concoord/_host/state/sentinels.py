@@ -1,20 +1,17 @@
 """Pickles a sentinel such as `MISSING = object()` by its name, so that it keeps its identity.
 
 A sentinel is a global of a module, or an attribute of one of its classes, that has nothing but its
-identity: no attributes, no constructor and no `__eq__`.
+identity. Its class is `object`, or has no constructor, no `__eq__` and no public attribute.
 """
 
 from __future__ import annotations
 
-import contextlib
 import copyreg
-import functools
 import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._host import rules
-from concoord._host.runtime import scope
-from concoord._host.state.pickling import PROTOCOL
+from concoord._host.state import pickling
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -25,31 +22,38 @@ _DEFAULT_METHODS = (
     "__getattr__", "__getattribute__",
 )  # fmt: skip
 
-_names: dict[object, str] = {}
+_names: dict[object, list[str]] = {}
 _values: dict[str, object] = {}
 
 
 def find_in(modules: Iterable[ModuleType]) -> None:
-    """Note the sentinels of these modules. One with several names is stored under the first."""
+    """Note the sentinels of these modules."""
     for module in sorted(modules, key=lambda it: it.__name__):
         for name, value in _globals_of(module):
             cls: Any = type(value)
-            if _has_only_identity(cls) and copyreg.dispatch_table.get(cls, _reduce) is _reduce:
-                _values[name] = value
-                _names.setdefault(value, name)
-                copyreg.pickle(cls, _reduce)
+            if _has_only_identity(cls) and _values.get(name) is not value:
+                _add(name, value)
 
 
-def sentinel(name: str, cls: type) -> object:
-    """Return a sentinel. Pickles call this function."""
+def names_of(value: Any) -> list[str]:
+    """Return the names under which a value is stored; none if it is no sentinel."""
+    may_be_one = rules.current.keeps_sentinels and type(value) in pickling.reducers
+    return _names.get(value, []) if may_be_one and not getattr(value, "__dict__", None) else []
+
+
+def sentinel(cls: type, *names: str) -> object:
+    """Return the sentinel that has any of these names. Pickles call this function."""
+    name = next((it for it in names if it in _values), names[0])
     if name not in _values:
-        sys.stderr.write(
-            f"WARNING: objects contain the sentinel {name}, which the code now lacks\n"
-        )
-        _values[name] = value = object.__new__(cls)
-        _names[value] = name
-        copyreg.pickle(cls, _reduce)
+        sys.stderr.write(f"WARNING: objects contain the sentinel {name}, which the code lacks\n")
+        _add(name, object.__new__(cls))
     return _values[name]
+
+
+def _add(name: str, value: object) -> None:
+    _values[name] = value
+    _names.setdefault(value, []).append(name)
+    pickling.reducers[type(value)] = _reduce
 
 
 def _globals_of(module: ModuleType) -> Iterator[tuple[str, object]]:
@@ -59,16 +63,13 @@ def _globals_of(module: ModuleType) -> Iterator[tuple[str, object]]:
             yield from ((f"{module.__name__}:{name}.{it}", of) for it, of in vars(value).items())
 
 
-@functools.cache
 def _has_only_identity(cls: type) -> bool:
-    with contextlib.suppress(Exception):
-        return all(getattr(cls, it, None) is getattr(object, it, None) for it in _DEFAULT_METHODS)
-    return False
+    if any(getattr(cls, it, None) is not getattr(object, it, None) for it in _DEFAULT_METHODS):
+        return False
+    has_members = any(not it.startswith("__") for base in cls.__mro__ for it in vars(base))
+    return not has_members and cls not in copyreg.dispatch_table
 
 
 def _reduce(value: Any) -> Any:
-    reduced = value.__reduce_ex__(PROTOCOL)
-    is_hosted = rules.is_worker or scope.running is not None
-    if is_hosted and rules.current.keeps_sentinels and not reduced[2] and value in _names:
-        return sentinel, (_names[value], type(value))
-    return reduced
+    names = names_of(value)
+    return (sentinel, (type(value), names[0])) if names else value.__reduce_ex__(pickling.PROTOCOL)

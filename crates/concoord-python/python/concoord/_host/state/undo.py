@@ -61,7 +61,7 @@ def dump_whole(instance: Any, value_and_waits: tuple[Any, Any]) -> bytes:
             return _emptied, (), *rest
         return create, arguments, *rest
 
-    reducers = {**copyreg.dispatch_table, type(instance): reduce}
+    reducers = {**copyreg.dispatch_table, **pickling.reducers, type(instance): reduce}
     return pickling.dumps(value_and_waits, dispatch_table=reducers)
 
 
