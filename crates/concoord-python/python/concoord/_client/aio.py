@@ -116,10 +116,10 @@ class Proxy(BaseProxy):
         # The latest watch, unless it is known to have begun.
         self._starting_watch: asyncio.Task[int] | None = None
 
-    async def _reply(self, sent: Any) -> Any:
+    async def _awaited_result(self, sent: Any) -> Any:
         return await sent
 
-    def _send(self, client: Client, method: str, *args: Any) -> Any:
+    def _call_through(self, client: Client, method: str, *args: Any) -> Any:
         return call(client, method, args, {})
 
     async def _close_client(self) -> None:

@@ -1,7 +1,7 @@
 """What the proxies for threads and for asyncio share.
 
 Whatever makes several calls, or looks at a result, is written once, as a coroutine. It suspends
-only in `_reply`. For a thread it never does, so `finish` runs it without an event loop.
+only in `_awaited_result`. For a thread it never does, so `finish` needs no event loop.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ class BaseProxy(Subscriptable):
 
     _class: ClassVar[str] = ""
 
-    async def _reply(self, sent: Any) -> Any:
-        """Return the result of a call, given what `_call` or `_send` has returned."""
+    async def _awaited_result(self, sent: Any) -> Any:
+        """Return the result of a call, given what `_call` or `_call_through` has returned."""
         raise NotImplementedError
 
-    def _send(self, client: Client, method: str, *args: Any) -> Any:
+    def _call_through(self, client: Client, method: str, *args: Any) -> Any:
         """Call a method through a client, also while the proxy collects its own calls."""
         raise NotImplementedError
 
@@ -94,14 +94,16 @@ class BaseProxy(Subscriptable):
 
     async def _remote_text(self) -> Any:
         try:
-            return await self._reply(self._send(self._client, "__str__"))
+            return await self._awaited_result(self._call_through(self._client, "__str__"))
         except NoSuchMethodError:
             # Python's `str` also falls back to `__repr__`.
-            return await self._reply(self._send(self._client, "__repr__"))
+            return await self._awaited_result(self._call_through(self._client, "__repr__"))
 
     async def _described_holders(self) -> Any:
         try:
-            return (await self._reply(self._send(self._client, DESCRIBE, True)))["holders"]
+            return (await self._awaited_result(self._call_through(self._client, DESCRIBE, True)))[
+                "holders"
+            ]
         except LookupError:
             # The object does not exist yet.
             return []

@@ -107,10 +107,10 @@ class Proxy(BaseProxy):
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
         return Client(bootstrap, timeout, type(self), name)
 
-    async def _reply(self, sent: Any) -> Any:
+    async def _awaited_result(self, sent: Any) -> Any:
         return sent
 
-    def _send(self, client: Client, method: str, *args: Any) -> Any:
+    def _call_through(self, client: Client, method: str, *args: Any) -> Any:
         return client.call(method, *args)
 
     def _use(self, client: Client) -> None:

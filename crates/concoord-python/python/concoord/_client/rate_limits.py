@@ -31,19 +31,21 @@ async def acquire(proxy: Any, key: str | int, cost: int, timeout: Duration | Non
     """Wait for a grant that is fresh, and return its time."""
     request = functools.partial(proxy._call, "acquire", key, cost=cost, **proxy._limit)
     seconds, start = optional_seconds("timeout", timeout), time.monotonic()
-    granted: float = await proxy._reply(request(timeout=seconds))
+    granted: float = await proxy._awaited_result(request(timeout=seconds))
     waited = time.monotonic() - start
     # In a batch, a call has no result yet.
     if waited > FRESH_SECONDS and granted:
-        age = await proxy._reply(proxy._call("now")) - granted
+        age = await proxy._awaited_result(proxy._call("now")) - granted
         if is_stale(age, cost, proxy._limit):
-            granted = await proxy._reply(request(timeout=seconds and max(0, seconds - waited)))
+            granted = await proxy._awaited_result(
+                request(timeout=seconds and max(0, seconds - waited))
+            )
     return granted
 
 
 async def call_newer(proxy: Any, method: str, key: str | int, **arguments: Any) -> Any:
     """Call a method that the cluster lacks if it stores the class of release 2.0."""
     try:
-        return await proxy._reply(proxy._call(method, key, **arguments))
+        return await proxy._awaited_result(proxy._call(method, key, **arguments))
     except NoSuchMethodError as error:
         raise outdated_class(proxy._client, CLASS, error) from None

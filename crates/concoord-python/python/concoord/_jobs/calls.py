@@ -29,7 +29,7 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     """The methods of a queue that only pass a call on."""
 
     _call: Any
-    _reply: Any
+    _awaited_result: Any
 
     def find(
         self,
@@ -82,7 +82,7 @@ class BaseHandle(Generic[Changed]):
 
     async def _outcome(self, method: str = "outcome", *args: Any) -> Any:
         """Return the state, the result and the last error. For a thread, this never suspends."""
-        return await self._jobs._reply(self._call(method, *args))  # noqa: SLF001 - of this package
+        return await self._jobs._awaited_result(self._call(method, *args))  # noqa: SLF001 - of this package
 
     async def _result(self, timeout: Duration | None) -> Any:
         timeout = math.inf if timeout is None else to_seconds("timeout", timeout)
