@@ -322,7 +322,7 @@ pub enum CodeAction {
     Load(Arc<Code>, String),
     /// Let a second worker migrate the stored objects into drafts, and again those that later
     /// checkpoints change. [`Event::Migrated`] follows once few are left.
-    Migrate(Migration),
+    Migrate(Migration, Version),
     /// No object changes after the last checkpoint. Finish that migration. [`Event::Prepared`]
     /// follows.
     Finish,

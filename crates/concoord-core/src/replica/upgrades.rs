@@ -118,8 +118,8 @@ impl Upgrades {
         let mut results = BTreeMap::new();
         match check_registered(&migration.changes.embedded, facts.machine.classes()) {
             Ok(()) if migration.code != *facts.machine.code() && state.has_store() => {
-                actions
-                    .extend(begun.is_none().then(|| CodeAction::Migrate(migration.clone()).into()));
+                let migrate = || CodeAction::Migrate(migration.clone(), state.view.version).into();
+                actions.extend(begun.is_none().then(migrate));
                 actions.extend(state.is_paused().then(|| CodeAction::Finish.into()));
             }
             Ok(()) if migration.code != *facts.machine.code() => {

@@ -120,7 +120,9 @@ impl WorkerSwitch {
             match code_action {
                 CodeAction::Load(code, default_class) => self.load(Arc::clone(code), default_class),
                 CodeAction::Prepare(migration) => self.prepare(migration.clone(), Version::V1),
-                CodeAction::Migrate(migration) => self.prepare(migration.clone(), Version::V2),
+                CodeAction::Migrate(migration, version) => {
+                    self.prepare(migration.clone(), *version)
+                }
                 CodeAction::Finish => {
                     let last = self.current.as_ref().map_or(0, |it| it.checkpoints().requested);
                     let next = self.next.as_ref().expect("the core migrates before it finishes");

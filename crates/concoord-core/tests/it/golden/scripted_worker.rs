@@ -151,12 +151,12 @@ impl Cluster {
     fn change_code(&mut self, node: usize, action: CodeAction) -> Event {
         let (text, event) = match action {
             CodeAction::Load(..) => ("loads the cluster's code", Event::Restored(Ok(()))),
-            CodeAction::Prepare(migration) | CodeAction::Migrate(migration)
+            CodeAction::Prepare(migration) | CodeAction::Migrate(migration, _)
                 if version(&migration.code) == node as i64 =>
             {
                 ("fails to migrate", Event::Prepared(migration.id, Err("KeyError".into())))
             }
-            CodeAction::Migrate(migration) => {
+            CodeAction::Migrate(migration, _) => {
                 self.node(node).worker.migrated = Some(migration.id);
                 ("migrates its stored objects", Event::Migrated(migration.id, Ok(())))
             }

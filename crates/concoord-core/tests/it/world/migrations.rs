@@ -149,7 +149,7 @@ impl World {
                     self.replace_worker(node, Table::default());
                     self.record("code loaded");
                 }
-                CodeAction::Migrate(it) => self.begin_migration(node, it, Stage::Background),
+                CodeAction::Migrate(it, _) => self.begin_migration(node, it, Stage::Background),
                 CodeAction::Prepare(it) => self.begin_migration(node, it, Stage::Block),
                 CodeAction::Finish => {
                     let next = worker.versions.next.as_mut().expect("it follows a migration");
