@@ -301,3 +301,14 @@ def test_timer_whose_method_the_old_class_lacks_blocks_no_upgrade(site: Site) ->
     with concoord.connect(site.address()) as ledger:
         ledger.mistake()
     site.upgrade(FIXED)
+
+
+def test_sentinel_keeps_its_identity_while_any_of_its_names_stays(site: Site) -> None:
+    site.form(1)
+    swap = "was, self.mark = vars(self).get('mark'), MISSING", "return was is MISSING"
+    source = with_method("fee(self)", *swap)
+    site.upgrade(f"ALIAS = MISSING = object()\n{source}")
+    with concoord.connect(site.address()) as ledger:
+        assert ledger.fee() is False
+        site.upgrade(f"MISSING = object()\n{source}")
+        assert ledger.fee() is True
