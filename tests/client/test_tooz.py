@@ -83,6 +83,7 @@ def test_acquire_times_out(driver: ConcoordDriver) -> None:
         assert not driver.get_lock(b"lock").acquire(timeout=0.1)
 
 
+@pytest.mark.long
 def test_killed_process_loses_its_lock_and_membership(
     driver: ConcoordDriver, concoord_cluster: Cluster
 ) -> None:

@@ -152,6 +152,7 @@ def refusal(api: Api, path: str, arguments: list[object] | None = None) -> str:
         return re.search(r'"name":"(\w+)"', response.read().decode())[1]
 
 
+@pytest.mark.long
 def test_reads_of_large_objects_are_refused_at_once(capped: Capped) -> None:
     with (
         contextlib.closing(concoord.Session(capped.bootstrap)) as session,

@@ -236,6 +236,7 @@ def test_later_rules_of_the_check_are_notes():
         assert rules("almanac.Wrong") == ["host"]
 
 
+@pytest.mark.long
 def test_token_expires_at_its_time_of_day(cluster, tmp_path):
     end = datetime.now(timezone.utc) + timedelta(seconds=5)
     token("--call", "*", "--expires", end.replace(tzinfo=None).isoformat(), "-o", tmp_path / "t")

@@ -257,12 +257,14 @@ fn damage(address: SocketAddr) {
 /// Several clients each have many calls of the maximum size open: more than the leader proposes
 /// ahead, and more than fits into a frame or a stream's buffer.
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn leader_stays_a_member_during_a_flood_of_large_arguments() {
     flood(|replicas, leader| replicas[leader].address);
 }
 
 /// The same through a follower, which must keep the calls in order.
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn follower_forwards_a_flood_of_large_arguments_in_order() {
     flood(|replicas, leader| replicas[(leader + 1) % 3].address);
 }

@@ -241,6 +241,7 @@ fn cluster_keeps_its_records_up_to_date_and_warns_if_they_are_hidden() {
 }
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn faults_of_aws_are_reported_and_do_not_affect_calls() {
     let zones =
         |zones: &str| Answer::Respond(200, format!("<R><HostedZones>{zones}</HostedZones></R>"));
