@@ -151,7 +151,7 @@ class Hooked(Puppet):
         self._hook("removing")
 
     def __concoord_holders__(self):
-        return {1: 5.0} if self.tags else {}
+        return {1: 5.0} if self.lock.holder else {}
 
 
 class Formatted(Puppet):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from concoord import aio
-from concoord._client.proxy import DESCRIBE
+from concoord._client.base_proxy import DESCRIBE
 from concoord.exception import ClosedError, TooLargeError
 from concoord.proxy.counter import Counter
 

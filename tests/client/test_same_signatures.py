@@ -24,8 +24,10 @@ ONLY_FOR_ASYNCIO = {"state"}
 def parameters_by_member(package, path, omitted):
     module, name = path.split(":")
     cls = getattr(importlib.import_module(package.__name__ + module), name)
-    names = {"__init__", *(it for it in dir(cls) if not it.startswith("_"))} - omitted
-    members = {name: getattr(cls, name) for name in names}
+    names = {it for it in dir(cls) if not it.startswith("_")} - omitted
+    # Programs don't create runs. A property that makes a call is a method for asyncio.
+    members = {it: getattr(cls, it) for it in (names if name == "Run" else {*names, "__init__"})}
+    members = {name: getattr(it, "fget", it) for name, it in members.items()}
     return {name: callable(it) and parameters(it) for name, it in members.items()}
 
 

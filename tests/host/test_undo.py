@@ -11,7 +11,13 @@ import pydantic
 import pytest
 
 import concoord
+from concoord import _findings
 from concoord.testing import LocalObjects
+
+
+@pytest.fixture(autouse=True)
+def _without_warnings_of_functions_as_arguments(monkeypatch):
+    monkeypatch.setattr(_findings, "collectors", [_findings.Collector()])
 
 
 class Box:

@@ -7,7 +7,9 @@ import time
 import pytest
 import version3
 from support import frames
+from support.cluster import Cluster
 from support.frames import CallInfo, Raised, WorkerProcess
+from support.paths import CLASSES
 
 import concoord
 from concoord import _findings
@@ -102,8 +104,10 @@ def test_plain_objects_need_no_checkpoint_and_no_read_but_others_keep_their_tria
         assert "'7' of version3.Order can't be pickled: ValueError: never loads" in str(failure)
 
 
-def test_traceback_has_the_frames_of_the_user_and_the_log_has_level_and_object(cluster):
-    cluster.start(ORDER)
+def test_traceback_has_the_frames_of_the_user_and_the_log_has_level_and_object(tmp_path, request):
+    cluster = Cluster(tmp_path)
+    request.addfinalizer(cluster.close)
+    cluster.start(ORDER, folder=CLASSES)
     with concoord.connect(cluster.bootstrap) as order, pytest.raises(ValueError, match="bad") as it:
         order.ask("b", "complain", "bad")
     assert re.findall(r", in (\w+)", str(it.value.__cause__)) == ["ask", "complain"]

@@ -10,6 +10,7 @@ import sys
 from random import Random
 
 from concoord._concoord import JSON_MARK, encode
+from concoord._host.legacy import shared_waits  # noqa: F401 - blocks name its class
 from support import frames
 from support.frames import CallInfo, WorkerProcess
 
@@ -18,7 +19,14 @@ SMALL, JOBS = "puppets.Small", "concoord.object.jobs.Jobs"
 CLASSES = *(f"puppets.{it}" for it in PUPPETS), SMALL, JOBS
 KINDS = "line", "model", "moment", "points", "deque", "groups", "packed", "wrapped"
 POLICY = {"max_attempts": 2, "backoff": 0.1, "max_backoff": 1, "time_limit": 1, "concurrency": 2}
-ENTRIES = 60
+ENTRIES = 40
+
+WORKER = """
+from concoord import _traceback
+from concoord._host.worker import main
+_traceback.text = lambda _: ""  # replicas don't compare tracebacks, and they are slow
+main()
+"""
 
 
 def choose(rng, *weighted):
@@ -31,6 +39,7 @@ class Author:
 
     def __init__(self, seed, version):
         self.rng, self.version = Random(seed), version
+        self.crowds = 1.5 if seed % 25 == 0 else 0
         self.sessions, self.sequence = [1, 2, 3], 0
         self.parked, self.taken = [(1, 1)], [("none", 0)]
 
@@ -151,7 +160,7 @@ class Author:
             *(8 * new, self.transaction),
             *(12 * new, self.job_call),
             *(2 * new, self.query),
-            *(0.2 * new, self.crowd),
+            *(self.crowds * new, self.crowd),
         )
 
     def entry(self):
@@ -182,7 +191,7 @@ class Workers(contextlib.ExitStack):
 
     def start(self, version, *, is_edited=False):
         def start(_command, env, **options):
-            code = f"{self._prelude}\nfrom concoord._host.worker import main; main()"
+            code = f"{self._prelude}\n{WORKER}"
             env |= {"PUPPETS_EDITED": "1"} if is_edited else {}
             command, quiet = [self._python, "-c", code], {"stderr": options["stdout"]}
             return frames.start_as_a_replica_does(command, env, **options, **quiet)

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
-use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::pin::Pin;
@@ -21,14 +20,12 @@ use rustls::crypto::aws_lc_rs;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::GatewayConfig;
 use crate::peer::HttpPeer;
-use crate::problem::Problem;
 use crate::routes::Gateway;
 
 /// Maximum number of connections that have shown no valid token. Beyond it the oldest is closed.

@@ -349,7 +349,7 @@ impl Driver {
                 for key in
                     self.objects().indexes.session_keys(py, class, SESSION, b"", usize::MAX)?
                 {
-                    let ([session, sequence @ 1..], name) = keys::split(&key) else { continue };
+                    let ([session, sequence @ (1..)], name) = keys::split(&key) else { continue };
                     let id = CallId { session: SessionId(session), sequence };
                     let outcome = codec.failure(py, errors::removed(py, name).into());
                     self.runner.notes.add_wait_end((class, name), "", id, &outcome);

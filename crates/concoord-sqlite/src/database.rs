@@ -81,8 +81,7 @@ impl Database {
             }
             let mut reserved = vfs::SEAL_BYTES as i32;
             writer.file_control(Some(c"main"), FileControl::ReserveBytes(&mut reserved))?;
-            let (page_bytes, mark, records) =
-                (crate::file::PAGE_BYTES, mark::SCHEMA, records::SCHEMA);
+            let (page_bytes, mark, records) = (file::PAGE_BYTES, mark::SCHEMA, records::SCHEMA);
             writer.execute_batch(&format!(
                 "PRAGMA page_size = {page_bytes};
                 BEGIN;

@@ -18,8 +18,7 @@ use std::os::unix::fs::FileExt;
 use rusqlite::Connection;
 
 use crate::error::{Result, damaged};
-use crate::file;
-use crate::file::PAGE_BYTES;
+use crate::file::{self, PAGE_BYTES};
 
 /// Must come first, so that the empty table gets the second page.
 pub(crate) const SCHEMA: &str = "

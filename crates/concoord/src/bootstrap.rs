@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::str::FromStr;
-use std::time::Duration;
 
 use concoord_auth::{Credentials, Token, contains_secret};
 use concoord_os::{unpadded, variable};

@@ -20,6 +20,7 @@ from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
 from concoord._unrecorded import unrecorded_methods
+from concoord._values import exceptions  # noqa: F401 - in version 1, a step may be unable to import it
 from concoord._values.effort import call_budget
 
 if TYPE_CHECKING:

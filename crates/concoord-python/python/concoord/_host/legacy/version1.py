@@ -46,6 +46,9 @@ State = tuple[dict[Any, Any], Any]
 class BlockHost:
     """The objects of a worker until it has a store."""
 
+    _objects: dict[Key, Any]
+    _waits: Waits
+
     def __init__(self, host: Host) -> None:
         """Take over the first object."""
         self._host, self._classes = host, dict(host.hosted)
@@ -56,7 +59,7 @@ class BlockHost:
         if host.first is not None:
             (objects[FIRST], waits, _), host.first = host.first, None
             self._classes[""] = host.classes()[0]
-        self._set_state((objects, Waits(waits and waits.state())))
+        self._set_state((objects, Waits(waits.state() if waits else None)))
         self._waits.key = FIRST
 
     def follow_rules(self) -> None:
@@ -261,8 +264,7 @@ class BlockHost:
             self._host.report_failure(self._classes[key[0]].cls, key[1], method, error)
 
     def _set_state(self, state: State) -> None:
-        self._objects: dict[Key, Any] = state[0]
-        self._waits: Waits = state[1]
+        self._objects, self._waits = state
         self._scope = scope.current = scope.Separate(waits=self._waits)
         self.follow_rules()
 

@@ -14,7 +14,7 @@ from concoord._values import errors
 
 T = TypeVar("T")
 
-IMMUTABLE = frozenset({str, int, float, bytes, bool, type(None)})
+IMMUTABLE: frozenset[type] = frozenset({str, int, float, bytes, bool, type(None)})
 
 
 def copy(value: T) -> T:
