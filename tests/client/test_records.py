@@ -18,6 +18,7 @@ from booking import Booking, Category, Extras, Person, Place, Seat, SoldOut, Sta
 import concoord
 from concoord import aio, exception, standin
 from concoord._concoord import decode, encode
+from concoord._host import rules
 from concoord.proxy.map import Map
 from concoord.proxy.priorityqueue import PriorityQueue
 from concoord.proxy.queue import Queue
@@ -92,7 +93,7 @@ def test_stand_in_names_its_class_for_a_missing_attribute(monkeypatch: pytest.Mo
     for each in seat, seat.place:
         with pytest.raises(AttributeError, match=rf"'x': .* for {each.__concoord_class__}, bec"):
             _ = each.x
-    monkeypatch.setattr(standin, "is_old_worker", lambda: True)
+    monkeypatch.setattr(rules, "current", rules.VERSION_1)
     with pytest.raises(AttributeError, match=r"^'Record' object has no attribute 'x'$"):
         _ = seat.x
 

@@ -9,8 +9,8 @@ from support.scenarios import Workers, first_difference
 SEEDS = int(os.environ.get("WORKER_SEEDS", "200"))
 
 FEW_AND_MANY = [
-    range(2),
-    pytest.param(range(2, SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
+    range(1, 4),
+    pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)]),
 ]
 
 GENERAL_PATH = """

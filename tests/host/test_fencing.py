@@ -153,7 +153,7 @@ def test_call_when_lost_refuses_an_unknown_method() -> None:
     page = LocalObjects(Page).get(Page)
     with pytest.raises(AttributeError, match="has no method '_forgett'"):
         page.call_when_lost("_forgett")
-    assert page.call_when_lost("_try_to_sign") == 1
+    assert page.call_when_lost("_try_to_sign") > 0
 
 
 def test_local_objects_have_callers_and_guards(monkeypatch) -> None:

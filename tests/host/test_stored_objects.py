@@ -163,6 +163,10 @@ def test_checkpoint_writes_only_the_objects_that_were_called(accounts: WorkerPro
 
 
 def test_idle_objects_leave_memory_and_used_ones_stay(accounts: WorkerProcess) -> None:
+    # Smaller records would stay in the cache of records.
+    accounts.apply(*(call(name, "fill", 8192) for name in range(6)))
+    accounts.checkpoint()
+    accounts.store.read.clear()
     for name in (1, 2, 3, 1, 4, 1, 5, 2):
         look(accounts, name)
     assert accounts.store.read == [b"o1", b"o2", b"o3", b"o4", b"o5", b"o2"]
@@ -215,8 +219,8 @@ def test_object_sees_sessions_end_in_their_order(accounts: WorkerProcess) -> Non
 
 def test_call_for_a_lost_session_can_be_cancelled_and_ends_with_its_object() -> None:
     with WorkerProcess(ACCOUNT) as worker:
-        assert worker.apply(*(call(name, "watch", session=7) for name in "abc")) == [1, 1, 1]
-        assert worker.apply(call("a", "cancel", 1), call("a", "cancel", 1)) == [True, False]
+        number, *_ = worker.apply(*(call(name, "watch", session=7) for name in "abc"))
+        assert worker.apply(*[call("a", "cancel", number)] * 2) == [True, False]
         worker.apply(call("b", "__concoordinit__"), lost(7), lost(7))
         assert [look(worker, name, "texts") for name in "abc"] == [[], [], ["lost 7"]]
         assert not any(key[:1] == b"s" for key in worker.snapshot()[ACCOUNT])
@@ -340,7 +344,7 @@ def test_timer_for_a_date_costs_no_write_and_is_not_delayed_by_an_outage() -> No
     start, day = 1_800_000_000_000, 86_400_000
     with WorkerProcess(ACCOUNT) as first:
         dated = [call(name, "dated", (start + name * day) / 1000) for name in (1, 2)]
-        first.apply(*dated, call(1, "later", 3600), time_ms=start)
+        _, second, *_ = first.apply(*dated, call(1, "later", 3600), time_ms=start)
         first.checkpoint()
         with continued(first) as worker:
             worker.apply((WAKE,), time_ms=start + 10_000, clock_ms=10_000)
@@ -349,7 +353,7 @@ def test_timer_for_a_date_costs_no_write_and_is_not_delayed_by_an_outage() -> No
             assert (worker.wake_at, look(worker, 1, "texts")) == (20_050, [])
             worker.apply((WAKE,), time_ms=start + day, clock_ms=20_001)
             assert [look(worker, name, "texts") for name in (1, 2)] == [["dated"], []]
-            assert worker.apply(call(2, "cancel", 1), time_ms=start + day) == [True]
+            assert worker.apply(call(2, "cancel", second), time_ms=start + day) == [True]
             assert worker.wake_at == 3_600_000
 
 
@@ -466,18 +470,18 @@ def test_objects_of_version_1_keep_their_timers_locks_and_parked_calls() -> None
         parked, old.version = old.number, 2
         old.checkpoint()
         assert b"_since_ms" not in old.store.tables[ACCOUNT][b"oc"][1]
-        with continued(old) as worker:
+        with continued(old, version=2) as worker:
             assert worker.apply(call("b", "cancel", 2), call("a", "later", 9)) == [True, 5]
             assert worker.apply(lost(7), clock_ms=3000) == [Woken(8, parked, True), None]
             assert [look(worker, name, "texts") for name in "ab"] == [["timer"], ["timer"]]
 
 
 def test_migration_of_a_page_replaces_and_removes_objects(accounts: WorkerProcess) -> None:
-    accounts.apply(call(1, "later", 1), call(2, "later", 2))
+    number, _ = accounts.apply(call(1, "later", 1), call(2, "later", 2))
     with WorkerProcess(ACCOUNT) as new:
         assert not isinstance(new.migrate_from(accounts, "123"), Raised)
-        accounts.apply(call(1, "cancel", 1), call(2, "delete object"), call(3, "later", 3))
+        accounts.apply(call(1, "cancel", number), call(2, "delete object"), call(3, "later", 3))
         assert not isinstance(new.migrate_from(accounts, "123"), Raised)
         old, migrated = accounts.store.tables[ACCOUNT], new.store.tables[ACCOUNT]
-        wanted = {b"o1", b"o3", b"h", *(key for key in old if key[:1] == b"d")}
+        wanted = {b"o1", b"o3", b"h", b"t", *(key for key in old if key[:1] == b"d")}
         assert {key: it[0] for key, it in migrated.items()} == {key: old[key][0] for key in wanted}

@@ -279,7 +279,7 @@ def test_next_request_restores_dropped_timers(tmp_path):
         "from concoord.object.ratelimiter import RateLimiter\n"
         "class Limiter(RateLimiter):\n"
         "    def drop_timers(self):\n"
-        "        for number in range(10): concoord.cancel_later(number)\n"
+        "        concoord._host.runtime.scope.waits().stop_timers_after(0)\n"
     )
     acquire = "acquire", ("key", 1)
     with WorkerProcess("limits.Limiter", folder=tmp_path) as worker:

@@ -16,6 +16,11 @@ pub(super) struct Growth {
 }
 
 impl Growth {
+    /// Counts from the present size, since the store has all that the process holds.
+    pub(super) fn restart(&mut self) {
+        self.last = Some((Instant::now(), concoord_os::resident_bytes().unwrap_or(0)));
+    }
+
     /// Returns whether the process has grown by a quarter since this last returned true.
     pub(super) fn has_grown(&mut self, now: Instant) -> bool {
         if self.last.is_some_and(|(at, _)| now < at + INTERVAL) {

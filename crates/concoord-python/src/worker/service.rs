@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use concoord_protocol::call::ObjectName;
@@ -220,7 +219,7 @@ impl<'py> Service<'py> {
         self.host.activate(self.py, driver.running())?;
         (self.saver, self.holder) =
             (Saver::new(driver.objects()), Holder::Driver(Arc::clone(&driver)));
-        self.growth.has_grown(Instant::now());
+        self.growth.restart();
         Ok(driver)
     }
 
@@ -331,6 +330,7 @@ impl<'py> Service<'py> {
         };
         self.records.lock().overlay.hand_over(number);
         self.open_checkpoint = Some(id);
+        self.growth.restart();
         self.connection.send(&FromWorker::Checkpointed(id, Ok(())));
         if let Some(written) = ended {
             self.report(id, written);
