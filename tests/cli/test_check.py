@@ -209,6 +209,7 @@ def test_our_classes_have_no_notes(capsys, monkeypatch):
     assert (main([*names, "box_office.BoxOffice"]), capsys.readouterr().err) == (0, "")
 
 
+@pytest.mark.long
 def test_standard_library_raises_few_false_alarms():
     assert len(set(STANDARD_CLASSES)) == 30
     found = [(name, each.rule) for name in STANDARD_CLASSES for each in check(load_class(name))]

@@ -97,6 +97,7 @@ def run_upgrade(dev: Dev, *words: str) -> None:
 
 
 @pytest.mark.timeout(120)
+@pytest.mark.long
 def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
     write_class(tmp_path / "bank.py", "Account", 1)
     write_class(tmp_path / "chat.py", "Room", 2)

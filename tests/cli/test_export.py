@@ -265,6 +265,7 @@ def test_terminal_shows_the_progress(backup: Path, tmp_path: Path) -> None:
     assert b" lines, " in shown
 
 
+@pytest.mark.long
 def test_export_during_transfers_has_the_right_total_in_constant_memory() -> None:
     program = Path(sys.executable).with_name("concoord")
     command = [sys.executable, ROOT / "benches/run", "export", "--program", program]

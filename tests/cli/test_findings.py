@@ -61,6 +61,7 @@ def test_cluster_outside_pytest_prints_findings_only_if_there_are_some(tmp_path:
     assert errors.count("\n") == 3
 
 
+@pytest.mark.long
 def test_dev_shows_findings_at_the_start_and_after_a_reload(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     with Dev(tmp_path, "shop.Shop") as dev:

@@ -111,6 +111,7 @@ def test_source_is_hosted_upgraded_and_written_back(cluster, tmp_path, form):
 
 
 @pytest.mark.parametrize("module", ["my-shop", "01_shop"])
+@pytest.mark.long
 def test_class_in_a_file_that_no_import_can_name_is_called(cluster, tmp_path, module):
     Path(f"{module}.py").write_text(SHOP)
     cluster.start(f"{module}.Shop", folder=tmp_path)

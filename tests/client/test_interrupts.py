@@ -162,6 +162,7 @@ print(lock.locked(), other.locked())
 """
 
 
+@pytest.mark.long
 def test_finalizer_may_use_everything(cluster: Cluster) -> None:
     ended = run(FINALIZER, cluster.address)
     assert (ended.stdout, ended.stderr) == ("False False\n", "")

@@ -83,6 +83,7 @@ def test_durable_cluster_has_its_state_after_a_restart_of_all_replicas(
         assert counter.getvalue() == 2
 
 
+@pytest.mark.long
 def test_last_replica_waits_for_the_other_one_on_separate_hosts() -> None:
     options = ["--dead-timeout", "2"]
     for separate_hosts in [False, True]:

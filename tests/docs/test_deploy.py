@@ -124,6 +124,7 @@ def test_replicas_that_advertise_ip_addresses_all_move_at_once(pods: Pods) -> No
     assert {each["address"].split(":")[0] for each in after["members"]} == {*pods.ips.values()}
 
 
+@pytest.mark.long
 def test_name_with_several_addresses_founds_no_cluster(pods: Pods) -> None:
     for pod in "abc":
         pods.create(pod)
@@ -193,6 +194,7 @@ def test_default_data_folder_does_not_depend_on_the_current_folder(pods: Pods) -
         replica.wait()
 
 
+@pytest.mark.long
 def test_replicas_that_swap_ip_addresses_recover_from_outdated_names(pods: Pods) -> None:
     for pod in "abc":
         pods.create(pod)
@@ -210,6 +212,7 @@ def test_replicas_that_swap_ip_addresses_recover_from_outdated_names(pods: Pods)
     pods.wait_until_ready(*"abc")
 
 
+@pytest.mark.long
 def test_majority_founds_a_cluster_although_the_first_host_accepts_no_connections(
     pods: Pods,
 ) -> None:

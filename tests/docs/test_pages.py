@@ -129,6 +129,7 @@ def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
             assert concoord("call", "add", '["home"]') == f"{total}\n"
 
 
+@pytest.mark.long
 def test_transfer_between_clusters_arrives_after_an_outage(folder: Path) -> None:
     clusters, accounts, credit = blocks("docs/limits.md", "python")
     (folder / "accounts.py").write_text(accounts)

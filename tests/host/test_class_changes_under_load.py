@@ -78,7 +78,7 @@ def counting(site: Site, class_name: str):
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("stage", ["migration", "request", "commit"])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_classes_come_and_go_without_a_failed_call(site: Site, stage: str) -> None:
     site.form(3)
     site.write("dev", LEDGER)

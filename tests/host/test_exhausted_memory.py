@@ -68,7 +68,7 @@ def durable(size: int) -> Cluster:
 
 
 @pytest.mark.parametrize(("size", "kind"), [(3, "kubernetes"), (1, "systemd"), (3, "systemd")])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_call_that_kills_whole_replicas_is_skipped(size: int, kind: str) -> None:
     with durable(size) as cluster, Hungry(cluster.address, timeout=TIMEOUT) as proxy:
         supervisor = Supervisor(cluster, kind)

@@ -104,6 +104,7 @@ def test_modules_that_tools_loaded_are_compared_if_the_class_imports_them(tmp_pa
     assert code(folder, NAME) == plain
 
 
+@pytest.mark.long
 def test_long_fingerprint_is_bounded_and_still_detects_differences(tmp_path: Path) -> None:
     names = [f"module_with_quite_a_long_name_{number:04}" for number in range(900)]
     for name in names:
@@ -172,6 +173,7 @@ def test_cluster_that_accepts_patch_releases_survives_an_update_in_place(
     assert "--packages" not in done.stderr
 
 
+@pytest.mark.long
 def test_upgrade_changes_the_rule_in_both_directions(
     cluster: Processes, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -205,7 +207,7 @@ def test_cluster_without_python_classes_has_no_rule(cluster: Processes, tmp_path
 
 @pytest.mark.parametrize("name", [NAME, None])
 @pytest.mark.parametrize("is_saved", [True, False])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_restore_takes_the_rule_from_the_backup_or_from_its_option(
     cluster: Processes, tmp_path: Path, name: str | None, *, is_saved: bool
 ) -> None:

@@ -289,6 +289,7 @@ def atomic_step(chance: random.Random, _last_number: int):
         ((test_atomic.ACCOUNT,), atomic_step),
     ],
 )
+@pytest.mark.long
 def test_all_workers_take_the_same_notes_and_these_change_no_result(classes, random_step) -> None:
     """One worker takes no notes, one gets each step alone, and one restarts from checkpoints."""
     chance = random.Random(0)

@@ -179,6 +179,7 @@ def test_parked_calls_survive_the_death_of_workers_and_the_leader(cluster: Clust
 
 
 @pytest.mark.timeout(120)
+@pytest.mark.long
 def test_timer_that_crashes_workers_is_dropped(cluster: Cluster) -> None:
     cluster.start("waiting.CrashingTimer", 2)
     with CrashingTimer(cluster.bootstrap) as timers:

@@ -59,7 +59,7 @@ class Notes:
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
-@pytest.mark.long_after(2)
+@pytest.mark.long
 def test_class_with_a_library_survives_a_backup_and_a_join(
     library: str, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -324,6 +324,7 @@ def test_all_models_of_a_call_share_one_budget(shop: Any) -> None:
     assert shop.all() == [Route.model_construct(first=turns(10))]
 
 
+@pytest.mark.long
 def test_all_calls_of_a_transaction_share_one_budget(shop: Any) -> None:
     def keep_many() -> None:
         with shop.session.transaction():
@@ -534,6 +535,7 @@ def continued(worker: WorkerProcess) -> WorkerProcess:
     return other
 
 
+@pytest.mark.long
 def test_large_object_with_models_has_the_same_orders_after_a_restart() -> None:
     with WorkerProcess("catalog.Shop") as worker:
         worker.call("fill", 2 << 20)

@@ -252,6 +252,7 @@ def test_refusal_survives_failover_and_restart_until_data_is_deleted(replicas: L
     replicas.compare()
 
 
+@pytest.mark.long
 def test_full_cluster_without_calls_writes_nothing(replicas: Limited) -> None:
     replicas.begin(1, "--quota", "1MiB")
     fill(lambda number: Map(session=replicas.session).put(number, BLOB))
@@ -266,6 +267,7 @@ def test_full_cluster_without_calls_writes_nothing(replicas: Limited) -> None:
     assert replicas.metrics(0)["concoord_quota_refusing"] != 0
 
 
+@pytest.mark.long
 def test_space_of_deleted_data_is_used_again(replicas: Limited) -> None:
     replicas.begin(1, "--quota", "8MiB")
     counts, sizes = [], []

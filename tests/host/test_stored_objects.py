@@ -93,6 +93,7 @@ def random_step(chance: random.Random, last_number: int, now: float = 1.7e9):
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.long
 def test_results_depend_neither_on_the_cache_nor_on_the_store(seed: int) -> None:
     """One worker reads a lot, one has a store that lags, and one is replaced now and then."""
     chance = random.Random(seed)

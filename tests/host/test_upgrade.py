@@ -124,6 +124,7 @@ def test_restarted_replica_runs_the_code_of_the_cluster(site: Site) -> None:
         assert (ledger.fee(), ledger.all()) == (1, ["migrated"])
 
 
+@pytest.mark.long
 def test_replica_that_missed_upgrades_migrates_or_installs_the_state(site: Site) -> None:
     site.form(3)
     with site.under_load():
@@ -151,6 +152,7 @@ def test_backup_is_migrated_to_a_newer_class(site: Site) -> None:
     assert "raise KeyError" in site.log(3)
 
 
+@pytest.mark.long
 def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(site: Site) -> None:
     def source(fields: str) -> str:
         point = f"import collections\nPoint = collections.namedtuple('Point', '{fields}')\n"
@@ -179,6 +181,7 @@ def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(site
         assert (named.x(), placed.x()) == (1, 2)
 
 
+@pytest.mark.long
 def test_timer_does_not_overtake_a_call_that_waits_for_an_upgrade(site: Site) -> None:
     site.form(1)
     # The migration sets a timer, and ends after that is due.

@@ -462,6 +462,7 @@ def test_internal_steps_are_deterministic() -> None:
     assert {time for _, time in numbers} == {5.0}
 
 
+@pytest.mark.long
 def test_many_woken_calls_are_reported_in_parts() -> None:
     count, size = 50_000, 500
     with WorkerProcess("waiting.Buffer") as worker:

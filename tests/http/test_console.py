@@ -59,6 +59,7 @@ def card(page: Page, title: str) -> Locator:
     return page.locator("li.card").filter(has=page.get_by_role("heading", name=title, exact=True))
 
 
+@pytest.mark.long
 def test_count_continues_after_the_leader_is_killed_in_the_console(dev: Dev, page: Page) -> None:
     # Paste the three lines into Python, and open the printed address.
     lines = dev.output.split("\n\n")[1]

@@ -136,6 +136,7 @@ def test_bad_requests_get_the_cause(dev):
     assert refusal('{"key": "YQ=="}', headers={"Origin": "https://example.com"})[0] == 403
 
 
+@pytest.mark.long
 def test_full_cluster_raises_the_alarm_and_still_deletes():
     with replica("--etcd-anonymous", "--quota", "1MiB") as (cluster, url):
         keys = map(str, itertools.count())

@@ -230,6 +230,7 @@ class Page(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 
 
+@pytest.mark.long
 def test_page_of_another_site_continues_after_its_gateway_is_killed(cluster: Cluster) -> None:
     require("chromium")
     (example,) = blocks("docs/guide/http.md", "javascript")
@@ -262,6 +263,7 @@ def test_page_of_another_site_continues_after_its_gateway_is_killed(cluster: Clu
 
 
 @pytest.mark.usefixtures("cluster")  # it creates the key file
+@pytest.mark.long
 def test_browser_is_not_turned_away_while_the_cluster_is_unreachable() -> None:
     with (
         reserved_port() as port,

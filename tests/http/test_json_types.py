@@ -243,6 +243,7 @@ def test_refusal_names_the_fields(
     assert (name, value, fields) in INVALID or not fits(document, body, {"value": value})
 
 
+@pytest.mark.long
 def test_document_is_valid_and_names_the_classes(document: dict[str, Any]) -> None:
     validate(document)
     schemas = document["components"]["schemas"]
@@ -292,6 +293,7 @@ def test_nested_unions_take_no_exponential_time(dev: Dev) -> None:
     assert refused(dev, "Types/echo_chain", [value]) == ["value" + ".next" * 90]
 
 
+@pytest.mark.long
 def test_input_that_would_stall_pydantic_is_refused(dev: Dev) -> None:
     def nested(field: str, depth: int) -> Any:
         return {"op": "and", field: nested(field, depth - 1) if depth else None}

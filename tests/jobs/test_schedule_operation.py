@@ -67,6 +67,7 @@ def hours(schedule: Schedule) -> list[int]:
     return [due.hour for due in missed(schedule)]
 
 
+@pytest.mark.long
 def test_run_that_kills_its_workers_is_skipped_after_max_failures(cluster, connect, name):
     due = connect(every=DAY).next_due()
     cluster.advance(days=2)
@@ -243,6 +244,7 @@ def test_rules_are_listed_by_prefix(cluster, connect, name):
     assert (ada.delete(), list(Schedule.rules(session, f"{name}/"))) == (True, [bob.rule()])
 
 
+@pytest.mark.long
 def test_run_forever_continues_when_its_invalid_token_is_replaced(tmp_path, cluster, caplog):
     def key(*words: object) -> None:
         subprocess.run([*CONCOORD, "key", *words], check=True, capture_output=True)

@@ -337,7 +337,7 @@ def test_replicas_without_time_zone_data_follow_summer_time(monkeypatch, tmp_pat
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("count", [100, 10_000])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_each_of_many_rules_starts_one_job_for_each_due_time_through_crashes(count):
     async def set_rules(jobs: Jobs) -> None:
         task, numbers = jobs.task(report), iter(range(count))

@@ -97,7 +97,7 @@ def test_data_folders_have_every_value_before_and_after_the_version_is_raised(st
 
 
 @pytest.mark.parametrize("seed", range(20))
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_conversion_survives_kills(stored, seed):
     """The replicas are killed as soon as one creates its store, and then at later writes."""
     stored.use_stored_python()
@@ -221,6 +221,7 @@ def test_schedules_and_limiters_keep_their_rules_and_positions_through_an_upgrad
     assert nightly.next_due() == due
 
 
+@pytest.mark.long
 def test_backup_gains_a_class(stored):
     shutil.copy(CLASSES / "depot.py", stored.folder)
     (stored.folder / "bell.py").write_text("class Bell:\n    def ring(self):\n        return 1\n")
