@@ -129,7 +129,9 @@ fn imports(crate_name: &str) -> BTreeMap<String, BTreeSet<String>> {
         for path in paths_in_code(code) {
             let mut path = match path.split_once("::") {
                 Some(("crate", _)) => path,
-                Some(("super", rest)) => format!("{}::{rest}", parent(module).unwrap()),
+                Some(("super", rest)) => {
+                    format!("{}::{rest}", parent(module).as_ref().unwrap_or(module))
+                }
                 Some(("self", rest)) => format!("{module}::{rest}"),
                 _ => format!("{module}::{path}"),
             };

@@ -145,7 +145,7 @@ impl Harness {
                 Action::Drain(connection) => self.drains.push(connection),
                 Action::Worker(WorkerAction::Skip(number)) => self.skipped.push(number),
                 Action::Worker(WorkerAction::SaveChanges(number, _)) => {
-                    self.open_changes.push(number)
+                    self.open_changes.push(number);
                 }
                 Action::Worker(WorkerAction::Snapshot(id)) => self.snapshots.push(id),
                 Action::Worker(WorkerAction::Checkpoint(id, _)) => {

@@ -46,7 +46,7 @@ pub(super) fn run_atomic<'py>(
         match result.as_ref().map_err(|error| (Signal::of(py, error), error.value(py))) {
             Ok(value) if is_for_client => check_result(value)?,
             Err((Signal::Unblock, signal)) if is_for_client => {
-                check_result(&signal.getattr("returnvalue")?)?
+                check_result(&signal.getattr("returnvalue")?)?;
             }
             Err((Signal::Block, _)) if !can_wait(runner, frame) => {
                 let name = method.getattr("__name__")?;

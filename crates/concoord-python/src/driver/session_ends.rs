@@ -82,7 +82,7 @@ impl SessionEnds {
         match self.header(class, |it| it.ending.first().copied()) {
             None => self.walk(py, class)?,
             Some(session) if self.end_in_class(py, class, session)? => {
-                self.header(class, finish_first)
+                self.header(class, finish_first);
             }
             Some(_) => {}
         }

@@ -104,7 +104,7 @@ impl Connection {
         let (mut progress, mut batch) = (Vec::new(), (Vec::with_capacity(calls.len()), 0));
         let send = |to: &mut Self, batch: &mut (Vec<StepProgress>, usize)| {
             wake_at().map(|wake_at| {
-                to.send(&FromWorker::Done { done: std::mem::take(batch).0, wake_at })
+                to.send(&FromWorker::Done { done: std::mem::take(batch).0, wake_at });
             })
         };
         for call in calls {

@@ -121,7 +121,7 @@ impl WorkerSwitch {
                 CodeAction::Load(code, default_class) => self.load(Arc::clone(code), default_class),
                 CodeAction::Prepare(migration) => self.prepare(migration.clone(), Version::V1),
                 CodeAction::Migrate(migration, version) => {
-                    self.prepare(migration.clone(), *version)
+                    self.prepare(migration.clone(), *version);
                 }
                 CodeAction::Finish => {
                     let last = self.current.as_ref().map_or(0, |it| it.checkpoints().requested);

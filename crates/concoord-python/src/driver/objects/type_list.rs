@@ -100,7 +100,7 @@ impl TypeList {
                 let class = &node.layout.name;
                 lines.push(format!("type {class}"));
                 visit_attributes(py, parts, node, |it| {
-                    lines.push(format!("attribute {class} {it}"))
+                    lines.push(format!("attribute {class} {it}"));
                 });
             }
         }
