@@ -28,7 +28,7 @@ RecordFormat.load = lambda self, name, it: copies.pop(it, None) or load(self, na
 
 
 @pytest.mark.parametrize("seeds", FEW_AND_MANY)
-@pytest.mark.parametrize("prelude", ["", GENERAL_PATH], ids=["short", "general"])
+@pytest.mark.parametrize("prelude", [GENERAL_PATH, ""], ids=["general", "short"])
 @pytest.mark.long_after(1)
 def test_workers_with_different_caches_and_restarts_agree(seeds, prelude):
     with Workers(cached_objects=1) as one, Workers(cached_objects=5000, prelude=prelude) as other:

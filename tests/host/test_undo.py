@@ -142,3 +142,29 @@ def test_client_gets_the_arguments_of_an_exception_as_they_were_raised():
     with pytest.raises(LookupError) as raised:
         run([1, 2], Box.fail, list.pop)
     assert raised.value.args == ([1],)
+
+
+@attrs.define
+class SlottedError(Exception):
+    items: list
+
+
+@dataclasses.dataclass
+class OwnArgsError(Exception):
+    items: list
+    args: None = None
+
+
+def raise_after_change(box, cls):
+    def change(items):
+        items.append(2)
+        raise cls(items)
+
+    with pytest.raises(cls) as raised:
+        box.fail(change)
+    return raised.value.items, box.value
+
+
+@pytest.mark.parametrize("cls", [SlottedError, OwnArgsError])
+def test_fields_of_an_exception_do_not_follow_the_undo(cls):
+    assert run([1], raise_after_change, cls) == ([1, 2], [1])

@@ -148,7 +148,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    pub(crate) fn nodes(&self) -> impl DoubleEndedIterator<Item = &Node> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values()
     }
 

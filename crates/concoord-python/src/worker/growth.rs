@@ -11,7 +11,7 @@ const GROWTH_DIVISOR: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Growth {
-    /// When the memory was last read, and its least size since the last growth.
+    /// When the memory was last read, and its least size since the last growth or restart.
     last: Option<(Instant, usize)>,
 }
 
@@ -21,7 +21,7 @@ impl Growth {
         self.last = Some((Instant::now(), concoord_os::resident_bytes().unwrap_or(0)));
     }
 
-    /// Returns whether the process has grown by a quarter since this last returned true.
+    /// Returns whether the process has grown by a quarter since that least size.
     pub(super) fn has_grown(&mut self, now: Instant) -> bool {
         if self.last.is_some_and(|(at, _)| now < at + INTERVAL) {
             return false;

@@ -1,7 +1,7 @@
 """What the proxies for threads and for asyncio share.
 
-Whatever makes several calls, or looks at a result, is written once, as a coroutine. It suspends
-only in `_awaited_result`. For a thread it never does, so `finish` needs no event loop.
+Whatever makes several calls, or looks at a result, is written once, as a coroutine. For a thread it
+never suspends, so `finish` runs it without an event loop.
 """
 
 from __future__ import annotations
@@ -101,9 +101,10 @@ class BaseProxy(Subscriptable):
 
     async def _described_holders(self) -> Any:
         try:
-            return (await self._awaited_result(self._call_through(self._client, DESCRIBE, True)))[
-                "holders"
-            ]
+            description = await self._awaited_result(
+                self._call_through(self._client, DESCRIBE, True)
+            )
+            return description["holders"]
         except LookupError:
             # The object does not exist yet.
             return []

@@ -7,6 +7,7 @@ import dataclasses
 import datetime
 import functools
 import importlib
+import os
 import sys
 import threading
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
@@ -18,6 +19,7 @@ from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
 from concoord._duration import Duration, with_units
 from concoord._host import rules
 from concoord._host.code.classes import Classes, HostedClass
+from concoord._host.code.fingerprint import is_compared, references
 from concoord._host.host import Host
 from concoord._host.runtime import scope
 from concoord._host.runtime.callers import Caller
@@ -52,6 +54,10 @@ Guard = tuple["Key", int]
 _one_step = threading.RLock()
 """Threads take turns, since the functions of `concoord` know only one driver at a time."""
 
+os.register_at_fork(
+    before=_one_step.acquire, after_in_parent=_one_step.release, after_in_child=_one_step.release
+)
+
 
 class Call(NamedTuple):
     """The driver gets the first three fields."""
@@ -72,7 +78,7 @@ class LocalStep:
         self.results: list[Any] = []
         self.error: BaseException | None = None
         self.copied_error: Any = None
-        """For a transaction, whose undo must not change its arguments."""
+        """A copy of the error, taken before a transaction is undone."""
         self.warnings: dict[str, str] = {}
 
     @property
@@ -136,8 +142,12 @@ class LocalObjects:
         self._step = self._clock_ms = 0
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         _findings.report(hosted.warnings())
-        modules = (sys.modules.get(base.__module__) for cls in classes for base in cls.__mro__[:-1])
-        sentinels.find_in(set(filter(None, modules)))
+        # A worker also searches the other files of the user.
+        imported = {
+            name: sys.modules.get(name) for it in hosted.modules() for name in references(it)
+        }
+        others = (it for name, it in imported.items() if it is not None and is_compared(name, it))
+        sentinels.find_in({*hosted.modules(), *others})
         self._failures: list[BaseException] = []
         self._driver = LocalDriver(Host(hosted, self._failures), rules.LATEST)
         self._warned: set[str] = set()
@@ -193,8 +203,8 @@ class LocalObjects:
         if passed < datetime.timedelta():
             message = "time can't go back"
             raise ValueError(message)
-        end_ms = self._clock_ms + passed // datetime.timedelta(milliseconds=1)
         with _one_step:
+            end_ms = self._clock_ms + passed // datetime.timedelta(milliseconds=1)
             due = self._driver.wake_at()
             while due is not None and due <= end_ms:
                 self._clock_ms = max(self._clock_ms, due)
@@ -202,7 +212,7 @@ class LocalObjects:
                 due = self._driver.wake_at()
                 # A timer that sets itself again at once must let time pass.
                 due = due if due is None else max(due, self._clock_ms + 1)
-        self._clock_ms = end_ms
+            self._clock_ms = end_ms
         self._raise_failure()
 
     def end_session(self) -> None:
@@ -229,8 +239,7 @@ class LocalObjects:
 
     def _run(self, apply: Callable[[LocalStep], Any], calls: list[Call]) -> tuple[bool, LocalStep]:
         """Run one step. Return whether it has succeeded."""
-        clock = contextlib.nullcontext() if self._clock is None else self._clock.at(self._clock_ms)
-        with _one_step, clock, self._activated():
+        with _one_step, self._activated():
             self._step += 1
             step = LocalStep(self._step, self._clock_ms, self.caller, calls)
             has_succeeded, events = apply(step)
@@ -245,7 +254,8 @@ class LocalObjects:
         before = scope.current, scope.running
         scope.current = scope.running = self._driver.running()
         try:
-            yield
+            with self._clock.at(self._clock_ms) if self._clock else contextlib.nullcontext():
+                yield
         finally:
             scope.current, scope.running = before
 

@@ -29,7 +29,7 @@ const REST_FACTOR: u32 = 10;
 const SAVED_MAX: usize = 16_000;
 const SAVED_BYTES_MAX: usize = 16 << 20;
 
-/// Quotas count what the store has, so it must not lack more growth than this.
+/// Quotas see only the store, so commit after this much growth.
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
 /// Checkpoints stay small for so long after an export: an upgrade migrates the last one in its pause.

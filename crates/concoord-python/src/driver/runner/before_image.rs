@@ -88,19 +88,18 @@ impl Form {
             return Ok(Self::InPlace(parts));
         }
         // A tuple can't take the copy of an item, so it is copied, too.
+        let mut tuples = HashMap::<_, Vec<_>>::default();
+        for node in parts.nodes().filter(|node| !node.layout.is_mutable) {
+            for item in parts.of(node).iter().filter(|item| parts.node(item).is_some()) {
+                tuples.entry(address(item)).or_default().push(address(&node.value));
+            }
+        }
+        let opaque = parts.nodes().filter(|node| node.layout.is_opaque);
+        let mut pending: Vec<_> = opaque.map(|node| address(&node.value)).collect();
         let mut copied = HashSet::default();
-        loop {
-            let count = copied.len();
-            for node in parts.nodes().rev().filter(|node| !node.layout.is_mutable) {
-                if node.layout.is_opaque
-                    || parts.of(node).iter().any(|it| copied.contains(&address(it)))
-                {
-                    copied.insert(address(&node.value));
-                }
-            }
-            if copied.len() == count {
-                break;
-            }
+        while let Some(part) = pending.pop() {
+            copied.insert(part);
+            pending.extend(tuples.remove(&part).unwrap_or_default());
         }
         let kept = Bound::new(py, KeptParts { parts, copied })?;
         let pickled = host.dump_opaque(py, kept.get().copied().collect(), &kept)?;

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 import sys
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host import rules
@@ -192,15 +192,23 @@ class Classes(dict[str, HostedClass]):
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
         find_only_in(found.union(modules, (name.rpartition(".")[0] for name in self)))
         importer.finish()
-        sentinels.find_in(
+        stored = (
             it
             for it in modules.values()
             if getattr(it.__loader__, "path", None) in importer.sources
         )
+        sentinels.find_in({*stored, *self.modules()})
         code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         interfaces = [hosted.interface for hosted in classes]
         return next(iter(objects), None), (interfaces, code, importer.sources)
+
+    def modules(self) -> set[ModuleType]:
+        """Return the modules of the classes and their bases, unless they are Python's or ours."""
+        names = {base.__module__ for hosted in self.values() for base in hosted.cls.__mro__}
+        others = {"concoord", *sys.stdlib_module_names}
+        own = (name for name in names if name.partition(".")[0] not in others)
+        return set(filter(None, map(sys.modules.get, own)))
 
     def can_wake(self) -> bool:
         """Return whether any method gets its `Command`, and so could wake a parked call."""

@@ -16,6 +16,9 @@ T = TypeVar("T")
 
 IMMUTABLE: frozenset[type] = frozenset({str, int, float, bytes, bool, type(None)})
 
+_ARGS, _CAUSE = vars(BaseException)["args"], vars(BaseException)["__cause__"]
+"""A subclass may have other attributes of these names."""
+
 
 def copy(value: T) -> T:
     """Return a copy of a value. Raise what pickle raises."""
@@ -46,24 +49,43 @@ def raised_again(error: BaseException) -> Any:
     return copied
 
 
-def copy_parts(error: BaseException) -> list[tuple[Any, Any, bytes | None]]:
-    """Return the mutable arguments and attributes of an exception, with copies and pickles."""
-    parts = *error.args, *vars(error).values()
-    return [(it, detached(it), _pickled(it)) for it in parts if type(it) not in IMMUTABLE]
+def copy_parts(error: BaseException) -> list[tuple[Any, bytes | None, Any]]:
+    """Return the mutable parts of an exception, each with its pickle and a copy."""
+    parts = *_ARGS.__get__(error), *vars(error).values(), *_filled_slots(error).values()
+    return [(it, _pickled(it), detached(it)) for it in parts if type(it) not in IMMUTABLE]
 
 
-def replace_parts(error: BaseException, parts: list[tuple[Any, Any, bytes | None]]) -> None:
+def replace_parts(error: BaseException, parts: list[tuple[Any, bytes | None, Any]]) -> None:
     """Replace each of these parts by its copy, if it has changed since."""
-    copies = {id(part): copied for part, copied, pickled in parts if _pickled(part) != pickled}
-    if copies:
-        object.__setattr__(error, "args", tuple(copies.get(id(it), it) for it in error.args))
-        vars(error).update({name: copies.get(id(it), it) for name, it in vars(error).items()})
+    copies = {id(part): copied for part, pickled, copied in parts if _pickled(part) != pickled}
+    if not copies:
+        return
+    _ARGS.__set__(error, [copies.get(id(it), it) for it in _ARGS.__get__(error)])
+    vars(error).update({name: copies.get(id(it), it) for name, it in vars(error).items()})
+    for slot, part in _filled_slots(error).items():
+        with contextlib.suppress(KeyError, AttributeError):  # unchanged, or read-only
+            slot.__set__(error, copies[id(part)])
+
+
+def _filled_slots(error: Any) -> dict[Any, Any]:
+    """Return the slots of an exception with their values. Its cause counts as one."""
+    cls: Any = type(error)
+    filled = {}
+    # `obj` of an `AttributeError` may be the whole state, and is never sent.
+    for slot in _CAUSE, *(it for it in slots_of(cls).values() if it is not AttributeError.obj):
+        with contextlib.suppress(AttributeError):
+            filled[slot] = slot.__get__(error)
+    return filled
 
 
 def _pickled(value: Any) -> bytes | None:
-    with contextlib.suppress(Exception), unguarded():
-        return pickling.dumps(value)
-    return None
+    try:
+        with unguarded():
+            return pickling.dumps(value)
+    except MemoryError:
+        raise
+    except Exception:
+        return None
 
 
 def _copy_exception(error: BaseException, copies: dict[int, BaseException | None]) -> BaseException:

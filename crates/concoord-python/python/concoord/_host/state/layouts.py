@@ -77,12 +77,11 @@ def layout_of(value: Any) -> Layout:
     cls: Any = value if issubclass(type(value), type) else type(value)
     layout = Layout(cls, f"{cls.__module__}:{cls.__qualname__}")
     opaque = layout._replace(is_opaque=True, is_plain=False)
-    if not _loads_as_itself(cls):
+    has_reducer = value is not cls and cls is not complex and cls in copyreg.dispatch_table
+    if has_reducer or not _loads_as_itself(cls):
         return opaque
     if value is cls or cls in CONSTANTS or _is_library_constant(cls):
         return layout
-    if cls in copyreg.dispatch_table:
-        return opaque
     if cls in {datetime.datetime, datetime.time}:
         return layout._replace(attributes=[("tzinfo", operator.attrgetter("tzinfo"))])
     if issubclass(cls, enum.Enum):
@@ -96,11 +95,13 @@ def layout_of(value: Any) -> Layout:
     is_mutable = base not in {tuple, frozenset}
     # Loading sets slots and adds items through methods of the class, and hashes immutable keys.
     hooks = [*LOAD_HOOKS, *(() if is_mutable else ("__hash__", "__eq__", "__iter__"))]
-    hooks += ["__setattr__"] if slots and not hasattr(cls, "__setstate__") else []
+    assigns_slots = slots and not hasattr(cls, "__setstate__")
+    checks_slots = assigns_slots and cls.__setattr__ is not base.__setattr__
     hides_slot = any(inspect.getattr_static(cls, it) is not slots_of(cls)[it] for it in slots)
     return layout._replace(
         is_mutable=is_mutable,
-        is_plain=base in {cls, object, tuple} and not hides_slot and not _overrides(cls, hooks),
+        is_plain=base in {cls, object, tuple}
+        and not (checks_slots or hides_slot or _overrides(cls, hooks)),
         attributes=attributes,
         read_items=_READERS.get(base),
         key_step=2 if issubclass(base, dict) else 1 if base in {set, frozenset} else None,
@@ -153,8 +154,11 @@ _READERS: dict[type, Callable[[Any], Iterable[Any]]] = {
 
 
 def _is_library_constant(cls: type) -> bool:
-    module = cls.__module__.partition(".")[0]
-    return module in {"zoneinfo", "fractions"} or standard_module(cls) is not None
+    name = cls.__module__.partition(".")[0], cls.__qualname__
+    return (
+        name in {("zoneinfo", "ZoneInfo"), ("fractions", "Fraction")}
+        or standard_module(cls) is not None
+    )
 
 
 def _base_of(cls: type) -> Any:

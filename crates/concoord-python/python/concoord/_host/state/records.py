@@ -49,7 +49,7 @@ class RecordFormat:
             return self.unpickle(name, pickled)
 
     def dump(self, contents: Contents) -> bytes:
-        """Return the record of a plain object. Only its class could keep it from loading."""
+        """Return the record of a plain object. Raise an error if its `__class__` has changed."""
         self._serializer.from_value(contents[0])
         return pickling.dumps(self.to_value(contents))
 
