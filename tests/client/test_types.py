@@ -67,7 +67,7 @@ def pyright(folder: Path) -> Reports:
 
 
 @pytest.mark.parametrize(("checker", "column"), [(mypy, 1), (pyright, 2)], ids=["mypy", "pyright"])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_checker_finds_the_marked_mistakes_and_nothing_else(folder, checker, column) -> None:
     expected = {
         (file, number): codes[column]

@@ -78,6 +78,7 @@ const STEPS: [(&str, &str, Trigger); 24] = [
 ];
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn crash_at_any_fail_point_loses_no_call() {
     let mut cluster = Cluster::start();
     let load = Load::start(&cluster.addresses());

@@ -44,6 +44,7 @@ fn put(key: i64, bytes: usize) -> (&'static str, Vec<Value>) {
 
 /// Through each replica: 120 puts of 1 MB, 120 puts that replace them, and 120 reads.
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn large_calls_and_replies_wait_for_each_other() {
     const CALLS: i64 = 120;
     const BYTES: usize = 1_000_000;

@@ -469,6 +469,7 @@ fn signs_as(env: &[(String, String)]) -> (Option<String>, String) {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of files and expected keys")]
+#[ignore = "it belongs to `make test-long`"]
 fn keys_are_read_from_the_standard_places_and_from_our_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();

@@ -64,6 +64,7 @@ fn follower_waits_for_a_suspended_leader() {
 }
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn leader_waits_for_a_suspended_follower() {
     suspend_one_of_two(1);
 }

@@ -220,6 +220,7 @@ fn new_methods_need_an_upgrade_and_then_the_old_program_is_refused() {
 }
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn calls_of_a_local_client_take_effect_once_while_its_replica_joins_again() {
     let site = Site::new();
     let gates = [(); 3].map(|()| Arc::new(Mutex::new(())));

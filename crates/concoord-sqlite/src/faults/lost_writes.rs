@@ -135,6 +135,7 @@ fn lose(seed: u64, is_lost: impl Fn(u32) -> bool + 'static, may_undo: bool) -> (
 }
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn each_lost_write_is_damage_or_harmless() {
     let mut reported = [0; 3];
     for seed in 0..2 {

@@ -77,6 +77,7 @@ fn flipped_bit_in_a_closed_or_crashed_store_gives_no_wrong_answer() {
 }
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn flipped_bit_in_an_open_store_gives_no_wrong_answer() {
     let (original, _store, records) = filled();
     let mut random = Rng::with_seed(2);

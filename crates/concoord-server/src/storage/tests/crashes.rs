@@ -208,6 +208,7 @@ fn crash_at_any_file_operation_loses_no_acknowledged_data() {
 }
 
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn disk_error_at_any_file_operation_loses_no_acknowledged_data() {
     fail_everywhere("EIO", |output, printed| {
         assert!(output.status.success(), "{printed}");
@@ -272,6 +273,7 @@ fn file_creation_is_tried_again_when_descriptors_run_out() {
 /// After a crash during a discard, the folder has the complete state of the old replica, or belongs
 /// to the new one and has the complete old state in `discarded`.
 #[test]
+#[ignore = "it belongs to `make test-long`"]
 fn crash_during_a_discard_leaves_the_folder_to_one_of_the_replicas() {
     for (name, is_before) in [
         ("create-discarded", true),
