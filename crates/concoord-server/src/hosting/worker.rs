@@ -111,6 +111,11 @@ impl Worker {
         self.host.journal.borrow().is_unused()
     }
 
+    /// Whether `Event::Restored` is yet to follow.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.host.journal.borrow().is_restoring()
+    }
+
     pub(crate) fn checkpoints(&self) -> CheckpointProgress {
         self.host.journal.borrow().checkpoints().clone()
     }

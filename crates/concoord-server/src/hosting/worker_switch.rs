@@ -180,6 +180,10 @@ impl WorkerSwitch {
         progress.is_committed.set(true);
         let Some(successor) = progress.result.take() else { return false };
         self.next = None;
+        // After a restart, a migration that exports nothing may end before the old worker has its state.
+        if self.current.as_ref().is_some_and(|old| old.is_restoring()) {
+            self.inbox.post(Event::Restored(Ok(())));
+        }
         self.replace(match successor {
             Successor::Process(migrated) => Some(Worker::adopt(
                 self.spec.clone(),

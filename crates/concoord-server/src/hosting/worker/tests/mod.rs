@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::replica::{Event, SavedChanges};
+use concoord_core::replica::{CodeAction, Event, SavedChanges};
 use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::code::{Migration, UpgradeId};
 use concoord_protocol::message::{CacheLimit, HostedCall, SnapshotId, StepProgress};
 use concoord_protocol::value::Value;
 use concoord_protocol::version::Version;
@@ -17,6 +18,7 @@ use tokio::task::LocalSet;
 use tokio::time::timeout;
 
 use super::*;
+use crate::hosting::worker_switch::WorkerSwitch;
 
 /// Far longer than any step takes.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -368,5 +370,36 @@ fn checkpoint_after_one_that_crashed_the_workers_has_all_changes() {
         store_checkpoint(&mut hosted, 3).await;
         hosted.apply(&["die_once"]);
         assert_eq!(hosted.done(1).await, [(3, Ok(102))]);
+    });
+}
+
+#[test]
+fn upgrade_that_replaces_a_starting_worker_ends_its_restore() {
+    hosted(|mut hosted| async move {
+        let never_loads =
+            WorkerSpec { commands: vec![vec!["sleep".into(), "60".into()]], ..spec("") };
+        let (store, inbox) = (SharedStore::detached(), hosted.inbox.clone());
+        let mut switch = WorkerSwitch::new(never_loads, store, inbox, None, Rc::default());
+        let (code, changes) = Default::default();
+        let removal = Migration {
+            id: UpgradeId(1),
+            time_ms: 0,
+            clock_ms: 0,
+            code,
+            timeout: TIMEOUT,
+            changes,
+        };
+        for action in [
+            WorkerAction::Code(CodeAction::Load(Arc::clone(hosted.worker.code()), String::new())),
+            WorkerAction::Open(Tables::new()),
+            WorkerAction::Code(CodeAction::Migrate(removal, Version::V2)),
+            WorkerAction::Code(CodeAction::Finish),
+            WorkerAction::Code(CodeAction::Commit(Arc::default())),
+        ] {
+            switch.request(action);
+        }
+        while !matches!(hosted.event().await, Event::Restored(Ok(()))) {
+            switch.advance();
+        }
     });
 }
