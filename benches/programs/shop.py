@@ -10,7 +10,7 @@ import concoord
 
 
 class Customer(pydantic.BaseModel):
-    """Who has ordered."""
+    """The customer of an order."""
 
     name: str
     email: str

@@ -22,7 +22,7 @@ def old():
 
 
 @pytest.mark.parametrize("version", [1, 2])
-@pytest.mark.parametrize(("first_seed", "cached_objects"), enumerate([1, 4, 5000]))
+@pytest.mark.parametrize(("first_seed", "cached_objects"), [(0, 1), (1, 4), (2, 5000)])
 def test_results_are_those_of_release_2_1(old, version, first_seed, cached_objects):
     with Workers(cached_objects=cached_objects) as new:
         assert first_difference(old, new, range(first_seed, SEEDS, 3), version) is None

@@ -27,7 +27,7 @@ use crate::driver::python::{Host, Rules};
 use crate::driver::{Driver, Entry, migration};
 use crate::interface::{self, InterfaceTuple};
 
-/// Who has the objects. The first request that needs them tells the cluster version.
+/// The owner of the objects. The first request that needs them tells the cluster version.
 enum Holder {
     /// The host has at most the default object, which it has created with its class.
     Host,
