@@ -91,7 +91,9 @@ class Puppet:
         self.last = perform(self, program)
 
     def run(self, program):
-        return perform(self, program)
+        results = perform(self, program)
+        program.reverse()  # shows whether the caller shares it
+        return results
 
     def wait(self, program, _concoord_command):
         return perform(self, program, _concoord_command)
@@ -289,7 +291,9 @@ def do_own(self, _, method, program):
 
 
 def do_other(_self, _, cls, name, method, program):
-    return getattr(concoord.get(globals()[cls], name), method)(program)
+    argument = list(program)
+    result = getattr(concoord.get(globals()[cls], name), method)(argument)
+    return result, argument == program
 
 
 def do_manage(_self, _, function, cls, name):

@@ -70,6 +70,7 @@ class Author:
     def changing(self, depth):
         rng, number = self.rng, self.rng.randrange(99)
         inner, delay = lambda: self.invocation(depth + 1), rng.choice([0, 0.05, 0.3, 2])
+        undone = [("append", number), ("fail", False)]
         instruction = choose(
             rng,
             *(5, lambda: self.reading(depth)),
@@ -82,6 +83,7 @@ class Author:
             *(2, lambda: ("hook", rng.choice(["lost", "cancelled", "removing"]), *inner())),
             *(1 if depth else 4, lambda: (rng.choice(["park"] * 5 + ["unblock", "misspell"]),)),
             *(4, lambda: ("wake", number % 3)),
+            *(2, lambda: ("catch", [("wake", 1), ("own", "run_atomic", undone)])),
             *(4, lambda: ("lock", rng.choice(["acquire", "acquire", "release"]))),
             *(2, lambda: ("fail", number < 30)),
             *(0.5, lambda: ("ask", "remove_self")),
@@ -102,6 +104,7 @@ class Author:
         method, program = self.any_invocation(0)
         if rng.random() < 0.08:
             method = rng.choice(["__concoordinit__", "__concoordcreate__"])
+            program += rng.choice([[], [], [("later", 0.05, "run", []), ("fail", False)]])
         if self.version > 1:
             cls, name = self.target()
             guard = (f"puppets.{cls}", name, rng.randrange(3)) if rng.random() < 0.1 else None
