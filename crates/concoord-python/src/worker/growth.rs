@@ -11,17 +11,17 @@ const GROWTH_DIVISOR: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Growth {
-    /// When the memory was last read, and its least size since the last growth or restart.
+    /// When the memory was last read, and its least size since the last growth or reset.
     last: Option<(Instant, usize)>,
 }
 
 impl Growth {
-    /// Counts from the present size, since the store has all that the process holds.
-    pub(super) fn restart(&mut self) {
+    /// Counts from the present size. Call it when all objects were saved or dropped.
+    pub(super) fn reset(&mut self) {
         self.last = Some((Instant::now(), concoord_os::resident_bytes().unwrap_or(0)));
     }
 
-    /// Returns whether the process has grown by a quarter since that least size.
+    /// Returns whether the process is a quarter larger than at some time since the last growth or reset.
     pub(super) fn has_grown(&mut self, now: Instant) -> bool {
         if self.last.is_some_and(|(at, _)| now < at + INTERVAL) {
             return false;

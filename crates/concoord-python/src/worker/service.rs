@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use concoord_protocol::call::ObjectName;
@@ -219,7 +220,7 @@ impl<'py> Service<'py> {
         self.host.activate(self.py, driver.running())?;
         (self.saver, self.holder) =
             (Saver::new(driver.objects()), Holder::Driver(Arc::clone(&driver)));
-        self.growth.restart();
+        self.growth.reset();
         Ok(driver)
     }
 
@@ -236,7 +237,7 @@ impl<'py> Service<'py> {
             )?;
             return self.host.end_request(py);
         }
-        let driver = self.driver(version)?;
+        let (driver, start) = (self.driver(version)?, Instant::now());
         if self.rules.saves_early
             && entry.index != driver.objects().index()
             && Saver::is_early_save_due(driver.objects())
@@ -252,7 +253,7 @@ impl<'py> Service<'py> {
             |it, to| driver.apply(py, &Wire(version), it, to),
             || driver.wake_at(py),
         )?;
-        if Saver::take_checkpoint_due(driver.objects(), self.rules)
+        if Saver::take_checkpoint_due(driver.objects(), self.rules, start.elapsed())
             || self.growth.has_grown(self.connection.last_flush)
         {
             self.connection.send(&FromWorker::CheckpointDue);
@@ -330,7 +331,7 @@ impl<'py> Service<'py> {
         };
         self.records.lock().overlay.hand_over(number);
         self.open_checkpoint = Some(id);
-        self.growth.restart();
+        self.growth.reset();
         self.connection.send(&FromWorker::Checkpointed(id, Ok(())));
         if let Some(written) = ended {
             self.report(id, written);

@@ -29,6 +29,11 @@ const REST_FACTOR: u32 = 10;
 const SAVED_MAX: usize = 16_000;
 const SAVED_BYTES_MAX: usize = 16 << 20;
 
+/// A new worker repeats the steps since the last checkpoint. They may take so long, and as long again
+/// for each [`REPLAY_BYTES`] of changed resident objects.
+const REPLAY_TIME: Duration = Duration::from_millis(750);
+const REPLAY_BYTES: usize = 1 << 20;
+
 /// Quotas see only the store, so commit after this much growth.
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
@@ -47,7 +52,9 @@ struct Counts {
     saved_bytes: usize,
     /// The sizes that these records had before.
     replaced_bytes: usize,
-    asked_at: Option<[usize; 3]>,
+    /// How long the steps have run.
+    busy: Duration,
+    asked_at: Option<[usize; 4]>,
 }
 
 #[derive(Default)]
@@ -84,6 +91,10 @@ impl Backlog {
         counts.replaced_bytes += old_bytes;
     }
 
+    pub(super) fn add_time(&mut self, of_steps: Duration) {
+        self.counts.busy += of_steps;
+    }
+
     pub(super) fn exported(&mut self) {
         self.last_export = Some(Instant::now());
     }
@@ -111,7 +122,9 @@ impl Backlog {
         } else {
             counts.changed.saturating_sub(recent)
         };
-        let is_due = unsaved.max(count_change) >= factor * CHANGED_MAX
+        let replays = counts.busy.div_duration_f32(REPLAY_TIME) as usize;
+        let is_due = replays > counts.resident_bytes / REPLAY_BYTES
+            || unsaved.max(count_change) >= factor * CHANGED_MAX
             || counts.changed > CHANGED_MIN && counts.changed_size > cache_limit
             || counts.reloaded > RELOADED_MAX
             || counts.saved >= SAVED_MAX
@@ -121,6 +134,7 @@ impl Backlog {
         let level = [
             (counts.changed + counts.saved) / CHANGED_MAX,
             counts.reloaded,
+            replays,
             counts.changed_size / cache_limit.max(1),
         ];
         is_due && counts.asked_at.replace(level) != Some(level)

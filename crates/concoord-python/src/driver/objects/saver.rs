@@ -11,7 +11,7 @@
 //! its own: it depends only on the steps and on the contents of the objects, and runs no code of users.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use foldhash::HashSet;
@@ -70,7 +70,9 @@ impl Saver {
         Self { types: types.collect(), ..Self::default() }
     }
 
-    pub(crate) fn take_checkpoint_due(objects: &Objects, rules: Rules) -> bool {
+    /// Call it after each request with steps, with the time that these have `taken`.
+    pub(crate) fn take_checkpoint_due(objects: &Objects, rules: Rules, taken: Duration) -> bool {
+        objects.backlog.lock().add_time(taken);
         let recent = if rules.saves_early { objects.changed.lock().recent.len() } else { 0 };
         let count_change = objects.headers.lock().count_change() as usize;
         objects.backlog.lock().take_checkpoint_due(

@@ -16,7 +16,7 @@
 //! covers all records, but a decision that depends on one must go through the log.
 
 use std::collections::BTreeSet;
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use foldhash::HashSet;
@@ -39,6 +39,7 @@ pub(super) struct TypeList {
     lines: BTreeSet<String>,
     /// The hash of each class with the names of its attributes, as far as these are listed.
     listed: HashSet<u64>,
+    hashes: foldhash::quality::RandomState,
     /// What the store has.
     record: Option<String>,
     /// Whether an object was saved since the last checkpoint.
@@ -93,7 +94,7 @@ impl TypeList {
         }
         let mut lines: Vec<_> = timers.iter().map(|timer| format!("timer {timer}")).collect();
         for node in parts.nodes() {
-            let mut hasher = std::hash::DefaultHasher::new();
+            let mut hasher = self.hashes.build_hasher();
             Arc::as_ptr(&node.layout).hash(&mut hasher);
             visit_attributes(py, parts, node, |name| name.hash(&mut hasher));
             if self.listed.insert(hasher.finish()) {
