@@ -144,9 +144,6 @@ fn maybe_held(
         let found = objects.indexes.session_keys(py, &class.name, index, &start, HELD_MAX)?;
         names.extend(found.iter().map(|key| keys::split::<0>(key).1.to_owned()));
     }
-    let changed = objects.changed_of(class).into_iter().filter(|it| Some(&*it.key.name) > after);
-    let changed = changed.filter(|it| !it.fields.lock().session_keys.is_empty());
-    names.extend(changed.map(|it| it.key.name.to_string()));
     Ok(names)
 }
 

@@ -195,7 +195,7 @@ impl Objects {
     }
 
     /// Returns the changed objects of a class.
-    pub(crate) fn changed_of(&self, class: &Class) -> Vec<Arc<Object>> {
+    fn changed_of(&self, class: &Class) -> Vec<Arc<Object>> {
         let all = &self.changed.lock().all;
         all.values().filter(|it| it.key.class.number == class.number).cloned().collect()
     }
