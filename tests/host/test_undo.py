@@ -12,6 +12,7 @@ import pytest
 
 import concoord
 from concoord import _findings
+from concoord._host.runtime import copies
 from concoord.testing import LocalObjects
 
 
@@ -168,3 +169,24 @@ def raise_after_change(box, cls):
 @pytest.mark.parametrize("cls", [SlottedError, OwnArgsError])
 def test_fields_of_an_exception_do_not_follow_the_undo(cls):
     assert run([1], raise_after_change, cls) == ([1, 2], [1])
+
+
+def raise_with_cause(box):
+    def change(items):
+        items.append(2)
+        raise KeyError from SlottedError(items)
+
+    with pytest.raises(KeyError) as raised:
+        box.fail(change)
+    return raised.value.__cause__.items, box.value
+
+
+def test_cause_of_an_exception_does_not_follow_the_undo():
+    assert run([1], raise_with_cause) == ([1, 2], [1])
+
+
+def test_exception_whose_field_hides_args_is_copied_for_another_object():
+    error = OwnArgsError([1])
+    copied = copies.detached(error)
+    assert copied == error
+    assert copied.items is not error.items

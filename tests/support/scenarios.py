@@ -84,6 +84,7 @@ class Author:
             *(1 if depth else 4, lambda: (rng.choice(["park"] * 5 + ["unblock", "misspell"]),)),
             *(4, lambda: ("wake", number % 3)),
             *(2, lambda: ("catch", [("wake", 1), ("own", "run_atomic", undone)])),
+            *(1, lambda: ("catch", [("own", "run_atomic", [("wake", 1), *undone])])),
             *(4, lambda: ("lock", rng.choice(["acquire", "acquire", "release"]))),
             *(2, lambda: ("fail", number < 30)),
             *(0.5, lambda: ("ask", "remove_self")),

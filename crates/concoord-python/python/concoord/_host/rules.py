@@ -28,6 +28,8 @@ class Rules:
     # From version 3 on.
     undoes_in_place: bool = True
     """An undo refills lists, dicts, sets and ordinary instances, instead of replacing them."""
+    copies_hidden_args: bool = True
+    """An exception is copied between objects even if a field of its class hides its `args`."""
     keeps_sentinels: bool = True
     """A module's sentinel is pickled by its name."""
     has_unique_timer_numbers: bool = True
@@ -41,6 +43,7 @@ class Rules:
 LATEST = Rules()
 VERSION_2 = Rules(
     undoes_in_place=False,
+    copies_hidden_args=False,
     keeps_sentinels=False,
     has_unique_timer_numbers=False,
     saves_early=False,

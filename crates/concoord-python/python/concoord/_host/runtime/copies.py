@@ -7,6 +7,7 @@ import pickle
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
+from concoord._host import rules
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
@@ -51,20 +52,35 @@ def raised_again(error: BaseException) -> Any:
 
 def copy_parts(error: BaseException) -> list[tuple[Any, bytes | None, Any]]:
     """Return the mutable parts of an exception, each with its pickle and a copy."""
-    parts = *_ARGS.__get__(error), *vars(error).values(), *_filled_slots(error).values()
-    return [(it, _pickled(it), detached(it)) for it in parts if type(it) not in IMMUTABLE]
+    parts = (part for each in _with_nested(error) for part in _parts_of(each))
+    mutable = (it for it in parts if type(it) not in IMMUTABLE)
+    return [(it, _pickled(it), detached(it)) for it in mutable if not isinstance(it, BaseException)]
 
 
 def replace_parts(error: BaseException, parts: list[tuple[Any, bytes | None, Any]]) -> None:
     """Replace each of these parts by its copy, if it has changed since."""
     copies = {id(part): copied for part, pickled, copied in parts if _pickled(part) != pickled}
-    if not copies:
-        return
-    _ARGS.__set__(error, [copies.get(id(it), it) for it in _ARGS.__get__(error)])
-    vars(error).update({name: copies.get(id(it), it) for name, it in vars(error).items()})
-    for slot, part in _filled_slots(error).items():
-        with contextlib.suppress(KeyError, AttributeError):  # unchanged, or read-only
-            slot.__set__(error, copies[id(part)])
+    for each in _with_nested(error) if copies else ():
+        _ARGS.__set__(each, [copies.get(id(it), it) for it in _ARGS.__get__(each)])
+        vars(each).update({name: copies.get(id(it), it) for name, it in vars(each).items()})
+        for slot, part in _filled_slots(each).items():
+            with contextlib.suppress(KeyError, AttributeError):  # unchanged, or read-only
+                slot.__set__(each, copies[id(part)])
+
+
+def _parts_of(error: BaseException) -> tuple[Any, ...]:
+    return *_ARGS.__get__(error), *vars(error).values(), *_filled_slots(error).values()
+
+
+def _with_nested(error: BaseException) -> list[BaseException]:
+    """Return an exception and those in it, such as its cause or the members of a group."""
+    found, seen = [error], {id(error)}
+    for part in (part for each in found for part in _parts_of(each)):
+        for member in part if type(part) is tuple else (part,):
+            if isinstance(member, BaseException) and id(member) not in seen:
+                seen.add(id(member))
+                found.append(member)
+    return found
 
 
 def _filled_slots(error: Any) -> dict[Any, Any]:
@@ -98,14 +114,17 @@ def _copy_exception(error: BaseException, copies: dict[int, BaseException | None
         created = errors.create((), copy(errors.described(error))) or error
         return created.with_traceback(error.__traceback__)
     copies[id(error)] = None
-    args = tuple(_copy_part(part, copies) for part in error.args)
+    is_exact = rules.current.copies_hidden_args
+    args = tuple(
+        _copy_part(it, copies) for it in (_ARGS.__get__(error) if is_exact else error.args)
+    )
     # The first base that is not written in Python. It runs no code of the class.
     base = next(
         it for it in cls.__mro__ if isinstance(vars(it).get("__new__"), BuiltinFunctionType)
     )
     copied: BaseException = base.__new__(cls, *args)
     copies[id(error)] = copied
-    object.__setattr__(copied, "args", args)
+    _ARGS.__set__(copied, args) if is_exact else object.__setattr__(copied, "args", args)
     vars(copied).update({name: _copy_part(part, copies) for name, part in vars(error).items()})
     for name, slot in slots_of(cls).items():
         part = None if name.startswith("__") else getattr(error, name, None)

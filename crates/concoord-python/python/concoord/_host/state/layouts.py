@@ -96,12 +96,12 @@ def layout_of(value: Any) -> Layout:
     # Loading sets slots and adds items through methods of the class, and hashes immutable keys.
     hooks = [*LOAD_HOOKS, *(() if is_mutable else ("__hash__", "__eq__", "__iter__"))]
     assigns_slots = slots and not hasattr(cls, "__setstate__")
-    checks_slots = assigns_slots and cls.__setattr__ is not base.__setattr__
+    runs_setattr = assigns_slots and cls.__setattr__ is not base.__setattr__
     hides_slot = any(inspect.getattr_static(cls, it) is not slots_of(cls)[it] for it in slots)
     return layout._replace(
         is_mutable=is_mutable,
         is_plain=base in {cls, object, tuple}
-        and not (checks_slots or hides_slot or _overrides(cls, hooks)),
+        and not (runs_setattr or hides_slot or _overrides(cls, hooks)),
         attributes=attributes,
         read_items=_READERS.get(base),
         key_step=2 if issubclass(base, dict) else 1 if base in {set, frozenset} else None,
