@@ -24,6 +24,8 @@ from concoord._values import exceptions  # noqa: F401 - in version 1, a step may
 from concoord._values.effort import call_budget
 
 if TYPE_CHECKING:
+    from collections import deque
+
     from concoord._concoord import Running
     from concoord._host.code.classes import Classes, HostedClass
     from concoord._host.state.records import Contents
@@ -58,7 +60,7 @@ class Host:
     show_waits = staticmethod(inspection.waits)
     show_held = staticmethod(inspection.held)
 
-    def __init__(self, hosted: Classes, failures: list[BaseException] | None = None) -> None:
+    def __init__(self, hosted: Classes, failures: deque[BaseException] | None = None) -> None:
         """`failures` gets the exception of each timer or hook, after it was logged."""
         self.hosted, self._failures = hosted, failures
         self.first: Contents | None = None

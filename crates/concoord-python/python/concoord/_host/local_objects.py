@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import dataclasses
 import datetime
 import functools
 import importlib
 import os
-import sys
 import threading
+import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from concoord import _findings
@@ -19,7 +20,7 @@ from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
 from concoord._duration import Duration, with_units
 from concoord._host import rules
 from concoord._host.code.classes import Classes, HostedClass
-from concoord._host.code.fingerprint import is_compared, references
+from concoord._host.code.fingerprint import with_own_imports
 from concoord._host.host import Host
 from concoord._host.runtime import scope
 from concoord._host.runtime.callers import Caller
@@ -142,14 +143,10 @@ class LocalObjects:
         self._step = self._clock_ms = 0
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         _findings.report(hosted.warnings())
-        # A worker also searches the other files of the user.
-        imported = {
-            name: sys.modules.get(name) for it in hosted.modules() for name in references(it)
-        }
-        others = (it for name, it in imported.items() if it is not None and is_compared(name, it))
-        sentinels.find_in({*hosted.modules(), *others})
-        self._failures: list[BaseException] = []
-        self._driver = LocalDriver(Host(hosted, self._failures), rules.LATEST)
+        sentinels.find_in(with_own_imports(hosted.modules()))
+        self._failures: collections.deque[BaseException] = collections.deque()
+        # A traceback refers to this object, and Python can't collect a cycle through the driver.
+        self._driver = LocalDriver(Host(hosted, weakref.proxy(self._failures)), rules.LATEST)
         self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 

@@ -13,6 +13,7 @@ the classes refer to them. Files are identified by module name, so the folders m
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import os
 import sys
@@ -24,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._concoord import FINGERPRINT_BYTES_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterator
+    from collections.abc import Callable, Container, Iterable, Iterator
 
 PYC_HEADER_BYTES = 16
 """Length of the header of bytecode, which contains the modification time of the source."""
@@ -38,12 +39,29 @@ def imported_since(before: Container[str]) -> dict[str, ModuleType]:
     Modules of the standard library and of ConCoord are excluded.
     """
     found = {name: module for name, module in sys.modules.items() if name not in before}
-    found = {name: module for name, module in found.items() if is_compared(name, module)}
+    return _reachable(
+        {name: it for name, it in found.items() if is_compared(name, it)}, is_compared
+    )
+
+
+def with_own_imports(modules: Iterable[ModuleType]) -> Iterable[ModuleType]:
+    """Return these modules, and those that they refer to, as far as a cluster would store them."""
+    packages = Packages()
+
+    def is_own(name: str, module: ModuleType) -> bool:
+        return is_compared(name, module) and packages.owner(module.__file__ or "") is None
+
+    return _reachable({it.__name__: it for it in modules}, functools.cache(is_own)).values()
+
+
+def _reachable(
+    found: dict[str, ModuleType], is_wanted: Callable[[str, ModuleType], bool]
+) -> dict[str, ModuleType]:
     queue = list(found.values())
     while queue:
         for name in references(queue.pop()):
             module = sys.modules.get(name)
-            if name not in found and module is not None and is_compared(name, module):
+            if name not in found and module is not None and is_wanted(name, module):
                 found[name] = module
                 queue.append(module)
     return found
