@@ -11,8 +11,9 @@ use hashbrown::HashTable;
 /// Loading a larger record takes longer than reading it from the store.
 const VALUE_BYTES_MAX: usize = 4 << 10;
 
-/// What the table and the allocator add to each record.
-const OVERHEAD_BYTES: usize = 44;
+/// What the table and the allocator add to each record. After many evictions, the table has up to
+/// five slots for each.
+const OVERHEAD_BYTES: usize = 110;
 
 /// A limit in objects, which tests use, allows so many bytes for each.
 const BYTES_PER_OBJECT: u64 = 1 << 10;
