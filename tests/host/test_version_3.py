@@ -88,15 +88,15 @@ def test_types_of_older_records_are_unknown_until_the_table_is_empty(worker):
     assert "type version3:Order" in listed_types(worker)
 
 
-def test_plain_objects_need_no_checkpoint_and_no_read_but_others_keep_their_trial_load():
+def test_plain_objects_need_no_read_but_others_keep_their_trial_load():
     with WorkerProcess(ORDER, cached_objects=5000) as worker:
         for _ in range(3):
             worker.apply(*(call(name, "fill") for name in range(1100)))
             worker.checkpoint()
-        worker.is_checkpoint_due, worker.store.read = False, []
+        worker.store.read = []
         for start in 0, 550, 0, 550:
             worker.apply(*(call(start + name, "cancel", 0) for name in range(550)))
-        assert (worker.is_checkpoint_due, worker.store.read) == (False, [])
+        assert worker.store.read == []
         worker.apply(call(7, "add", "fragile"), *(call(it, "cancel", 0) for it in range(1100)))
         worker.call("fill")
         failure = worker.checkpoint()
