@@ -33,6 +33,11 @@ use crate::driver::python::{Contents, Rules};
 /// An object that weighs more parts is not saved early. This is a rule of the cluster version.
 const EARLY_WEIGHT_MAX: usize = 4096;
 
+/// If calls rarely return to an object, so many are saved at once, while the processor's cache has them.
+/// "Rarely" is less than once for so many objects. These are rules of the cluster version, too.
+const SCATTERED_MAX: usize = 32;
+const OBJECTS_PER_REUSE: usize = 8;
+
 /// One that weighs more than this is not taken apart at all, to save memory.
 const WEIGHT_MAX: usize = 1 << 18;
 
@@ -87,7 +92,8 @@ impl Saver {
     }
 
     pub(crate) fn is_early_save_due(objects: &Objects) -> bool {
-        objects.changed.lock().recent.len() >= CHANGED_MAX
+        let changed = objects.changed.lock();
+        changed.recent.len() >= if changed.is_scattered { SCATTERED_MAX } else { CHANGED_MAX }
     }
 
     /// Saves the small plain objects. If the first step of the entry `is_skipped`, this
@@ -123,6 +129,7 @@ impl Saver {
         let (start, mut failure, mut resident) = (Instant::now(), None, Vec::new());
         take_recent(objects);
         // A replica that starts from this checkpoint does not know what came before it.
+        objects.changed.lock().is_scattered = false;
         objects.changed.lock().index = 0;
         let changed = std::mem::take(&mut objects.changed.lock().all);
         for (count, (key, object)) in (1..).zip(changed) {
@@ -279,7 +286,8 @@ impl Saver {
 
 fn take_recent(objects: &Objects) -> Vec<Arc<Object>> {
     let mut changed = objects.changed.lock();
-    changed.saved_entry = changed.entry;
+    changed.is_scattered = changed.reuses * OBJECTS_PER_REUSE < changed.recent.len();
+    (changed.saved_entry, changed.reuses) = (changed.entry, 0);
     std::mem::take(&mut changed.recent)
 }
 

@@ -29,6 +29,10 @@ pub(super) struct Changed {
     pub(super) all: IndexMap<Key, Arc<Object>, RandomState>,
     /// Those that steps have changed since objects were last saved. All replicas have the same ones.
     pub(super) recent: Vec<Arc<Object>>,
+    /// How often a further entry has changed one of those.
+    pub(super) reuses: usize,
+    /// Whether the last save was an early one, and its objects had few reuses.
+    pub(super) is_scattered: bool,
     /// The last entry before that save, and the running one, as this worker counts them.
     pub(super) saved_entry: u64,
     pub(super) entry: u64,
@@ -131,6 +135,8 @@ impl Objects {
         if fields.entry != changed.entry {
             if fields.entry <= changed.saved_entry {
                 changed.recent.push(Arc::clone(&object));
+            } else {
+                changed.reuses += 1;
             }
             (fields.entry, fields.version) = (changed.entry, changed.index);
             fields.last_old_timer =
