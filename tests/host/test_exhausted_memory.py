@@ -118,17 +118,17 @@ def test_acknowledged_call_is_not_skipped_after_stops_during_its_replay(tmp_path
 
 
 @pytest.mark.long
-def test_timer_that_kills_the_replica_is_dropped() -> None:
-    def await_drop() -> None:
+def test_timer_that_kills_the_replica_is_set_aside() -> None:
+    def await_failure() -> None:
         end = time.monotonic() + TIMEOUT
-        while "dropped a call of eat" not in cluster.replicas[0].log:
+        while "eat of the Hungry object '' has failed" not in cluster.replicas[0].log:
             assert time.monotonic() < end, cluster.replicas[0].log
             time.sleep(0.05)
 
     with durable(1) as cluster, Hungry(cluster.address, timeout=TIMEOUT) as proxy:
         supervisor = Supervisor(cluster, "kubernetes")
         proxy.eat_later()
-        supervisor.run(await_drop)
+        supervisor.run(await_failure)
         assert supervisor.run(proxy.step) == 1
 
 

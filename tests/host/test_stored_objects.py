@@ -256,11 +256,11 @@ def skipped_lost(session: int):
 
 def wake_until_idle(worker: WorkerProcess) -> None:
     while worker.wake_at is not None:
-        worker.apply((WAKE,), clock_ms=worker.wake_at)
+        worker.apply((WAKE if worker.version < 3 else "turn of 100",), clock_ms=worker.wake_at)
 
 
 def test_crashing_hook_costs_no_timer_and_no_lock(capfd) -> None:
-    with WorkerProcess(ACCOUNT, HOOKED) as worker:
+    with WorkerProcess(ACCOUNT, HOOKED, version=2) as worker:
         worker.apply(call(1, "acquire", "lock", session=7), call(1, "draw", of=HOOKED))
         worker.apply(skipped_lost(7))
         worker.apply((WAKE,))
@@ -278,7 +278,7 @@ def test_crashing_hook_costs_no_timer_and_no_lock(capfd) -> None:
 
 
 def test_crashing_call_for_a_lost_session_is_dropped_and_its_locks_are_released() -> None:
-    with WorkerProcess(ACCOUNT) as worker:
+    with WorkerProcess(ACCOUNT, version=2) as worker:
         worker.apply(call(1, "acquire", "lock", session=7), call(1, "watch", session=7))
         worker.apply(call(2, "watch", session=8))
         worker.apply(skipped_lost(7))
@@ -287,7 +287,7 @@ def test_crashing_call_for_a_lost_session_is_dropped_and_its_locks_are_released(
         worker.apply(SKIPPED_WAKE)
         # The strikes are part of the state.
         worker.checkpoint()
-        with continued(worker) as other:
+        with continued(worker, version=2) as other:
             other.apply(SKIPPED_WAKE)
             wake_until_idle(other)
             assert (look(other, 1, "texts"), look(other, 2, "texts")) == ([], ["lost 8"])
@@ -295,7 +295,7 @@ def test_crashing_call_for_a_lost_session_is_dropped_and_its_locks_are_released(
 
 
 def test_crashing_calls_of_two_sessions_cost_no_lock_and_no_timer_of_their_object() -> None:
-    with WorkerProcess(ACCOUNT) as worker:
+    with WorkerProcess(ACCOUNT, version=2) as worker:
         worker.apply(call(1, "acquire", "lock", session=7), call(1, "later", 0))
         worker.apply(*(call(1, "watch", session=session) for session in (7, 8)), index=1)
         worker.apply(skipped_lost(7), skipped_lost(8))
@@ -310,7 +310,7 @@ def test_crashing_calls_of_two_sessions_cost_no_lock_and_no_timer_of_their_objec
 
 
 def test_crashing_timer_costs_no_hook() -> None:
-    with WorkerProcess(ACCOUNT, HOOKED) as worker:
+    with WorkerProcess(ACCOUNT, HOOKED, version=2) as worker:
         worker.apply(call(1, "draw", of=HOOKED), *(call(1, "later", 0) for _ in range(4)))
         worker.apply(skipped_lost(7))
         for _ in range(11):
@@ -336,7 +336,9 @@ def test_many_timers_fire_in_bounded_steps_but_before_a_call(accounts: WorkerPro
         worker.apply((WAKE,))
         assert (worker.wake_at, worker.store.read) == (1000, [])
         assert worker.apply(call(999, "texts"), clock_ms=1000) == [["timer"]]
-        assert len(objects_in(worker.checkpoint())) == 501
+        assert len(objects_in(worker.checkpoint())) == 8 + 1
+        worker.apply(call(999, "texts"), ("turn of 100",), clock_ms=1000)
+        assert len(objects_in(worker.checkpoint())) == 1 + 100
         wake_until_idle(worker)
         assert all(look(worker, name, "texts") == ["timer"] for name in range(0, 1200, 7))
 

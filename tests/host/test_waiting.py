@@ -362,10 +362,10 @@ def test_restored_worker_fires_no_timer_twice_within_an_entry() -> None:
         assert other.apply(("count",), index=worker.index) == [1]
 
 
-def test_timer_is_dropped_after_three_entries_with_a_skipped_first_step(
+def test_version_2_drops_a_timer_after_three_entries_with_a_skipped_first_step(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    with WorkerProcess("waiting.Timed") as worker:
+    with WorkerProcess("waiting.Timed", version=2) as worker:
 
         def entry(*methods: str):
             return worker.apply(*(by(0, method) for method in methods), clock_ms=1000)

@@ -134,6 +134,7 @@ def _step(method: str, info: CallInfo, given) -> bytes:
         "__concoordlost__": varint(4) + varint(info.session),
         "__concoordcancel__": varint(5) + call,
         "__concoordwake__": varint(6),
+        "turn of 100": varint(13) + varint(100),
         "__concoordskipped__": varint(7),
         "skipped wake": varint(11) + b"\0",
         "skipped end of session": varint(11) + b"\1" + varint(info.session),

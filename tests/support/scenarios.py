@@ -153,6 +153,8 @@ class Author:
     def step(self):
         rng, new = self.rng, self.version > 1
         idle = "__concoordwake__", "__concoordwake__", "__concoordskipped__", "skipped wake"
+        if self.version > 2:
+            idle = "turn of 100", *idle[1:]
         return choose(
             rng,
             *(60, self.call),

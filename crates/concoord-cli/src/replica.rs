@@ -105,6 +105,9 @@ pub(crate) struct Options {
     /// How long a call of a Python object may take [default: 30s]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     apply_timeout: Option<Duration>,
+    /// Log each call of a Python object that takes longer [default: 1s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    slow_call: Option<Duration>,
     /// The memory for Python objects that are not in use [default: 128MiB]
     #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
     cache: Option<CacheLimit>,
@@ -136,7 +139,7 @@ pub(crate) struct Options {
         long,
         requires = "boot",
         conflicts_with_all = [
-            "learner", "python", "packages", "apply_timeout", "cache", "session_timeout", "dead_timeout",
+            "learner", "python", "packages", "apply_timeout", "slow_call", "cache", "session_timeout", "dead_timeout",
             "peer_death", "fence_cmd", "quota", "memory_quota", "history"
         ]
     )]
@@ -450,6 +453,7 @@ fn object(options: &Options, class: String, installed: Option<PathBuf>) -> Objec
     let hosted = options.objectname.iter().filter(|class| builtin::built_in(class).is_none());
     let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
     worker.packages = options.packages;
+    worker.slow_call = options.slow_call.unwrap_or(worker.slow_call);
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
     worker.cache = options.cache.unwrap_or_default();
     ObjectSpec { class, classes: builtin::classes(), worker, witness: options.witness }

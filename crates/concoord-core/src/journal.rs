@@ -26,16 +26,17 @@
 //!
 //! # Failures
 //!
-//! - A call crashes the worker: the new worker runs the unanswered calls one by one. If two workers
-//!   in a row crash at the same call, the journal reports it ([`Event::CallCrashed`]).
-//! - A call kills the replica, too: `crash_record` finds it across restarts.
+//! - A unit hangs, or crashes the worker or the whole replica: its [mark](concoord_protocol::unit::Mark)
+//!   names it. Once `crash_record` has barred it, new workers stop before its step, and the journal
+//!   asks for a verdict ([`Event::VerdictNeeded`]). A read is simply refused.
+//! - A step is slow, so it may time out elsewhere: its results wait for a verdict, too.
 //! - Two workers crash at a checkpoint: the journal reports that, too ([`Event::CheckpointCrashed`]).
 //! - Two workers crash while they write a snapshot or restore a state: that fails.
 //!
 //! # Files
 //!
-//! `sending` decides what the worker gets next, `answers` checks its results and their timeouts,
-//! `saved_states` takes what it writes to pipes, and `worker_ends` finds the cause of a crash.
+//! `sending` decides what the worker gets next, `answers` checks its results, `time_limits` how long
+//! they take, `saved_states` takes what it writes to pipes, and `worker_ends` blames its end.
 
 mod answers;
 mod checkpoint_progress;
@@ -46,11 +47,11 @@ mod saved_states;
 mod sending;
 #[cfg(test)]
 mod tests;
+mod time_limits;
 mod version1;
 mod worker_ends;
 
 use std::cell::RefCell;
-use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -58,6 +59,7 @@ use bytes::Bytes;
 use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{StepProgress, ToWorker};
+use concoord_protocol::unit::{Place, SkippedUnit};
 
 pub use self::checkpoint_progress::CheckpointProgress;
 pub use self::crash_record::{CrashRecord, Evidence, EvidenceWriter};
@@ -85,21 +87,14 @@ pub struct Journal {
     requests: RequestList,
     /// The greatest number of a call whose answer the replica has received.
     delivered: u64,
-    /// The calls that a worker had received and not answered when it crashed. They run one by one,
-    /// because any of them may be the cause: the worker may have been further than its answers.
-    suspects: Option<RangeInclusive<u64>>,
-    /// The first unanswered call at the last crash. If the next worker crashes while it runs this
-    /// call alone, the call is the cause.
-    last_strike: Option<u64>,
-    /// The suspects from before the last restart. The journals of all versions of the code share it.
     record: Rc<RefCell<CrashRecord>>,
-    /// The last suspect of that record that was reported.
-    reported: u64,
     /// Whether the replica waits for [`Event::Restored`].
     is_restoring: bool,
     blocks: BlockSchedule,
     /// The last work on the state at which a worker has crashed.
     crashed_work: Option<StateWork>,
+    /// The place of the object whose saving has hung there.
+    hung_object: Option<Place>,
     /// Whether a new worker would crash again. It is not started until the replica has decided what to
     /// do.
     failed: bool,
@@ -187,7 +182,9 @@ impl Journal {
             WorkerAction::Skip(number) if self.requests.has_checkpoint(number) => {
                 return self.skip_checkpoint(number);
             }
-            WorkerAction::Skip(number) => return self.skip(number),
+            WorkerAction::Skip(number) => return self.skip(number, None),
+            WorkerAction::SkipUnit(number, unit) => return self.skip(number, Some(unit)),
+            WorkerAction::Limit(limits) => self.record.borrow_mut().set_limits(limits),
             WorkerAction::Code(_) => unreachable!("each version of the code has its own journal"),
         }
         None
@@ -205,30 +202,34 @@ impl Journal {
         // The running worker restores the state, too, and then gets all requests that are left.
         self.requests.keep_reads();
         self.progress.has_saved_state = false;
+        // It must not reveal a step that has no verdict.
+        self.progress.is_invalid |= self.is_holding();
         self.is_restoring = true;
         self.blocks.cancel();
 
         // Earlier crashes say nothing about the new state.
-        self.suspects = None;
-        self.last_strike = None;
         self.crashed_work = None;
         self.failed = false;
     }
 
-    fn skip(&mut self, number: u64) -> Option<Event> {
-        let Some(may_have_run) = self.requests.skip(number) else {
+    /// Skips a unit, or the whole step of version 1 or 2.
+    fn skip(&mut self, number: u64, unit: Option<SkippedUnit>) -> Option<Event> {
+        let Some((attempt, _)) = self.requests.attempt_at(number) else {
             tracing::error!("call {number} can't be skipped: the saved state already includes it");
             return None;
         };
+        // The log of such a version may skip a step twice.
+        if self.requests.is_skipped(number) {
+            return None;
+        }
+        self.record.borrow_mut().bar(attempt);
         self.failed = false;
-        self.progress.is_invalid |= may_have_run;
-        (number > self.delivered).then(|| self.crash_event(number))
-    }
-
-    /// Returns the event for a call that crashed the worker.
-    fn crash_event(&self, number: u64) -> Event {
-        let crashed = Outcome::Refused(Refusal::ObjectCrashed);
-        Event::Done(vec![StepProgress::Ended(number, crashed)], self.wake_at)
+        self.progress.is_invalid |= self.requests.is_sent(number);
+        let whole = SkippedUnit { place: Place::Own, blocks: Vec::new() };
+        self.requests.skip(number, unit.unwrap_or(whole));
+        let ended = StepProgress::Ended(number, Outcome::Refused(Refusal::ObjectCrashed));
+        let has_ended = self.requests.is_skipped(number) && number > self.delivered;
+        has_ended.then(|| Event::Done(vec![ended], self.wake_at))
     }
 
     /// Returns earlier saved states, to be freed by another thread.

@@ -14,8 +14,10 @@
 mod answer_hash;
 mod applying;
 mod argument_order;
+mod blocking;
 mod calls;
 mod catalog;
+mod containment;
 mod directory;
 mod encoding;
 pub(crate) mod event_state;
@@ -66,6 +68,7 @@ use self::applying::Applying;
 pub(crate) use self::applying::{Effect, Ending};
 use self::catalog::FoundClass;
 pub(crate) use self::catalog::{Catalog, check_registered};
+use self::containment::Containment;
 pub(crate) use self::encoding::CapturedState;
 use self::hosted_steps::HostedSteps;
 pub(crate) use self::hosted_steps::StepResult;
@@ -266,9 +269,13 @@ impl Machine {
         }
         self.state.events.follow_rules();
         self.state.idempotency_keys.expire(self.state.clock_ms);
-        let Self { state, objects, recorder, .. } = self;
+        let Self { state, objects, steps, recorder, .. } = self;
         recorder.begin(state, index);
-        objects.fire_due(&mut Applying { index, state, recorder, effects });
+        let at = &mut Applying { index, state, recorder, effects };
+        objects.fire_due(at);
+        if at.state.containment.due().is_some_and(|due| due <= at.state.clock_ms) {
+            steps.restrict(at, Containment::expire);
+        }
     }
 
     /// Applies a command of the entry at `index`, after [`Machine::begin`].
@@ -321,6 +328,9 @@ impl Machine {
             }
             Command::Publish(object, client) => self.start_publishing(object, client),
             Command::Skip(step) => steps.skip(at, step),
+            Command::SkipUnit(attempt, culprit) => steps.skip_unit(at, attempt, &culprit),
+            Command::Keep(attempt) => at.state.containment.keep(attempt),
+            Command::Penalize(it) => steps.restrict(at, |state, now| state.penalize(&it, now)),
             // Several leaders may have decided. The first decision in the log counts.
             Command::EndUpgrade(id, _) | Command::PauseForUpgrade(id)
                 if at.state.upgrade.as_ref().is_none_or(|it| it.migration.id != id) => {}
@@ -331,6 +341,8 @@ impl Machine {
             Command::Usage(checkpoint, usage) => at.state.quotas.report(checkpoint, usage),
             // The timers of the other objects have fired in `begin`.
             Command::Wake => steps.send_internal(at, HostedStep::Wake),
+            Command::Fire(0) => {}
+            Command::Fire(count) => steps.send_internal(at, HostedStep::Fire(count)),
         }
         Ok(())
     }
@@ -483,8 +495,18 @@ impl Machine {
 
     /// Returns the log time at which the next timer fires.
     pub(crate) fn due(&self) -> Option<u64> {
-        let worker_due = self.steps.due.filter(|_| self.has_worker() && !self.state.is_paused());
-        self.state.waits.next().into_iter().chain(worker_due).min()
+        self.own_due().into_iter().chain(self.worker_due()).min()
+    }
+
+    /// The same for the timers of this process.
+    pub(crate) fn own_due(&self) -> Option<u64> {
+        self.state.waits.next().into_iter().chain(self.state.containment.due()).min()
+    }
+
+    /// The same for those of the worker.
+    pub(crate) fn worker_due(&self) -> Option<u64> {
+        let due = self.steps.due.filter(|_| self.has_worker() && !self.state.is_paused())?;
+        Some(due.max(self.state.containment.rest_until_ms))
     }
 
     /// Returns how a step of the worker ended here.

@@ -5,6 +5,7 @@ use concoord_protocol::code::UpgradeId;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::AdminRequest;
 use concoord_protocol::message::SnapshotHeader;
+use concoord_protocol::unit::{Attempt, Culprit};
 use concoord_protocol::view::{Member, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +57,17 @@ pub enum PeerMessage {
     StoreDigest((u64, u64), u64),
     /// A message about a checkpoint that crashes a worker.
     Checkpoint(CheckpointMessage),
+    /// How a step has ended at the sender. This and the following messages need version 3.
+    Step(StepReport),
+}
+
+/// How an attempt at a step has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepReport {
+    /// The attempt.
+    pub attempt: Attempt,
+    /// The unit at which it has failed; `None` if it has run.
+    pub culprit: Option<Culprit>,
 }
 
 /// Messages by which a replica learns whether the checkpoint at an index crashes only its own worker.

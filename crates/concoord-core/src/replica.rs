@@ -64,8 +64,8 @@ use concoord_protocol::view::ReplicaId;
 
 use self::base::{Actions, Base, Phase};
 pub use self::events::{
-    Action, CodeAction, Config, Contact, Event, QuotaConfig, SavedChanges, StopReason, StoreAction,
-    WorkerAction,
+    Action, CodeAction, Config, Contact, Event, Limits, QuotaConfig, SavedChanges, StopReason,
+    StoreAction, WorkerAction,
 };
 use self::health::{Health, RecoveryAction};
 use self::membership::Membership;
@@ -75,6 +75,7 @@ use self::snapshots::Snapshots;
 use self::upgrades::{Stage, Upgrades};
 use crate::error::FatalError;
 use crate::format::durable::Persist;
+use crate::format::entry::Command;
 pub use crate::machine::Hosting;
 use crate::peer::PeerMessage;
 use crate::raft::Envelope;
@@ -140,7 +141,10 @@ impl Replica {
         let Self { base, actions, requests, membership, snapshots, health, .. } = self;
         match event {
             Event::Tick => self.tick(),
-            Event::ClockAdvanced(time) => base.clock.advance_log_time(time),
+            Event::ClockAdvanced(time) => {
+                base.clock.advance_log_time(time);
+                requests.clock_advanced();
+            }
             Event::Connected(connection, origin) => requests.connected(connection, origin),
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {
@@ -174,6 +178,18 @@ impl Replica {
             Event::Done(done, due) => self.handle_progress(done, due),
             Event::WorkerAvailable(result) => health.set_missing_worker(result.err(), base.now()),
             Event::CallCrashed(number) => self.handle_call_crash(number),
+            Event::VerdictNeeded(number, report) => {
+                health.await_verdict(number, report, base.now());
+                let recovery = health.report_step(base.facts(), actions);
+                self.perform(recovery);
+            }
+            Event::ReadFailed(culprit) => {
+                if base.machine.state().has_containment() {
+                    requests.enqueue(Command::Penalize(culprit));
+                }
+            }
+            Event::WorkerStuck => health.handle_stuck_worker(base.now()),
+            Event::WorkerReport(report) => requests.learn_costs(&report),
             Event::Snapshot(id, result) => {
                 snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
             }
@@ -284,6 +300,7 @@ impl Replica {
             | PeerMessage::ActiveSessions(_)
             | PeerMessage::CallCrashed(..)
             | PeerMessage::CallRan(..)
+            | PeerMessage::Step(_)
                 if base.is_witness() => {}
             PeerMessage::Forward(commands) => {
                 // The clients of that replica wait for the commit.
@@ -312,6 +329,12 @@ impl Replica {
                 health.handle_unhealthy(from, problem, base.facts(), actions);
             }
             PeerMessage::WorkerProgress(step) => health.set_worker_progress(from, step),
+            PeerMessage::Step(report) => {
+                // That worker waits for the commit.
+                base.consensus.followers_wait();
+                let recovery = health.handle_step_report(from, report, base.facts(), actions);
+                self.perform(recovery);
+            }
             PeerMessage::CallCrashed(call) => {
                 let recovery = health.handle_crash_report(from, call, base.facts(), actions);
                 self.perform(recovery);
@@ -450,7 +473,7 @@ impl Replica {
             witness::report_replicated_index(base.facts(), actions);
             base.liveness.forget_others(&base.machine.state().view);
             health.forget_others(base.view());
-            let recovery = health.report_crash(base.facts(), actions);
+            let recovery = health.report_step(base.facts(), actions);
             self.perform(recovery);
         }
         if let Some(command) = self.snapshots.measure_usage(self.base.facts(), &mut self.actions) {
@@ -491,7 +514,7 @@ impl Replica {
 
     fn perform(&mut self, recovery: Option<RecoveryAction>) {
         match recovery {
-            Some(RecoveryAction::Skip(call)) => self.requests.enqueue_skip(call),
+            Some(RecoveryAction::Propose(verdict)) => self.requests.enqueue_verdict(*verdict),
             Some(RecoveryAction::Rejoin(reason)) => self.rejoin(reason),
             Some(RecoveryAction::StopServing) => self.requests.disconnect_all(&mut self.actions),
             None => {}

@@ -12,6 +12,7 @@
 //! | [`track_descendants`], [`descendants`] | `PR_SET_CHILD_SUBREAPER` and `/proc` | a thread polls the process table; a mark in the environment |
 //! | [`is_from_terminal`] | the kernel is the sender | the process is in the foreground, and the sender outside its session |
 //! | [`Event`] | an eventfd | a pipe |
+//! | [`anonymous_file`] | a memfd | a temporary file |
 //! | [`resident_bytes`] | `/proc` | the process table |
 //! | [`memory_limit`] | the host, control groups and resource limits | the host and `RLIMIT_DATA` |
 //! | [`open_direct`] | `O_DIRECT` and `O_DSYNC` | fails, so the caller writes and syncs |
@@ -38,6 +39,7 @@ mod destination;
 mod linux;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
+mod shared_page;
 mod user_durations;
 mod user_text;
 
@@ -47,12 +49,13 @@ pub use self::destination::{Destination, folder_of};
 use self::linux as system;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 use self::portable as system;
+pub use self::shared_page::SharedPage;
 pub use self::system::{
-    Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, connect_locally, descendants,
-    disable_address_randomization, is_from_terminal, kill_first_without_memory, listen_locally,
-    memory_limit, open_direct, own_identity, preallocate, resident_bytes, set_pipe_size,
-    set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death, track_descendants,
-    watch_exit, without_address_randomization,
+    Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
+    descendants, disable_address_randomization, is_from_terminal, kill_first_without_memory,
+    listen_locally, memory_limit, open_direct, own_identity, preallocate, resident_bytes,
+    set_pipe_size, set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death,
+    track_descendants, watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};

@@ -294,6 +294,14 @@ pub fn kill_first_without_memory(child: u32) -> io::Result<()> {
     fs::write(path, (inherited + 500).min(1000).to_string())
 }
 
+/// Creates a file without a name.
+///
+/// # Errors
+/// If the system refuses it.
+pub fn anonymous_file() -> io::Result<File> {
+    Ok(rustix::fs::memfd_create("concoord", rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -143,3 +143,11 @@ pub const fn disable_address_randomization() -> io::Result<bool> {
 pub fn without_address_randomization<T>(spawn: impl FnOnce() -> T) -> T {
     spawn()
 }
+
+/// Creates a file without a name.
+///
+/// # Errors
+/// If the system refuses it.
+pub fn anonymous_file() -> io::Result<File> {
+    tempfile::tempfile()
+}

@@ -250,6 +250,8 @@ pub enum Access {
     Code,
     /// The call changes the quotas.
     Quotas,
+    /// The call blocks methods, or lists the failed timers of all objects.
+    Operate,
     /// The call is a transaction. Each of its [calls](crate::transaction::calls) needs its access.
     Inner,
 }
@@ -329,8 +331,10 @@ pub enum Refusal {
     #[error("the arguments can't be decoded: {0}")]
     Malformed(String),
     /// The call crashed the worker, or did not return within the apply timeout, on a majority of
-    /// the replicas. So all replicas skip it.
-    #[error("the object crashed or did not return within the apply timeout; the call was skipped")]
+    /// the replicas. So all replicas skip it. Calls of a blocked method get this, too.
+    #[error(
+        "the object crashed or did not return within the apply timeout; the call was skipped. So is each call of a blocked method: see `concoord calls list`"
+    )]
     ObjectCrashed,
     /// The token of the client does not allow the call. The text names the missing right.
     #[error("{0}")]

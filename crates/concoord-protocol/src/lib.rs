@@ -3,6 +3,7 @@
 //!
 //! A client needs nothing else of the system, and so builds no Raft.
 
+pub mod activity;
 pub mod address;
 pub mod builtin;
 pub mod call;
@@ -23,6 +24,7 @@ pub mod quota;
 pub mod search;
 pub mod state_part;
 pub mod transaction;
+pub mod unit;
 pub mod value;
 pub mod version;
 pub mod view;

@@ -1,6 +1,7 @@
 //! What a call may ask for besides a method of its class.
 
 use crate::call::Access;
+use crate::version::Version;
 
 /// An operation that every object supports, or that concerns the whole cluster.
 ///
@@ -57,10 +58,22 @@ pub enum Operation {
     /// Runs [several calls](crate::transaction), all or none. A cluster of version 1 has no such
     /// operation.
     Transaction,
+    /// Blocks a method of a hosted class. The arguments are the method, and the name of an object or
+    /// None. It returns whether the block is new. This and the following operations need version 3.
+    Block,
+    /// Ends such a block, and returns whether there was one.
+    Unblock,
+    /// Lists the failed timers of one page of objects, after a class and a name.
+    ListFailedTimers,
+    /// Makes the failed timers of a hosted object due now. The arguments are their numbers. It returns
+    /// how many there were.
+    RetryTimers,
+    /// Deletes them instead.
+    DeleteTimers,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -79,6 +92,11 @@ impl Operation {
         Self::GetSchemas,
         Self::ReadHistory,
         Self::Transaction,
+        Self::Block,
+        Self::Unblock,
+        Self::ListFailedTimers,
+        Self::RetryTimers,
+        Self::DeleteTimers,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -112,6 +130,24 @@ impl Operation {
             Self::GetSchemas => "__concoordschemas__",
             Self::ReadHistory => "__concoordhistory__",
             Self::Transaction => "__concoordtransaction__",
+            Self::Block => "__concoordblock__",
+            Self::Unblock => "__concoordunblock__",
+            Self::ListFailedTimers => "__concoordfailedtimers__",
+            Self::RetryTimers => "__concoordretrytimers__",
+            Self::DeleteTimers => "__concoorddeletetimers__",
+        }
+    }
+
+    /// Returns the first cluster version that has the operation. Before it, its name is that of a private
+    /// method.
+    #[must_use]
+    pub const fn first_version(self) -> Version {
+        if matches!(self, Self::SetQuotas | Self::Transaction) {
+            Version::V2
+        } else if self as u8 >= Self::Block as u8 {
+            Version::V3
+        } else {
+            Version::V1
         }
     }
 
@@ -127,13 +163,28 @@ impl Operation {
                 | Self::Upgrade
                 | Self::SetQuotas
                 | Self::Transaction
+                | Self::Block
+                | Self::Unblock
+                | Self::RetryTimers
+                | Self::DeleteTimers
         )
     }
 
     /// Returns whether the operation concerns the object of the call, and not the whole cluster.
     #[must_use]
     pub const fn needs_object(self) -> bool {
-        matches!(self, Self::Create | Self::Remove | Self::Watch | Self::Describe | Self::Inspect)
+        matches!(
+            self,
+            Self::Create
+                | Self::Remove
+                | Self::Watch
+                | Self::Describe
+                | Self::Inspect
+                | Self::Block
+                | Self::Unblock
+                | Self::RetryTimers
+                | Self::DeleteTimers
+        )
     }
 
     /// Returns whether replicas may answer differently at the same index. Such a read must not
@@ -148,6 +199,7 @@ impl Operation {
                 | Self::ListClasses
                 | Self::GetSchemas
                 | Self::ReadHistory
+                | Self::ListFailedTimers
         )
     }
 
@@ -160,7 +212,8 @@ impl Operation {
             }
             Self::Watch | Self::Describe => Access::Read,
             Self::Create => Access::Write,
-            Self::Remove => Access::Reset,
+            Self::Remove | Self::RetryTimers | Self::DeleteTimers => Access::Reset,
+            Self::Block | Self::Unblock | Self::ListFailedTimers => Access::Operate,
             Self::Inspect => Access::Inspect,
             Self::ListObjects | Self::ListHeld | Self::ListHeldHosted | Self::ListClasses => {
                 Access::List

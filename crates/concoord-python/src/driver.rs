@@ -37,6 +37,8 @@ pub(crate) mod queries;
 pub(crate) mod runner;
 mod session_ends;
 mod timers;
+mod unattended;
+pub(crate) mod units;
 
 use std::sync::Arc;
 
@@ -45,7 +47,7 @@ use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgres
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
 use pyo3::prelude::*;
-use pyo3::types::PyString;
+use pyo3::types::PyTuple;
 
 use self::classes::Key;
 use self::client_call::ClientCall;
@@ -63,6 +65,7 @@ use self::runner::savepoints::Owner;
 use self::runner::woken::WokenCall;
 use self::session_ends::SessionEnds;
 use self::timers::Timers;
+use self::units::Units;
 
 /// A log entry.
 #[derive(Clone, Copy)]
@@ -84,8 +87,9 @@ impl Driver {
         py: Python<'_>,
         host: Host,
         records: Arc<Exclusive<Records>>,
+        units: Arc<Exclusive<Units>>,
     ) -> PyResult<Self> {
-        let runner = Arc::new(Runner::new(py, host, records)?);
+        let runner = Arc::new(Runner::new(py, host, records, units)?);
         let session_ends = SessionEnds(Arc::clone(&runner));
         Ok(Self {
             timers: Timers::new(Arc::clone(&runner), session_ends.clone()),
@@ -117,8 +121,7 @@ impl Driver {
         let key = self.objects().classes.key(name)?;
         self.objects().adopt(py, &key, contents);
         let Some(method) = &key.class.lost_hook_replacement else { return Ok(()) };
-        let method = PyString::new(py, method);
-        methods::run_unattended(&self.runner, &key, None, &method, methods::no_arguments(py))
+        unattended::call_hook(&self.runner, &key, method, PyTuple::empty(py), None)
     }
 
     /// Begins an entry with these steps, or a further part of it. Timers fire with the first part.
@@ -156,6 +159,11 @@ impl Driver {
     pub(crate) fn end_request(&self, py: Python<'_>) -> PyResult<()> {
         self.runner.notes.set_wanted(false);
         self.runner.host().end_request(py)
+    }
+
+    /// Returns the log time of the last entry.
+    pub(crate) fn clock_ms(&self) -> u64 {
+        self.runner.context.lock().clock_ms
     }
 
     /// Returns the log time at which the next entry is needed.
@@ -196,8 +204,10 @@ impl Driver {
             (HostedStep::Query(call, query), _) => {
                 queries::answer(py, self.objects(), codec, &call.object, query).map_err(Into::into)
             }
-            (_, Some(call)) => ClientCall { py, runner: &self.runner, codec, call }.read(),
-            // The read has crashed earlier workers, and is skipped.
+            (_, Some(call)) => {
+                self.measured(call, || ClientCall { py, runner: &self.runner, codec, call }.read())
+            }
+            // The read has crashed earlier workers, or its method is blocked.
             (_, None) => Err(Failure::Refused(Refusal::ObjectCrashed)),
         };
         Ok(outcome.unwrap_or_else(|failure| codec.failure(py, failure)))
@@ -213,6 +223,11 @@ impl Driver {
     ) -> PyResult<()> {
         let (runner, &HostedCall { number, ref step, .. }) = (&self.runner, call);
         runner.context.lock().first_token = call.first_token;
+        if step.is_skipped() {
+            self.objects().follow_verdict();
+        } else if self.objects().units.lock().has_skips() {
+            to.push(StepProgress::SkippedUnit(number));
+        }
         // What is overdue at the object of a guard may end its lease.
         for key in self.keys(step.parts().iter().filter_map(guarding)) {
             self.session_ends.release_ended(py, &key)?;
@@ -227,10 +242,10 @@ impl Driver {
         let outcome = match (step, step.call()) {
             (HostedStep::Query(..), _) => Some(self.read(py, codec, step)?),
             (HostedStep::Transaction(..), _) => Some(self.transaction(py, codec, step)?),
-            (_, Some(call)) => {
+            (_, Some(call)) => self.measured(call, || {
                 let key = key.map_or_else(|| self.objects().classes.key(&call.object), Ok);
                 self.call(py, codec, step, key.and_then(|key| runner.change(py, &key)))
-            }
+            }),
             (_, None) => {
                 // A lock that fails must not affect other objects. `print` would obey a `SystemExit`.
                 self.maintain(py, codec, call, to).unwrap_or_else(|error| error.display(py));
@@ -245,6 +260,14 @@ impl Driver {
         to.extend(outbox.published.drain(..).map(|it| StepProgress::Emitted(number, Box::new(it))));
         to.push(outcome.map_or(StepProgress::Parked(number), |it| StepProgress::Ended(number, it)));
         Ok(())
+    }
+
+    /// Runs the call of a client as a unit.
+    fn measured<T>(&self, call: &MethodCall, run: impl FnOnce() -> T) -> T {
+        self.objects().units.lock().begin_call(call);
+        let result = run();
+        self.objects().units.lock().end();
+        result
     }
 
     /// Runs the timers and hooks of an object that are late, before a call sees it.
@@ -291,11 +314,13 @@ impl Driver {
         }
         self.begin_unit(py, step)?;
         let run = |part| {
-            let begun = self.begin_part(py, call_of(part));
-            runner.notes.begin_part(call_of(part), begun.as_ref().is_ok_and(|it| it.1));
-            let outcome = self.call(py, codec, part, begun.map(|it| it.0));
-            runner.notes.end_part(outcome.as_ref());
-            Ok((part.label().1, outcome))
+            self.measured(call_of(part), || {
+                let begun = self.begin_part(py, call_of(part));
+                runner.notes.begin_part(call_of(part), begun.as_ref().is_ok_and(|it| it.1));
+                let outcome = self.call(py, codec, part, begun.map(|it| it.0));
+                runner.notes.end_part(outcome.as_ref());
+                Ok((part.label().1, outcome))
+            })
         };
         let has_failed = |outcome: &PyResult<_>| !matches!(outcome, Ok(Outcome::Returned(_)));
         runner.with_savepoint(
@@ -333,6 +358,13 @@ impl Driver {
             HostedStep::SkippedSweep(Some(session)) => self.session_ends.end_later(session.0),
             HostedStep::Wake | HostedStep::SkippedSweep(None) if self.timers.defers_sweep() => {}
             HostedStep::Wake => self.session_ends.resume(py)?,
+            HostedStep::Fire(count) => {
+                self.timers.take_turn(py, *count)?;
+                self.session_ends.resume(py)?;
+            }
+            HostedStep::SetBlocks(blocks) => {
+                self.objects().headers.lock().set_blocks(&self.objects().classes, blocks);
+            }
             HostedStep::SkippedSweep(None) => self.session_ends.blame(py)?,
             HostedStep::Cancel(id) => {
                 let cancelled =
@@ -387,8 +419,7 @@ impl Driver {
 
 /// Returns the object that a client calls.
 pub(crate) fn called(step: &HostedStep) -> Option<&ObjectName> {
-    let is_call = !matches!(step, HostedStep::Query(..) | HostedStep::Transaction(..));
-    step.call().filter(|_| is_call).map(|call| &call.object)
+    step.method_call().map(|call| &call.object)
 }
 
 fn guarding(step: &HostedStep) -> Option<&ObjectName> {

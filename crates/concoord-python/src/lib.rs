@@ -79,7 +79,7 @@ mod _concoord {
         module.add("FINGERPRINT_BYTES_MAX", concoord_protocol::limits::FINGERPRINT_BYTES_MAX)?;
         module.add("POLL_WAIT_SECONDS", concoord_protocol::message::POLL_WAIT_MAX.as_secs_f64())?;
         module.add("TRANSACTION_CALLS_MAX", concoord_protocol::limits::TRANSACTION_CALLS_MAX)?;
-        module.add("FIRST_TIMER_NUMBER", super::driver::functions::FIRST_TIMER_NUMBER)?;
+        module.add("FIRST_TIMER_NUMBER", super::driver::objects::table::FIRST_TIMER_NUMBER)?;
         module.add("JSON_MARK", concoord_protocol::json_mark::JSON_MARK)?;
         let classes: Vec<_> = concoord_protocol::builtin::class_names().collect();
         module.add("BUILTIN_CLASSES", classes)?;

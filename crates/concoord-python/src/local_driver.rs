@@ -98,7 +98,7 @@ impl LocalDriver {
     #[new]
     fn new(py: Python<'_>, host: Host, rules: Rules) -> PyResult<Self> {
         let records = Arc::new(Exclusive::new(Records::new(None, CacheLimit::default())));
-        let driver = Driver::open(py, host, records)?;
+        let driver = Driver::open(py, host, records, Arc::default())?;
         driver.set_rules(rules);
         Ok(Self(driver))
     }

@@ -1,9 +1,11 @@
 //! The worker, which hosts the objects of Python classes.
 
-pub(crate) mod crash_file;
+mod crash_file;
 pub mod local_code;
 mod migration;
+pub(crate) mod monitor;
 pub mod python_process;
 pub(crate) mod record_service;
+pub(crate) mod statistics;
 pub(crate) mod worker;
 pub(crate) mod worker_switch;

@@ -15,7 +15,8 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_protocol::call::Outcome;
+use concoord_os::SharedPage;
+use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::interface::{Interface, Method};
@@ -24,6 +25,7 @@ use concoord_protocol::message::{
     FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, Written,
     read_message, take_frame, write_frame,
 };
+use concoord_protocol::unit::{Attempt, Mark, Unit, UnitKind};
 use concoord_protocol::value::Value;
 use concoord_store::remote::Remote;
 use concoord_store::{NamedChanges, Source};
@@ -62,6 +64,7 @@ struct Fake {
     total: u64,
     class: String,
     scratch: PathBuf,
+    page: Option<SharedPage>,
     records: Option<Remote<UnixStream>>,
     /// Whether a checkpoint has the ballast.
     has_ballast: bool,
@@ -125,8 +128,11 @@ impl Fake {
             }
             write_frame(&FromWorker::Checkpointed(SnapshotId::Core(number), Ok(())), to);
         }
-        if !matches!(asked, ToWorker::Stored(_)) {
+        if let ToWorker::Observe { .. } = asked {
+            self.page = Some(SharedPage::at_end_of(&pipes.pop_front().unwrap()).unwrap());
+        } else if !matches!(asked, ToWorker::Stored(_) | ToWorker::Skip(..)) {
             write_frame(&self.answer(asked, pipes), to);
+            self.page.iter().for_each(|page| page.write(&[]));
         }
     }
 
@@ -158,6 +164,15 @@ impl Fake {
             }
             ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => {
                 let mut run = |call: &HostedCall| {
+                    let mut encoded = Vec::new();
+                    mark(call).encode(&mut encoded);
+                    self.page.iter().for_each(|page| page.write(&encoded));
+                    if call.step.is_skipped() {
+                        return StepProgress::Ended(
+                            call.number,
+                            Outcome::Refused(Refusal::ObjectCrashed),
+                        );
+                    }
                     let total = Value::Int(self.run(&call.step).try_into().expect("it is small"));
                     StepProgress::Ended(
                         call.number,
@@ -195,7 +210,9 @@ impl Fake {
             ToWorker::SaveChanges(number, _) => {
                 write_state(SnapshotId::Core(number), &self.changes().encode(), pipes)
             }
-            ToWorker::Stored(_) => unreachable!("it has no answer"),
+            ToWorker::Stored(_) | ToWorker::Skip(..) | ToWorker::Observe { .. } => {
+                unreachable!("it has no answer")
+            }
             ToWorker::ExportPage(..) | ToWorker::MigratePage { .. } => {
                 unreachable!("this worker takes part in no upgrade")
             }
@@ -227,6 +244,20 @@ fn interface(class: String) -> Interface {
 pub fn call(number: u64, method: &str) -> HostedCall {
     let call = MethodCall { method: method.into(), ..MethodCall::default() };
     HostedCall { number, first_token: number, wants_notes: false, step: HostedStep::Call(call) }
+}
+
+/// Returns such a call as a read.
+pub fn read(number: u64, method: &str) -> HostedCall {
+    HostedCall { first_token: 0, ..call(number, method) }
+}
+
+/// Returns the mark for a step or read that has no timers.
+pub fn mark(&HostedCall { number, first_token, ref step, .. }: &HostedCall) -> Mark {
+    let attempt = Attempt { step: first_token, skips: step.is_skipped().into() };
+    let MethodCall { id: call, object, method, .. } = step.call().cloned().unwrap_or_default();
+    let unit = Unit { kind: UnitKind::Call, object, method };
+    let attempt = (first_token > 0).then_some(attempt);
+    Mark { count: number, number, attempt, call, unit, ..Mark::default() }
 }
 
 /// Serves the replica at the standard input until it closes the socket, and ends the process.

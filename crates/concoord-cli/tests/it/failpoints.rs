@@ -115,6 +115,7 @@ fn replica_process() {
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: SOON,
+        slow_call: std::time::Duration::MAX,
     };
     let bootstrap = bootstrap.split(',').filter(|address| !address.is_empty());
     let config = ReplicaConfig {

@@ -21,6 +21,7 @@ fn start(scratch: &Path, bootstrap: &[&Running]) -> Running {
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_millis(500),
+        slow_call: Duration::MAX,
     };
     let bootstrap: Vec<_> = bootstrap.iter().map(|replica| replica.address).collect();
     Running::hosting(move || ObjectSpec::of(&spec.classes.clone(), |_| spec), &bootstrap)

@@ -9,6 +9,7 @@ use concoord_protocol::call::{Call, CallId, ConnectionId, ObjectName, Origin, Se
 use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::limits::ENTRY_FULL_BYTES;
 use concoord_protocol::quota::PerQuota;
+use concoord_protocol::unit::{Attempt, Culprit};
 use concoord_protocol::view::ReplicaId;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +34,7 @@ pub enum Command {
     /// End a session whose client has been silent for the session timeout, or has too many
     /// unacknowledged replies.
     Expire(SessionId),
-    /// Never run this step: it crashed the worker on a majority of the replicas.
+    /// Never run this step of version 1 or 2: it crashed the worker on a majority of the replicas.
     Skip(StepId),
     /// Create a checkpoint after this entry. The number is the index of the last one: if another
     /// one was created since, this command has no effect.
@@ -53,6 +54,14 @@ pub enum Command {
     /// Make this built-in or embedded object publish its changes as events, unless it does. The
     /// number is a hash of the name of the client that wants them.
     Publish(ObjectName, u64),
+    /// Run the step without this unit. This and the following commands need version 3.
+    SkipUnit(Attempt, Culprit),
+    /// Never skip a further unit of this step: a replica has run it.
+    Keep(Attempt),
+    /// Penalize the method of a read that has hung, or has crashed workers.
+    Penalize(Culprit),
+    /// As [`Command::Wake`], for at most so many of the hosted timers that entries have left.
+    Fire(u32),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -91,6 +100,11 @@ impl fmt::Display for StepId {
 }
 
 impl Command {
+    /// Whether workers wait for this.
+    pub(crate) const fn is_verdict(&self) -> bool {
+        matches!(self, Self::Skip(_) | Self::SkipUnit(..) | Self::Keep(_))
+    }
+
     /// Returns the approximate size in bytes.
     pub(crate) const fn size(&self) -> usize {
         match self {
@@ -107,6 +121,10 @@ impl Command {
             | Self::PauseForUpgrade(_)
             | Self::FirstQuotas(_)
             | Self::Usage(..)
+            | Self::SkipUnit(..)
+            | Self::Keep(_)
+            | Self::Penalize(_)
+            | Self::Fire(_)
             | Self::Wake => 32,
         }
     }
@@ -131,7 +149,10 @@ impl fmt::Display for Command {
             Self::FirstQuotas(_) => f.write_str("set the first quotas"),
             Self::Publish(object, _) => write!(f, "publish the changes of {object}"),
             Self::Usage(checkpoint, _) => write!(f, "report the usage at {checkpoint}"),
-            Self::Wake => f.write_str("fire timers"),
+            Self::Wake | Self::Fire(_) => f.write_str("fire timers"),
+            Self::SkipUnit(attempt, _) => write!(f, "skip a unit of step {}", attempt.step),
+            Self::Keep(attempt) => write!(f, "keep step {}", attempt.step),
+            Self::Penalize(_) => f.write_str("penalize a method"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
             Self::EndUpgrade(_, Ok(())) => f.write_str("commit the upgrade"),
             Self::EndUpgrade(_, Err(_)) => f.write_str("abort the upgrade"),

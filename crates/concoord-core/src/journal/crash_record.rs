@@ -1,73 +1,69 @@
-//! Finds a call that kills the replica together with its worker, across restarts.
+//! The units at which workers have ended, and the promises that follow from that.
 //!
-//! # The problem
-//!
-//! If a call exhausts the memory, Kubernetes kills all processes of the container, and systemd may
-//! stop the whole unit. The journal is then lost with its suspects. After a restart the replica runs
-//! the call again, for ever.
-//!
-//! # The steps
-//!
-//! 1. A durable replica records up to which step its worker has finished, ten times a second at
-//!    most. No call waits for this.
-//! 2. After a restart, all later steps in the log are *suspects*. So are the first reads, because
-//!    a client repeats the read that it waits for. A suspect runs alone, and is recorded before it
-//!    starts and after it has ended.
-//! 3. If the worker or the replica dies in between, that is one *strike* for this suspect.
-//! 4. A suspect with [`STRIKES_MAX`] strikes does not run again. The journal treats it like a call
-//!    that has crashed two workers: it refuses a read, and reports a logged step to the replica. The
-//!    replicas then agree whether to skip it.
+//! A durable replica keeps this record across restarts. If a call exhausts the memory, Kubernetes kills
+//! all processes of the container, and the replica would otherwise run the call again, for ever.
 //!
 //! # Invariants
 //!
-//! - A step that is recorded as finished gets no strike. Its reply may have reached the client.
-//! - A suspect that ends loses its strikes. So other crashes must hit the same call three times.
-//! - A stop of the replica is no strike, unless the worker has died.
-//! - If the record was missing or is from another boot, it may lack finished steps. The steps that
-//!   were in the log then need [`STRIKES_MAX_IN_DOUBT`] strikes. They can't be exempt: a call that
-//!   exhausts the memory may move its pod to another host each time.
-//! - A step that the log skips does not run again. After a restart the replica may not know yet that
-//!   the entry which skips it is committed.
+//! - A unit that has run to its end is no suspect any more. So other crashes must hit it in a row.
+//! - There is no promise for a *settled* step: one that this replica has revealed, or that the log keeps.
+//! - A promise outlives the skip. After a restart, the replica may not know yet that this is committed.
 
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use concoord_protocol::call::CallId;
+use concoord_protocol::unit::{Attempt, Culprit, Mark, Restrictions};
 use serde::{Deserialize, Serialize};
 
-use crate::replica::WorkerAction;
+use crate::replica::Limits;
 
-/// Number of strikes after which a suspect does not run again.
-const STRIKES_MAX: u8 = 2;
-
-/// The same for a step that may have finished, although the record does not say so.
-const STRIKES_MAX_IN_DOUBT: u8 = 5;
-
-/// The shortest time between two records of the worker's progress.
+/// The shortest time between two writes of the worker's progress to the disk.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum logged steps that are suspects after a restart. If the deadly one comes later, the
-/// recorded progress is nearer to it at the next restart.
-const SUSPECT_STEPS_MAX: usize = 32 << 10;
+const SUSPECTS_MAX: usize = 32;
 
-/// Number of reads that are suspects after a restart.
-const SUSPECT_READS: usize = 1 << 10;
+/// How a worker has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Timeout,
+    Crash,
+    WithReplica,
+}
 
-/// Maximum suspects whose strikes are remembered.
-const REMEMBERED_MAX: usize = 32;
+impl Ending {
+    /// So many ends in a row prove that the unit is their cause.
+    const fn needed(self) -> u8 {
+        match self {
+            Self::Timeout => 1,
+            Self::Crash => 2,
+            Self::WithReplica => 3,
+        }
+    }
+}
 
-/// Identifies a call across restarts, which the number in the journal does not.
+/// Identifies a step or a read across restarts, which its number in the journal does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Suspect {
-    Step(u64),
+pub(super) enum WorkId {
+    Step(Attempt),
     Read(CallId),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Suspect {
+    id: WorkId,
+    culprit: Culprit,
+    ends: u8,
+    /// Whether it must not run again. For a step, this is the promise.
+    is_barred: bool,
+    /// Its number in the journal, once a worker has got it.
+    #[serde(skip)]
+    number: Option<u64>,
 }
 
 /// Keeps a [`CrashRecord`] for the next process. The replica can do without, so nothing fails.
 pub trait EvidenceWriter {
-    /// Writes the evidence. It must outlive the process when this returns.
-    fn write(&self, evidence: &Evidence);
+    /// Writes the evidence. It must outlive the process when this returns, and with `sync` the host.
+    fn write(&self, evidence: &Evidence, sync: bool);
 
     /// Starts to persist that the worker has finished all steps up to this one. Returns false if the
     /// disk is busy with earlier ones.
@@ -77,209 +73,155 @@ pub trait EvidenceWriter {
 /// What the next process must know.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Evidence {
-    /// The boot id of the kernel.
-    boot: String,
-    /// A worker has finished all steps up to this one.
-    finished: u64,
-    /// The entries up to this index may have finished steps that `finished` lacks.
-    doubtful_index: u64,
-    /// The replica has stopped, and its worker had answered all calls.
-    has_stopped_idle: bool,
-    /// The suspect that the worker runs now.
-    running: Option<Suspect>,
-    /// The suspects with strikes, the latest last.
-    strikes: Vec<(Suspect, u8)>,
+    /// The replica was stopped, so the unit that was running then is no suspect.
+    has_stopped: bool,
+    /// The latest one is last.
+    suspects: Vec<Suspect>,
 }
 
-/// The record of one replica. The default, for a replica without a data folder, has no suspects.
+/// The record of one replica. The journals of all versions of the code share it.
 #[derive(Default)]
 pub struct CrashRecord {
     file: Option<Box<dyn EvidenceWriter>>,
     evidence: Evidence,
-    /// The last step that earlier processes have finished.
-    finished_before: u64,
-    /// The last entry that they can have applied.
-    last_index_before: u64,
-    /// How many more steps and reads may become suspects.
-    steps_left: usize,
-    reads_left: usize,
-    /// The suspects that have not ended, by their number in the journal. Each has its maximum of
-    /// strikes.
-    suspects: BTreeMap<u64, (Suspect, u8)>,
-    /// The numbers of the last call for the worker, and of the last one that it has answered.
-    requested: u64,
-    answered: u64,
-    /// The progress that was last recorded, and when.
+    /// The last step that this replica has revealed.
+    revealed: u64,
+    limits: Limits,
+    /// The progress that was last written, and when.
     progress: u64,
     progress_at: Option<Duration>,
 }
 
 impl CrashRecord {
-    /// Continues from the evidence and the progress that were `found` in the file. `last_index` is
-    /// the last entry in the replica's log.
+    /// Continues from what the last process has left: its evidence, the last step that it has
+    /// `revealed`, and the last `mark` of its worker.
     #[must_use]
     pub fn open(
         file: Box<dyn EvidenceWriter>,
-        found: Option<(Evidence, u64)>,
-        boot: String,
-        last_index: u64,
+        evidence: Evidence,
+        revealed: u64,
+        mark: Option<Mark>,
     ) -> Self {
-        let mut this = Self { file: Some(file), last_index_before: last_index, ..Self::default() };
-        let is_same_boot = found.as_ref().is_some_and(|(evidence, _)| evidence.boot == boot);
-        if let Some((evidence, progress)) = found {
-            this.finished_before = evidence.finished.max(progress);
-            this.steps_left = SUSPECT_STEPS_MAX;
-            this.reads_left = if evidence.has_stopped_idle { 0 } else { SUSPECT_READS };
-            this.evidence =
-                Evidence { finished: this.finished_before, has_stopped_idle: false, ..evidence };
-            this.strike();
+        let mut this = Self { file: Some(file), evidence, revealed, ..Self::default() };
+        if !std::mem::take(&mut this.evidence.has_stopped)
+            && let Some(mark) = mark
+            && this.count_end(&mark, Ending::WithReplica, false)
+        {
+            tracing::warn!("this replica was killed three times in a row during {}", mark.unit);
         }
-        if !is_same_boot {
-            this.evidence.doubtful_index = last_index;
-            this.evidence.boot = boot;
-        }
-        this.save();
+        this.save(false);
         this
     }
 
-    /// Returns the number of the suspect that the worker runs now.
-    #[must_use]
-    pub fn running(&self) -> Option<u64> {
-        let running = self.evidence.running?;
-        self.suspects.iter().find(|(_, (it, _))| *it == running).map(|(number, _)| *number)
-    }
-
-    /// The replica stops, so the suspect that still runs gets no strike. Nothing is written later.
+    /// The replica stops. Nothing is written later.
     pub fn stop(&mut self) {
-        self.evidence.running = None;
-        self.evidence.has_stopped_idle = self.answered >= self.requested;
-        self.save();
+        self.evidence.has_stopped = true;
+        self.save(false);
         self.file = None;
     }
 
-    /// Records that the worker has finished all steps up to this one. Call it in each turn.
+    /// Records that the replica reveals all steps up to this one. Call it in each turn.
     pub fn record_progress(&mut self, step: u64, now: Duration) {
-        let finished = self.evidence.finished.max(step);
-        self.evidence.finished = finished;
+        self.revealed = self.revealed.max(step);
         if let Some(file) = &self.file
-            && finished > self.progress
+            && self.revealed > self.progress
             && self.progress_at.is_none_or(|at| now >= at + PROGRESS_INTERVAL)
-            && file.write_progress(finished)
+            && file.write_progress(self.revealed)
         {
-            self.progress = finished;
-            self.progress_at = Some(now);
+            (self.progress, self.progress_at) = (self.revealed, Some(now));
         }
     }
 
-    /// Finds the suspects in a request, before the journal gets it. `step_of` returns the step of
-    /// the call with that number.
-    pub fn examine(&mut self, action: &WorkerAction, step_of: impl Fn(u64) -> Option<u64>) {
-        if let WorkerAction::Apply { calls, .. } | WorkerAction::Read { calls, .. } = action {
-            self.requested = calls.last().map_or(self.requested, |call| call.number);
+    pub(super) fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    pub(super) const fn restrictions(&self) -> &Restrictions {
+        &self.limits.restrictions
+    }
+
+    pub(super) fn is_settled(&self, step: u64) -> bool {
+        step <= self.revealed.max(self.limits.settled)
+    }
+
+    /// Counts the end of a worker in that unit. Returns whether the unit is proven to be the cause.
+    pub(super) fn count_end(&mut self, mark: &Mark, ending: Ending, was_slow: bool) -> bool {
+        let Mark { attempt, call, place, ref unit, .. } = *mark;
+        let id = attempt.map_or(WorkId::Read(call), WorkId::Step);
+        let is_same = |it: &mut Suspect| !it.is_barred && it.id == id && it.culprit.place == place;
+        let ends =
+            self.evidence.suspects.extract_if(.., is_same).next().map_or(1, |it| it.ends + 1);
+        let is_proven = ends >= ending.needed();
+        if !(is_proven && attempt.is_some_and(|it| self.is_settled(it.step))) {
+            let method = Some(unit.method_name()).filter(|it| !it.method.is_empty());
+            let culprit = Culprit { place, method, was_slow };
+            self.add(Suspect { id, culprit, ends, is_barred: is_proven, number: None });
         }
-        match action {
-            WorkerAction::Apply { index, calls, .. } if *index <= self.last_index_before => {
-                let is_doubtful = *index <= self.evidence.doubtful_index;
-                let max = if is_doubtful { STRIKES_MAX_IN_DOUBT } else { STRIKES_MAX };
-                for call in calls {
-                    let Some(step) = step_of(call.number) else { continue };
-                    let is_new = step > self.finished_before && self.steps_left > 0;
-                    if is_new || self.strikes_of(Suspect::Step(step)) >= max {
-                        self.steps_left = self.steps_left.saturating_sub(1);
-                        self.suspects.insert(call.number, (Suspect::Step(step), max));
-                    }
-                }
+        self.save(is_proven);
+        is_proven
+    }
+
+    /// The log has ended this attempt, perhaps without a promise of this replica.
+    pub(super) fn bar(&mut self, attempt: Attempt) {
+        let (id, culprit) = (WorkId::Step(attempt), Culprit::default());
+        if !self.evidence.suspects.iter().any(|it| it.id == id && it.is_barred) {
+            self.add(Suspect { id, culprit, ends: 0, is_barred: true, number: None });
+            self.save(false);
+        }
+    }
+
+    /// Whether any read, or any step from that one on, is a suspect.
+    pub(super) fn has_suspects(&self, first_step: Option<u64>) -> bool {
+        self.evidence.suspects.iter().any(|suspect| match suspect.id {
+            WorkId::Step(attempt) => first_step.is_some_and(|first| first <= attempt.step),
+            WorkId::Read(_) => first_step.is_none(),
+        })
+    }
+
+    /// The worker is about to get the step or read with that number. Returns the culprit if it must not.
+    pub(super) fn check(&mut self, id: WorkId, number: u64) -> Option<Culprit> {
+        let is_kept = matches!(id, WorkId::Step(it) if it.step <= self.limits.settled);
+        for suspect in self.evidence.suspects.iter_mut().filter(|it| it.id == id) {
+            if suspect.is_barred && !is_kept {
+                return Some(suspect.culprit.clone());
             }
-            WorkerAction::Read { calls, .. } => {
-                for call in calls.iter().take(self.reads_left) {
-                    self.reads_left -= 1;
-                    self.suspects
-                        .insert(call.number, (Suspect::Read(call.step.label().0), STRIKES_MAX));
-                }
-            }
-            WorkerAction::Skip(number) => {
-                if let Some(step) = step_of(*number).filter(|step| *step > self.finished_before) {
-                    self.set_strikes(Suspect::Step(step), u8::MAX);
-                    self.save();
-                }
-            }
-            WorkerAction::Apply { .. }
-            | WorkerAction::Snapshot(_)
-            | WorkerAction::Checkpoint(..)
-            | WorkerAction::Open(_)
-            | WorkerAction::SaveChanges(..)
-            | WorkerAction::Stored(_)
-            | WorkerAction::Restore(_)
-            | WorkerAction::Code(_) => {}
+            suspect.number = Some(number);
+        }
+        None
+    }
+
+    /// The worker has answered all steps and reads up to that number.
+    pub(super) fn answered(&mut self, number: u64) {
+        self.forget(|suspect| suspect.number.is_some_and(|it| it <= number));
+    }
+
+    pub(super) fn forget_read(&mut self, call: CallId) {
+        self.forget(|suspect| suspect.id == WorkId::Read(call));
+    }
+
+    fn forget(&mut self, is_over: impl FnMut(&mut Suspect) -> bool) {
+        if self.evidence.suspects.extract_if(.., is_over).count() > 0 {
+            self.save(false);
         }
     }
 
-    /// Whether any call with one of these numbers must run alone.
-    pub(super) fn has_suspect(&self, numbers: RangeInclusive<u64>) -> bool {
-        self.suspects.range(numbers).next().is_some()
-    }
-
-    /// Whether the call with that number must not run.
-    pub(super) fn has_all_strikes(&self, number: u64) -> bool {
-        self.suspects.get(&number).is_some_and(|(suspect, max)| self.strikes_of(*suspect) >= *max)
-    }
-
-    /// The worker is about to run the call with that number alone.
-    pub(super) fn begin(&mut self, number: u64) {
-        if let Some((suspect, _)) = self.suspects.get(&number) {
-            self.evidence.running = Some(*suspect);
-            self.save();
+    fn add(&mut self, suspect: Suspect) {
+        let suspects = &mut self.evidence.suspects;
+        if suspects.len() >= SUSPECTS_MAX {
+            // The promise for the latest step may still count.
+            let rank = |it: &Suspect| match it.id {
+                WorkId::Step(attempt) => Some(attempt),
+                WorkId::Read(_) => None,
+            };
+            let first = suspects.iter().enumerate().min_by_key(|(_, it)| (rank(it), it.is_barred));
+            suspects.remove(first.map_or(0, |(at, _)| at));
         }
+        suspects.push(suspect);
     }
 
-    /// The worker has answered the call with that number.
-    pub(super) fn end(&mut self, number: u64) {
-        self.answered = self.answered.max(number);
-        let Some((suspect, _)) = self.suspects.remove(&number) else { return };
-        // A skipped call was not running, and keeps its strikes.
-        if self.evidence.running.take_if(|running| *running == suspect).is_some() {
-            self.set_strikes(suspect, 0);
-            if let Suspect::Step(step) = suspect {
-                self.evidence.finished = self.evidence.finished.max(step);
-            }
-            self.save();
-        }
-    }
-
-    /// The worker has ended while this process continues.
-    pub(super) fn worker_ended(&mut self) {
-        if self.evidence.running.is_some() {
-            self.strike();
-            self.save();
-        }
-    }
-
-    /// Counts a strike for the suspect that was running, if there is one.
-    fn strike(&mut self) {
-        if let Some(suspect) = self.evidence.running.take() {
-            self.set_strikes(suspect, self.strikes_of(suspect).saturating_add(1));
-        }
-    }
-
-    fn strikes_of(&self, suspect: Suspect) -> u8 {
-        let found = self.evidence.strikes.iter().find(|(other, _)| *other == suspect);
-        found.map_or(0, |(_, strikes)| *strikes)
-    }
-
-    fn set_strikes(&mut self, suspect: Suspect, count: u8) {
-        let strikes = &mut self.evidence.strikes;
-        strikes.retain(|(other, _)| *other != suspect);
-        if count > 0 {
-            strikes.push((suspect, count));
-        }
-        if strikes.len() > REMEMBERED_MAX {
-            strikes.remove(0);
-        }
-    }
-
-    fn save(&self) {
+    fn save(&self, sync: bool) {
         if let Some(file) = &self.file {
-            file.write(&self.evidence);
+            file.write(&self.evidence, sync);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use concoord_protocol::message::{SnapshotId, StepProgress};
+use concoord_protocol::unit::{Attempt, Mark};
 use concoord_store::NamedChanges;
 
 /// What the current worker has received and answered, besides the position in the requests.
@@ -17,8 +18,15 @@ pub(super) struct Progress {
     /// core together with it. Otherwise, if the worker crashed before, the next one would wake them
     /// a second time.
     pub(super) woken: Vec<StepProgress>,
-    /// When the worker began to work on the first of `awaited`.
-    pub(super) since: Option<Duration>,
+    /// The last mark that was observed, and for how long it has been the same.
+    pub(super) mark: Option<Mark>,
+    pub(super) age: Duration,
+    /// Whether the worker has answered a request since then.
+    pub(super) has_answered: bool,
+    /// The last slow step that needed a verdict.
+    pub(super) held: Option<u64>,
+    /// The last barred attempt that was reported.
+    pub(super) reported: Option<Attempt>,
     /// The last checkpoint that the worker knows to be stored.
     pub(super) stored: u64,
     /// Changes of checkpoints that this worker has completed, and an earlier one could not.
@@ -31,13 +39,7 @@ pub(super) struct Progress {
 pub(super) enum Awaited {
     Restored,
     Checkpointed(SnapshotId),
-    /// `alone` means that the worker has no other request, to find out which call crashes it.
-    Calls {
-        first: u64,
-        last: u64,
-        read: bool,
-        alone: bool,
-    },
+    Calls { first: u64, last: u64, read: bool },
 }
 
 /// The worker sent an answer that does not match its requests.
@@ -46,26 +48,9 @@ pub(super) enum Awaited {
 pub struct UnexpectedAnswer;
 
 impl Progress {
-    /// Remembers that the worker owes an answer. Its time starts now if it has nothing else to do.
-    pub(super) fn expect(&mut self, awaited: Awaited, now: Duration) {
-        if self.awaited.is_empty() {
-            self.since = Some(now);
-        }
-        self.awaited.push_back(awaited);
-    }
-
-    /// The worker has answered the first request, which must be this one. The time of the next one
-    /// starts now.
-    pub(super) fn answered(
-        &mut self,
-        awaited: Awaited,
-        now: Duration,
-    ) -> Result<(), UnexpectedAnswer> {
-        if self.awaited.front() != Some(&awaited) {
-            return Err(UnexpectedAnswer);
-        }
-        self.awaited.pop_front();
-        self.since = Some(now);
-        Ok(())
+    /// The worker has answered the first request, which must be this one.
+    pub(super) fn answered(&mut self, awaited: Awaited) -> Result<(), UnexpectedAnswer> {
+        self.has_answered = true;
+        self.awaited.pop_front_if(|first| *first == awaited).map(drop).ok_or(UnexpectedAnswer)
     }
 }

@@ -1,11 +1,15 @@
 //! The requests of a journal since its saved state, and which of them the worker has received.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
 use concoord_protocol::limits::LOG_BYTES_MAX;
-use concoord_protocol::message::{HostedCall, SnapshotId, ToWorker, write_frame};
+use concoord_protocol::message::{
+    HostedCall, HostedStep, MethodCall, SnapshotId, ToWorker, write_frame,
+};
+use concoord_protocol::unit::{Attempt, Place, SkippedUnit};
+use concoord_protocol::version::Version;
 
 use crate::replica::WorkerAction;
 
@@ -27,11 +31,11 @@ pub(super) struct RequestList {
     calls: usize,
     /// Size of these calls.
     bytes: usize,
-    /// Numbers of the calls that must not run. See [`WorkerAction::Skip`].
-    skipped: BTreeSet<u64>,
+    /// The units that must not run, by the numbers of their steps and checkpoints.
+    skipped: BTreeMap<u64, Vec<SkippedUnit>>,
     /// How many requests the worker has received completely.
     sent: usize,
-    /// How many calls of the next request it has received. Only suspects are sent one by one.
+    /// How many calls of the next request it has received. A barred one stops the rest.
     calls_sent: usize,
 }
 
@@ -55,10 +59,17 @@ impl RequestList {
         self.all.get(self.sent)
     }
 
-    /// Returns the numbers of the calls in the next request that the worker has not received.
-    pub(super) fn unsent_calls(&self) -> Option<RangeInclusive<u64>> {
-        let calls = calls_of(self.next()?);
-        Some(calls.get(self.calls_sent)?.number..=calls.last()?.number)
+    /// Returns the calls in the next request that the worker has not received.
+    pub(super) fn unsent_calls(&self) -> &[HostedCall] {
+        self.next().and_then(|request| calls_of(request).get(self.calls_sent..)).unwrap_or_default()
+    }
+
+    /// Replaces those of them that are such reads by stand-ins, which the worker refuses.
+    pub(super) fn refuse_reads(&mut self, is_refused: impl Fn(&MethodCall) -> bool) {
+        let Some(ToWorker::Read { calls, .. }) = self.all.get_mut(self.sent) else { return };
+        for call in calls.iter_mut().filter(|it| it.step.call().is_some_and(&is_refused)) {
+            call.step = HostedStep::Skipped;
+        }
     }
 
     /// Records that the worker has received the next request.
@@ -67,21 +78,17 @@ impl RequestList {
         self.calls_sent = 0;
     }
 
-    /// Writes the remaining calls of the next request, or only the first of them if it must run
-    /// `alone`. Returns the numbers of the first and the last one that was written.
+    /// Writes at most `count` of the remaining calls of the next request. Returns the numbers of the
+    /// first and the last one.
     ///
     /// Replaces each skipped call by its stand-in. The worker still needs the entry, since its timers
     /// must fire.
-    pub(super) fn write_calls(&mut self, alone: bool, to: &mut BytesMut) -> (u64, u64) {
-        let request = self.all.get(self.sent).expect("the caller has checked it");
-        let all = calls_of(request);
-        let rest = all.get(self.calls_sent..).unwrap_or_default();
-        let calls = if alone { rest.get(..1).unwrap_or_default() } else { rest };
-        let (Some(first), Some(last)) = (calls.first(), calls.last()) else {
-            unreachable!("a request is complete when its last call is sent")
-        };
-        let numbers = (first.number, last.number);
-        let has_skipped = self.skipped.range(first.number..=last.number).next().is_some();
+    pub(super) fn write_calls(&mut self, count: usize, to: &mut BytesMut) -> Option<(u64, u64)> {
+        let request = self.all.get(self.sent)?;
+        let (all, rest) = (calls_of(request), self.unsent_calls());
+        let calls = rest.get(..count).unwrap_or(rest);
+        let numbers = (calls.first()?.number, calls.last()?.number);
+        let has_skipped = self.write_skips(numbers.0..=numbers.1, to);
         if has_skipped || calls.len() < all.len() {
             let calls = calls.iter().map(|call| self.unless_skipped(call)).collect();
             write_frame(&with_calls(request, calls), to);
@@ -93,11 +100,20 @@ impl RequestList {
         if self.calls_sent == all.len() {
             self.mark_next_sent();
         }
-        numbers
+        Some(numbers)
+    }
+
+    /// Writes the skipped units with these numbers. Returns whether there are any.
+    pub(super) fn write_skips(&self, numbers: RangeInclusive<u64>, to: &mut BytesMut) -> bool {
+        let before = to.len();
+        for (number, units) in self.skipped.range(numbers) {
+            write_frame(&ToWorker::Skip(*number, units.clone()), to);
+        }
+        to.len() > before
     }
 
     fn unless_skipped(&self, call: &HostedCall) -> HostedCall {
-        if self.skipped.contains(&call.number) {
+        if self.is_skipped(call.number) {
             HostedCall { step: call.step.skipped(), ..*call }
         } else {
             call.clone()
@@ -129,29 +145,33 @@ impl RequestList {
         })
     }
 
-    /// Omits the call with that number from now on. Returns whether the worker may have run it;
-    /// `None` if there is no such call.
-    pub(super) fn skip(&mut self, number: u64) -> Option<bool> {
-        let at = self.all.iter().rposition(|request| has_call(request, number))?;
-        self.skipped.insert(number);
-        let is_unsent = self.unsent_calls().is_some_and(|unsent| unsent.contains(&number));
-        Some(at <= self.sent && !is_unsent)
+    /// Omits a unit of the step or checkpoint with that number from now on.
+    pub(super) fn skip(&mut self, number: u64, unit: SkippedUnit) {
+        self.skipped.entry(number).or_default().push(unit);
     }
 
+    /// Whether the whole step with that number is skipped.
     pub(super) fn is_skipped(&self, number: u64) -> bool {
-        self.skipped.contains(&number)
+        self.skipped.get(&number).is_some_and(|units| units.iter().any(|it| it.place == Place::Own))
     }
 
-    /// Returns whether the call with that number is a read; `None` if there is no such call.
-    pub(super) fn is_read(&self, number: u64) -> Option<bool> {
-        let request = self.all.iter().find(|request| has_call(request, number))?;
-        Some(matches!(request, ToWorker::Read { .. }))
+    /// Whether the worker has received the call with that number.
+    pub(super) fn is_sent(&self, number: u64) -> bool {
+        self.all.iter().take(self.sent + 1).any(|request| find_call(request, number).is_some())
+            && self.unsent_calls().iter().all(|call| call.number != number)
     }
 
-    /// Returns the first call with one of these numbers.
-    pub(super) fn first_call(&self, range: &RangeInclusive<u64>) -> Option<u64> {
-        let numbers = self.all.iter().flat_map(calls_of).map(|call| call.number);
-        numbers.filter(|number| range.contains(number)).min()
+    pub(super) fn attempt(&self, step: &HostedCall) -> Attempt {
+        let skips = self.skipped.get(&step.number).map_or(0, Vec::len) as u32;
+        Attempt { step: step.first_token, skips }
+    }
+
+    /// Returns the present attempt at the step with that number, and the cluster version there.
+    pub(super) fn attempt_at(&self, number: u64) -> Option<(Attempt, Version)> {
+        self.all.iter().rev().find_map(|request| {
+            let ToWorker::Apply { version, .. } = request else { return None };
+            find_call(request, number).map(|step| (self.attempt(step), *version))
+        })
     }
 
     /// Removes the answered reads whose last call has that number. A new worker need not run them,
@@ -266,8 +286,8 @@ fn size(call: &HostedCall) -> usize {
     call.step.argument_bytes() + CALL_BYTES
 }
 
-fn has_call(request: &ToWorker, number: u64) -> bool {
-    calls_of(request).iter().any(|call| call.number == number)
+fn find_call(request: &ToWorker, number: u64) -> Option<&HostedCall> {
+    calls_of(request).iter().find(|call| call.number == number)
 }
 
 pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
@@ -279,6 +299,8 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         | ToWorker::Checkpoint(..)
         | ToWorker::Migrate { .. }
         | ToWorker::Open
+        | ToWorker::Observe { .. }
+        | ToWorker::Skip(..)
         | ToWorker::SaveChanges(..)
         | ToWorker::Stored(_)
         | ToWorker::ExportPage(..)

@@ -68,7 +68,7 @@ impl Journal {
         result: Result<SavedState, ExternalError>,
     ) -> Option<Event> {
         // The state may have been restored since. Then nobody needs this one.
-        self.requests.sent_state_request(id)?;
+        self.requests.sent_state_request(id).filter(|_| !self.progress.is_invalid)?;
         self.end_state(id, result)
     }
 

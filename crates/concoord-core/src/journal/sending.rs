@@ -1,13 +1,15 @@
-//! What a worker gets next: the saved state, then the requests, and each suspect alone.
-
-use std::time::Duration;
+//! What a worker gets next: the saved state, then the requests up to a barred step.
 
 use bytes::{Bytes, BytesMut};
-use concoord_protocol::message::{SnapshotId, ToWorker, write_frame};
+use concoord_protocol::message::{MethodCall, SnapshotId, ToWorker, write_frame};
+use concoord_protocol::unit::Culprit;
+use concoord_protocol::version::Version;
 
+use super::crash_record::WorkId;
 use super::progress::Awaited;
 use super::request_list::state_id;
 use super::{Journal, StartingState};
+use crate::peer::StepReport;
 use crate::replica::Event;
 
 /// What to send next to the worker.
@@ -15,7 +17,7 @@ use crate::replica::Event;
 pub enum NextMessage {
     /// Nothing for now.
     Nothing,
-    /// A frame, which was written to the buffer.
+    /// Frames, which were written to the buffer.
     Frame,
     /// A request to save the state with that id, together with a pipe for the state.
     SaveState(ToWorker, SnapshotId),
@@ -25,16 +27,14 @@ pub enum NextMessage {
 
 impl Journal {
     /// Returns what to send next to the worker. Writes a frame to `to`.
-    pub fn send(&mut self, now: Duration, to: &mut BytesMut) -> NextMessage {
-        let next = self.next_message(now, to);
+    pub fn send(&mut self, to: &mut BytesMut) -> NextMessage {
+        let next = self.next_message(to);
         self.is_used |= !self.progress.awaited.is_empty();
         next
     }
 
-    fn next_message(&mut self, now: Duration, to: &mut BytesMut) -> NextMessage {
-        // A suspect runs alone. If the worker crashes now, no other request can be the cause.
-        let first = self.progress.awaited.front();
-        if self.failed || matches!(first, Some(Awaited::Calls { alone: true, .. })) {
+    fn next_message(&mut self, to: &mut BytesMut) -> NextMessage {
+        if self.failed || self.progress.is_invalid {
             return NextMessage::Nothing;
         }
         // Until the store has the last complete checkpoint, a new worker would read a mix of two.
@@ -46,11 +46,11 @@ impl Journal {
                 StartingState::Loaded => {}
                 StartingState::Block(block) => {
                     let block = block.clone();
-                    self.progress.expect(Awaited::Restored, now);
+                    self.progress.awaited.push_back(Awaited::Restored);
                     return NextMessage::RestoreState(block);
                 }
                 StartingState::Store => {
-                    self.progress.expect(Awaited::Restored, now);
+                    self.progress.awaited.push_back(Awaited::Restored);
                     write_frame(&ToWorker::Open, to);
                     return NextMessage::Frame;
                 }
@@ -64,41 +64,67 @@ impl Journal {
         let Some(request) = self.requests.next() else { return NextMessage::Nothing };
         if let Some(id) = state_id(request) {
             let request = request.clone();
+            if let ToWorker::SaveChanges(number, _) = request {
+                self.requests.write_skips(number..=number, to);
+            }
             self.requests.mark_next_sent();
             if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(..)) {
-                self.progress.expect(Awaited::Checkpointed(id), now);
+                self.progress.awaited.push_back(Awaited::Checkpointed(id));
             }
             return NextMessage::SaveState(request, id);
         }
         let read = matches!(request, ToWorker::Read { .. });
-        let unsent = self.requests.unsent_calls().expect("all other requests have calls");
-        let alone = self.suspects.as_ref().is_some_and(|suspects| suspects.start() <= unsent.end())
-            || self.record.borrow().has_suspect(unsent);
-        if alone && (!self.progress.awaited.is_empty() || self.next_with_all_strikes().is_some()) {
+        let record = self.record.borrow();
+        self.requests.refuse_reads(|MethodCall { object, method, .. }| {
+            record.restrictions().is_blocked(&object.class, &object.name, method)
+        });
+        drop(record);
+        let count = self.first_barred().map_or(usize::MAX, |(at, ..)| at);
+        let Some((first, last)) = self.requests.write_calls(count, to) else {
             return NextMessage::Nothing;
-        }
-        let (first, last) = self.requests.write_calls(alone, to);
-        if alone && !self.requests.is_skipped(first) {
-            self.record.borrow_mut().begin(first);
-        }
-        self.progress.expect(Awaited::Calls { first, last, read, alone }, now);
+        };
+        self.progress.awaited.push_back(Awaited::Calls { first, last, read });
         NextMessage::Frame
     }
 
-    /// Returns the next call if it must not run, because it has killed earlier processes.
-    fn next_with_all_strikes(&self) -> Option<u64> {
-        let next = *self.requests.unsent_calls()?.start();
-        (self.record.borrow().has_all_strikes(next) && !self.requests.is_skipped(next))
-            .then_some(next)
+    /// Returns the first unsent call of the next request that must not run, and its position among these.
+    fn first_barred(&self) -> Option<(usize, WorkId, Culprit)> {
+        let is_read = matches!(self.requests.next()?, ToWorker::Read { .. });
+        let (calls, mut record) = (self.requests.unsent_calls(), self.record.borrow_mut());
+        if !record.has_suspects(Some(calls.first()?.first_token).filter(|_| !is_read)) {
+            return None;
+        }
+        calls.iter().enumerate().find_map(|(at, call)| {
+            let step = WorkId::Step(self.requests.attempt(call));
+            let id = if is_read { WorkId::Read(call.step.call()?.id) } else { step };
+            record.check(id, call.number).map(|culprit| (at, id, culprit))
+        })
     }
 
     /// Returns an event for the replica if the worker is idle, and its next call must not run. Call it
     /// when there is nothing to send.
-    pub fn report_suspect(&mut self) -> Option<Event> {
-        let is_idle = self.progress.awaited.is_empty() && !self.failed;
-        let number =
-            self.next_with_all_strikes().filter(|number| is_idle && *number > self.reported)?;
-        self.reported = number;
-        self.blame(number)
+    pub fn report_barred(&mut self) -> Option<Event> {
+        if !self.progress.awaited.is_empty() || self.failed {
+            return None;
+        }
+        let (0, id, culprit) = self.first_barred()? else { return None };
+        let number = self.requests.unsent_calls().first()?.number;
+        match id {
+            // A read does not change the state, so this replica can refuse it alone.
+            WorkId::Read(read) => {
+                self.requests.refuse_reads(|call| call.id == read);
+                self.record.borrow_mut().forget_read(read);
+                Some(Event::ReadFailed(culprit))
+            }
+            WorkId::Step(attempt) if self.progress.reported.replace(attempt) == Some(attempt) => {
+                None
+            }
+            WorkId::Step(_) if self.requests.attempt_at(number)?.1 < Version::V3 => {
+                Some(Event::CallCrashed(number))
+            }
+            WorkId::Step(attempt) => {
+                Some(Event::VerdictNeeded(number, StepReport { attempt, culprit: Some(culprit) }))
+            }
+        }
     }
 }

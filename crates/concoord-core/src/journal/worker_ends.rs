@@ -1,9 +1,12 @@
 //! What follows from the end of a worker: which call or state is the cause, and when to give up.
 
-use concoord_protocol::message::SnapshotId;
+use concoord_protocol::message::{SnapshotId, ToWorker};
+use concoord_protocol::unit::{Mark, Place, SkippedUnit, UnitKind};
+use concoord_protocol::version::Version;
 
 use super::Journal;
-use super::progress::{Awaited, Progress};
+use super::crash_record::Ending;
+use super::progress::Awaited;
 use crate::replica::{Event, SavedChanges};
 
 /// Work on the whole state, at which a worker may crash.
@@ -17,55 +20,64 @@ pub(super) enum StateWork {
 }
 
 impl Journal {
-    /// Handles the end of the worker, whether it crashed or was killed. Returns an event for the
-    /// replica if there is one. The next worker starts from the saved state.
+    /// Handles the end of the worker, whose last mark was [observed](Journal::observe). Returns an event
+    /// for the replica if there is one. The next worker starts from the saved state.
     pub fn worker_ended(&mut self) -> Option<Event> {
-        let work = self.state_work();
-        let progress = std::mem::take(&mut self.progress);
+        let event = match self.progress.mark.clone() {
+            _ if self.progress.is_invalid || self.failed => None,
+            // The next steps have run on a state that a verdict may still change.
+            _ if self.is_holding() => None,
+            Some(mark) if mark.unit.kind == UnitKind::Saving => self.ended_in_checkpoint(&mark),
+            Some(mark) => self.ended_in_unit(&mark),
+            None => self.state_work().and_then(|work| self.ended_in_work(work)),
+        };
+        self.progress = Default::default();
         self.requests.rewind();
-        self.record.borrow_mut().worker_ended();
-        if progress.is_invalid || self.failed {
-            return None;
+        event
+    }
+
+    fn ended_in_unit(&mut self, mark: &Mark) -> Option<Event> {
+        let is_settled =
+            mark.attempt.is_some_and(|attempt| self.record.borrow().is_settled(attempt.step));
+        // The step is gone if a state was restored since.
+        let has_verdicts =
+            mark.attempt.is_none() || self.requests.attempt_at(mark.number)?.1 >= Version::V3;
+        // Otherwise the replica may have to discard its state, so one timeout is not enough.
+        let is_proof = self.has_timed_out() && has_verdicts && !is_settled;
+        let ending = if is_proof { Ending::Timeout } else { Ending::Crash };
+        let was_slow = self.progress.age > self.short_limit();
+        self.failed = self.record.borrow_mut().count_end(mark, ending, was_slow) && is_settled;
+        self.failed.then_some(Event::WorkerStuck)
+    }
+
+    fn ended_in_checkpoint(&mut self, mark: &Mark) -> Option<Event> {
+        let work = StateWork::Checkpoint(mark.number);
+        let request = self.requests.sent_state_request(SnapshotId::Core(mark.number))?;
+        let can_skip_object = matches!(request, ToWorker::SaveChanges(_, it) if *it >= Version::V3);
+        if can_skip_object && mark.place != Place::Own && self.has_timed_out() {
+            self.hung_object = Some(mark.place);
+            return self.blame_work(work);
         }
-        if let Some(&Awaited::Calls { first, last, alone, .. }) = progress.awaited.front() {
-            // `None` if the journal no longer has the call, because a state was restored since.
-            let suspect = self.requests.first_call(&(first..=last))?;
-            if alone && self.last_strike == Some(suspect) {
-                let event = self.blame(suspect);
-                self.failed = matches!(event, Some(Event::CallCrashed(_)));
-                return event;
-            }
-            self.last_strike = Some(suspect);
-            self.add_suspects(suspect, &progress);
-            return None;
-        }
-        let work = work?;
+        self.ended_in_work(work)
+    }
+
+    fn ended_in_work(&mut self, work: StateWork) -> Option<Event> {
+        self.hung_object = None;
         let is_repeated = self.crashed_work.replace(work) == Some(work);
-        // A later call may be the cause, since the worker collects its answers. Suspects are sent only
-        // after all earlier answers, so the next crash shows which it is.
-        let later_call = progress.awaited.iter().find_map(|awaited| {
-            let &Awaited::Calls { first, last, .. } = awaited else { return None };
-            self.requests.first_call(&(first..=last))
-        });
-        if let Some(suspect) = later_call {
-            self.add_suspects(suspect, &progress);
-            return None;
-        }
         if is_repeated { self.blame_work(work) } else { None }
     }
 
-    /// Returns what the worker does with its state, unless it owes the result of an earlier call.
+    /// Returns what the worker does with its state, if it runs no unit.
     fn state_work(&self) -> Option<StateWork> {
         // A forked process may hang at one, and keep the worker from beginning the next.
         let forked = self.requests.sent_checkpoints().find(|it| !self.checkpoints.is_reported(*it));
-        match self.progress.awaited.front() {
-            Some(Awaited::Calls { .. }) => None,
+        match self.progress.awaited.iter().find(|it| !matches!(it, Awaited::Calls { .. })) {
             Some(Awaited::Restored) => Some(StateWork::Restore),
             Some(&Awaited::Checkpointed(id)) => Some(match self.checkpoint_of(id) {
                 Some(number) => StateWork::Checkpoint(number.min(forked.unwrap_or(number))),
                 None => StateWork::Reload(id),
             }),
-            None => forked
+            Some(Awaited::Calls { .. }) | None => forked
                 .map(StateWork::Checkpoint)
                 .or_else(|| self.requests.unfinished_snapshot().map(StateWork::Snapshot)),
         }
@@ -92,38 +104,16 @@ impl Journal {
         Some(Event::Restored(Err(reason.into())))
     }
 
-    /// Adds the unanswered calls of a crashed worker to the suspects. `first` is the first of them.
-    ///
-    /// Earlier suspects remain: this crash may have had another cause than the one before.
-    fn add_suspects(&mut self, first: u64, progress: &Progress) {
-        let mut last = first;
-        for awaited in &progress.awaited {
-            if let Awaited::Calls { last: of_request, .. } = awaited {
-                last = *of_request;
-            }
-        }
-        self.suspects = Some(match &self.suspects {
-            None => first..=last,
-            Some(before) => first.min(*before.start())..=last.max(*before.end()),
-        });
-    }
-
-    /// Handles a call that is known to crash workers.
-    pub(super) fn blame(&mut self, number: u64) -> Option<Event> {
-        if self.requests.is_read(number)? {
-            // A read does not change the state, so this replica can refuse it alone.
-            self.requests.skip(number);
-            return Some(self.crash_event(number));
-        }
-        // All replicas must skip the call, so the replica has to decide it.
-        Some(Event::CallCrashed(number))
-    }
-
     /// Gives up a checkpoint at which workers crash. The objects stay in memory, and the log stays.
     pub(super) fn skip_checkpoint(&mut self, number: u64) -> Option<Event> {
         self.failed = false;
         // If a skipped call has let a new worker start, that one may have received this checkpoint.
         self.progress.is_invalid |= self.checkpoint_of(SnapshotId::Core(number)).is_some();
+        if let Some(place) = self.hung_object.take() {
+            // The checkpoint fails all the same. But the worker learns what to leave out of later ones.
+            self.requests.skip(number, SkippedUnit { place, blocks: Vec::new() });
+            return None;
+        }
         self.requests.remove_state(SnapshotId::Core(number));
         let failed = SavedChanges::Failed("the worker crashes when it saves its objects".into());
         (!self.checkpoints.is_reported(number)).then(|| self.checkpoints.report(number, failed))

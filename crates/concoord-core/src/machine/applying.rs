@@ -6,6 +6,7 @@ use concoord_protocol::call::{CallId, ConnectionId, Outcome, Refusal, SessionId}
 use concoord_protocol::code::{Code, UpgradeError};
 use concoord_protocol::limits::RESULT_BYTES_MAX;
 use concoord_protocol::message::HostedCall;
+use concoord_protocol::unit::{Block, SkippedUnit};
 use concoord_protocol::value::{Exception, SizeLimit, Value};
 use concoord_protocol::view::ReplicaId;
 
@@ -28,6 +29,10 @@ pub(crate) enum Effect {
     HostDeferred(u64, Times, HostedCall),
     /// The worker must skip the step with this number.
     Skip(u64),
+    /// The same for one of its units.
+    SkipUnit(u64, SkippedUnit),
+    /// This method is blocked from now on, or no longer.
+    Blocked(Block, bool),
     /// A checkpoint follows this entry.
     Checkpoint,
     /// The upgrade is committed. The worker must switch to this code, if the code has changed.

@@ -20,7 +20,7 @@ use super::hosted_steps::HostedSteps;
 use super::objects::Objects;
 use super::state::State;
 use super::{
-    argument_order, guards, queries, quota_rules, transactions, upgrade_steps, version1,
+    argument_order, blocking, guards, queries, quota_rules, transactions, upgrade_steps, version1,
     watch_calls,
 };
 
@@ -102,6 +102,10 @@ pub(super) fn run(
                 {
                     Ok(page)
                 }
+                (Operation::Block | Operation::Unblock, Some(class)) => {
+                    blocking::run(at, steps, (operation, class), &arguments)
+                }
+                (Operation::RetryTimers | Operation::DeleteTimers, _) => Ok(Value::Int(0)),
                 (Operation::Revoke, _) => revoke(at.state, &arguments),
                 (Operation::SetQuotas, _) => set_quotas(at, steps, &arguments),
                 _ if operation.must_bypass_log() => {
@@ -154,7 +158,7 @@ pub(super) fn read(
     }
     Some(match target(state, &state.catalog, objects, call) {
         Err(refusal) => Outcome::Refused(refusal),
-        Ok(Target::Method(class)) if class.is_hosted() => return None,
+        Ok(Target::Method(class)) if class.is_hosted() => blocking::refusal(state, class, call)?,
         Ok(Target::Method(class)) => {
             objects.read(state, class.name(), &unmarked(state, call), limit)
         }
@@ -197,7 +201,10 @@ fn check<'a>(
     let target = target.map_err(Outcome::Refused)?;
     match target {
         Target::Method(class) | Target::Operation(Operation::Create, Some(class)) => {
-            quota_rules::check(state, objects, class, call).map_or(Ok(target), Err)
+            let refusal = blocking::refusal(state, class, call);
+            refusal
+                .or_else(|| quota_rules::check(state, objects, class, call))
+                .map_or(Ok(target), Err)
         }
         Target::Operation(..) => Ok(target),
     }
@@ -322,11 +329,17 @@ fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_
             | Operation::ListClasses
             | Operation::GetSchemas
             | Operation::ListHeldHosted
+            | Operation::ListFailedTimers
     ) {
         !state.catalog.code.interfaces.is_empty()
     } else {
-        matches!(operation, Operation::Remove | Operation::Describe)
-            && class.is_some_and(FoundClass::is_hosted)
+        matches!(
+            operation,
+            Operation::Remove
+                | Operation::Describe
+                | Operation::RetryTimers
+                | Operation::DeleteTimers
+        ) && class.is_some_and(FoundClass::is_hosted)
     };
     concerns_hosted && !version1::has_hosted_names(state)
 }
@@ -340,14 +353,15 @@ fn host_operation(
     call: Call,
 ) {
     at.state.sessions.start(call.session, call.sequence);
-    let step = match class.filter(|_| operation == Operation::Remove) {
-        Some(class) => {
+    let step = match class.filter(|_| !operation.is_read_only()) {
+        Some(class) if operation == Operation::Remove => {
             let call = method_call(at.state, class.name(), call);
             if let Some(watched) = at.state.find(&call.object) {
                 objects.remove(at, watched, &call.object);
             }
             HostedStep::Delete(call)
         }
+        Some(class) => HostedStep::Call(method_call(at.state, class.name(), call)),
         None => hosted_read(at.state, objects, call),
     };
     at.state.step += 1;
@@ -365,11 +379,10 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
             return Query::Classes(queries::classes(state, objects));
         }
         if operation == Operation::ListHeldHosted {
-            let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
-            let [Value::Str(class), Value::Str(name)] = arguments.positional.as_slice() else {
-                return Query::Held(None);
-            };
-            return Query::Held(Some(ObjectName { class: class.clone(), name: name.clone() }));
+            return Query::Held(last_listed(&call));
+        }
+        if operation == Operation::ListFailedTimers {
+            return Query::FailedTimers(last_listed(&call));
         }
         if operation == Operation::ListObjects {
             let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
@@ -399,6 +412,15 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
         Some(query) => HostedStep::Query(call, Box::new(query)),
         None => HostedStep::Call(call),
     }
+}
+
+/// Returns the object after which a list continues.
+fn last_listed(call: &Call) -> Option<ObjectName> {
+    let arguments = Arguments::decode(&call.arguments).ok()?;
+    let [Value::Str(class), Value::Str(name)] = arguments.positional.as_slice() else {
+        return None;
+    };
+    Some(ObjectName { class: class.clone(), name: name.clone() })
 }
 
 /// Returns a call as the worker gets it: with the present name of its class.
@@ -471,7 +493,7 @@ fn set_quotas(
     let result = at.state.quotas.change(arguments)?;
     if let Some(bytes) = limit {
         at.state.events.set_limit(bytes);
-        steps.send_internal(at, HostedStep::Wake);
+        steps.wake(at);
     }
     Ok(result)
 }
@@ -509,7 +531,7 @@ fn query(
         (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (Operation::GetSchemas | Operation::ReadHistory, _) => Ok(Value::None),
-        (Operation::ListHeldHosted, _) => Ok(Value::List(Vec::new())),
+        (Operation::ListHeldHosted | Operation::ListFailedTimers, _) => Ok(Value::List(Vec::new())),
         (other, _) => unreachable!("{other:?} is no query"),
     }
 }

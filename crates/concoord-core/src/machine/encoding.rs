@@ -79,13 +79,21 @@ impl CapturedState {
             let state = state.into_state(&objects, default_class);
             return Ok(Self { sessions: state.sessions.len(), state, objects, late: Vec::new() });
         }
-        let ((state, sessions, late), objects) = decode(encoded)?;
-        Ok(Self { state, sessions, objects, late })
+        if encoded.first() == Some(&Version::V2.0) {
+            let ((state, sessions, late), objects) = decode(encoded)?;
+            return Ok(Self { state, sessions, objects, late });
+        }
+        let ((state, sessions, late, containment), objects) = decode(encoded)?;
+        Ok(Self { state: State { containment, ..state }, sessions, objects, late })
     }
 
     pub(crate) fn encode(&mut self) -> Bytes {
-        if self.state.has_store() {
-            return encode(&(&self.state, self.sessions, &self.late), &self.objects);
+        let Self { state, sessions, objects, late } = &*self;
+        if state.has_containment() {
+            return encode(&(state, sessions, late, &state.containment), objects);
+        }
+        if state.has_store() {
+            return encode(&(state, sessions, late), objects);
         }
         self.record_late_results();
         encode(&OldState::of(&self.state), &self.objects)

@@ -9,11 +9,13 @@ use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::code::UpgradeError;
 use concoord_protocol::limits::DEFERRED_BYTES_MAX;
 use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
+use concoord_protocol::unit::{Attempt, Culprit, SkippedUnit};
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
 use super::answer_hash::AnswerHash;
 use super::applying::{Applying, Effect, outcome_of};
+use super::containment::Containment;
 use super::event_state::Rules;
 use super::pending_upgrade::{PendingUpgrade, Unfinished};
 use super::session::CallStatus;
@@ -97,7 +99,47 @@ impl HostedSteps {
             at.emit(Effect::HostDeferred(unfinished.index, times, call));
         }
         // Timers may have become due, and the migration may have set new ones.
-        self.send_internal(at, HostedStep::Wake);
+        self.wake(at);
+    }
+
+    /// Sends the worker a step that makes it report its next timer.
+    pub(super) fn wake(&mut self, at: &mut Applying<'_>) {
+        let takes_turns = at.state.has_containment();
+        self.send_internal(at, if takes_turns { HostedStep::Fire(0) } else { HostedStep::Wake });
+    }
+
+    /// Changes penalties or blocks, at the present log time. The worker gets the new blocks as a step.
+    pub(super) fn restrict<T>(
+        &mut self,
+        at: &mut Applying<'_>,
+        change: impl FnOnce(&mut Containment, u64) -> T,
+    ) -> T {
+        let before = at.state.containment.restrictions.all_blocks();
+        let result = change(&mut at.state.containment, at.state.clock_ms);
+        let after = at.state.containment.restrictions.all_blocks();
+        for (blocks, others, is_blocked) in [(&before, &after, false), (&after, &before, true)] {
+            for block in blocks.iter().filter(|block| !others.contains(block)) {
+                at.emit(Effect::Blocked(block.clone(), is_blocked));
+            }
+        }
+        if after != before {
+            self.send_internal(at, HostedStep::SetBlocks(after));
+        }
+        result
+    }
+
+    /// Makes the worker skip a unit, unless the attempt has had a verdict. No replica has revealed a
+    /// later step, so the blocks cover those, too.
+    pub(super) fn skip_unit(&mut self, at: &mut Applying<'_>, attempt: Attempt, culprit: &Culprit) {
+        if !self.restrict(at, |state, clock_ms| state.skip(attempt, culprit, clock_ms)) {
+            return;
+        }
+        if let Some((number, _)) = self.unfinished.iter().find(|(_, it)| it.step == attempt.step) {
+            let blocks = at.state.containment.restrictions.all_blocks();
+            at.emit(Effect::SkipUnit(*number, SkippedUnit { place: culprit.place, blocks }));
+        } else {
+            self.ran_skipped_call |= at.state.has_run_whole(attempt.step);
+        }
     }
 
     /// Makes the worker skip a step. If it has finished the step, this replica has run what the
@@ -189,7 +231,7 @@ impl StepResult {
     /// Records this in a state that contains the step. Returns the hash to compare with other
     /// replicas, and the reply to the client.
     pub(super) fn record(self, state: &mut State) -> (AnswerHash, Option<Effect>) {
-        let Unfinished { index, id, cancels, .. } = self.step;
+        let Unfinished { index, step, id, cancels, .. } = self.step;
         let answer = AnswerHash::new(index, id, &self.progress);
         state.answers = state.answers.wrapping_add(answer.hash);
         let effect = match (self.progress, id) {
@@ -199,7 +241,16 @@ impl StepResult {
                 state.record_parked_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))
             }
+            (StepProgress::SkippedUnit(_), _) => {
+                state.skipped(step);
+                None
+            }
             (StepProgress::Ended(_, outcome), StepId::Call(call)) => {
+                if matches!(outcome, Outcome::Refused(Refusal::ObjectCrashed))
+                    && state.has_containment()
+                {
+                    state.skipped(step);
+                }
                 state.record_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))
             }
@@ -270,11 +321,6 @@ impl HostedSteps {
     /// Returns the id of the unfinished step with that number.
     pub(crate) fn id_of(&self, number: u64) -> Option<StepId> {
         self.get(number).map(|unfinished| unfinished.id)
-    }
-
-    /// Returns which step of the cluster has that number in the worker, if it is unfinished.
-    pub(crate) fn step_of(&self, number: u64) -> Option<u64> {
-        self.get(number).map(|unfinished| unfinished.step)
     }
 
     /// Returns the last entry up to which the worker has run all steps. `applied` is the last

@@ -160,7 +160,7 @@ impl Recorder {
             StepProgress::Noted(_, notes) => self.notes.push(notes.clone()),
             StepProgress::Ended(_, outcome) => self.end_steps(state, Some(outcome)),
             StepProgress::Parked(_) => self.end_steps(state, None),
-            StepProgress::Woken(..) | StepProgress::Emitted(..) => {}
+            StepProgress::Woken(..) | StepProgress::Emitted(..) | StepProgress::SkippedUnit(_) => {}
         }
     }
 

@@ -7,11 +7,13 @@ use std::time::Duration;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome};
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, View};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::catalog::Catalog;
+use super::containment::Containment;
 use super::directory::{Directory, ObjectId};
 use super::event_state::Events;
 use super::idempotency::IdempotencyKeys;
@@ -54,7 +56,8 @@ pub(crate) struct State {
     pub(crate) answers: u64,
     /// The last entry that had a checkpoint.
     pub(crate) last_checkpoint: u64,
-    /// Skipped steps of the worker that no client requested.
+    /// The last steps of the worker that were skipped, or of which a unit was. Before version 3, only
+    /// those that no client has requested.
     pub(super) skipped: BTreeSet<u64>,
     pub(super) directory: Directory,
     pub(super) waits: Waits,
@@ -69,6 +72,9 @@ pub(crate) struct State {
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(crate) quotas: Quotas,
     pub(crate) events: Events,
+    /// Version 3 encodes it after the rest.
+    #[serde(skip)]
+    pub(crate) containment: Containment,
 }
 
 impl State {
@@ -179,6 +185,17 @@ impl State {
         }
     }
 
+    /// Whether this finished step is known to have run all its units.
+    pub(super) fn has_run_whole(&self, step: u64) -> bool {
+        let is_forgotten = self.skipped.len() == SKIPPED_MAX && self.skipped.first() > Some(&step);
+        !is_forgotten && self.step_status(step) == CallStatus::Ran
+    }
+
+    /// Whether the cluster version has verdicts, blocks, turns of timers and refusals for overload.
+    pub(crate) fn has_containment(&self) -> bool {
+        self.view.version >= Version::V3
+    }
+
     /// Returns how a step ended that the worker does not execute now.
     pub(super) fn step_status(&self, step: u64) -> CallStatus {
         if self.skipped.contains(&step) {
@@ -215,6 +232,7 @@ impl State {
             upgrade: self.upgrade.clone(),
             idempotency_keys: IdempotencyKeys::default(),
             events: self.events.without_records(),
+            containment: self.containment.clone(),
             ..*self
         }
     }

@@ -190,5 +190,7 @@ pub(super) fn commit(
         at.state.catalog.has_worker()
     });
     steps.resume(at, upgrade, Ok(()));
+    let catalog = Arc::clone(&at.state.catalog);
+    steps.restrict(at, |state, _| state.upgraded(&catalog));
     Ok(())
 }

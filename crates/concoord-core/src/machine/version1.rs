@@ -121,7 +121,7 @@ pub(super) fn answer_creation(state: &State, id: Option<ObjectId>, call: &Call) 
 
 /// Whether the operation came with a later version. Its name is then that of an unknown method.
 pub(super) fn lacks(state: &State, operation: Operation) -> bool {
-    matches!(operation, Operation::SetQuotas | Operation::Transaction) && !state.has_store()
+    state.view.version < operation.first_version()
 }
 
 /// Whether the worker gets calls without their origins and guards. A snapshot has no room for those

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_protocol::message::HostedCall;
+use concoord_protocol::unit::Block;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ReplicaId};
 use tracing::Level;
@@ -228,6 +229,16 @@ impl EntryEffects<'_> {
                 // The call to skip may belong to this entry: the worker must get it first.
                 self.pass_calls();
                 self.actions.push(Action::Worker(WorkerAction::Skip(number)));
+            }
+            Effect::SkipUnit(number, unit) => {
+                self.pass_calls();
+                self.actions.push(Action::Worker(WorkerAction::SkipUnit(number, unit)));
+            }
+            Effect::Blocked(Block { method, name }, is_blocked) => {
+                let object = name.map(|it| format!(" of the object {it:?}")).unwrap_or_default();
+                let (level, state) =
+                    if is_blocked { (Level::WARN, "blocked") } else { (Level::INFO, "unblocked") };
+                self.actions.note(level, format!("{method}{object} is {state}"));
             }
             Effect::Checkpoint => self.is_checkpoint = true,
             Effect::Upgraded(code) => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{ConnectionId, Origin};
 use concoord_protocol::code::{Code, Migration, UpgradeId};
@@ -14,13 +15,14 @@ use concoord_protocol::message::{
     Answer, HostedCall, Purpose, Request, SnapshotId, SnapshotMetadata, StepProgress, Welcome,
 };
 use concoord_protocol::quota::{ChosenQuotas, PerQuota};
+use concoord_protocol::unit::{Culprit, Restrictions, SkippedUnit};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
 
 use crate::error::FatalError;
 use crate::format::durable::{Persist, Snapshot};
-use crate::peer::PeerMessage;
+use crate::peer::{PeerMessage, StepReport};
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -137,8 +139,16 @@ pub enum Event {
     /// No worker can be started in place of a crashed one, with the reason; `Ok` once one runs
     /// again.
     WorkerAvailable(Result<(), ExternalError>),
-    /// The call with this number has crashed the worker twice, or did not return in time twice.
+    /// The step of version 1 or 2 with this number has crashed the worker twice, or hung twice.
     CallCrashed(u64),
+    /// The worker waits until the log has a verdict on the step with this number.
+    VerdictNeeded(u64, StepReport),
+    /// A read is refused, since it has hung or has crashed workers.
+    ReadFailed(Culprit),
+    /// Workers fail at a step that can't be skipped any more. Only another state helps.
+    WorkerStuck,
+    /// What the worker has done since its last report.
+    WorkerReport(Box<WorkerReport>),
     /// The snapshot of the hosted objects that was requested with this id, or the reason why
     /// there is none.
     Snapshot(SnapshotId, Result<Bytes, ExternalError>),
@@ -280,7 +290,7 @@ impl fmt::Display for StopReason {
 }
 
 /// A request to the worker. [`ToWorker`](concoord_protocol::message::ToWorker) describes the requests of the same
-/// name. The server itself handles `Skip` and `Code`.
+/// name. The server itself handles `Skip`, `SkipUnit`, `Limit` and `Code`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "see ToWorker")]
 pub enum WorkerAction {
@@ -310,7 +320,19 @@ pub enum WorkerAction {
     /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](concoord_protocol::call::Refusal::ObjectCrashed)
     /// for it. The number may also be that of [`Event::CheckpointCrashed`]: that checkpoint fails.
     Skip(u64),
+    /// The same for one unit of that step.
+    SkipUnit(u64, SkippedUnit),
+    Limit(Limits),
     Code(CodeAction),
+}
+
+/// What the log has decided about the time limits of a worker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// No further unit of the steps up to this one will be skipped.
+    pub settled: u64,
+    /// The penalties and blocks.
+    pub restrictions: Restrictions,
 }
 
 /// A change of the code that the worker runs.

@@ -5,13 +5,14 @@
 //! objects have diverged, installs the state of another replica.
 //!
 //! - `worker_lag` measures how far the worker is behind the log.
-//! - `crashes` handles calls that crash the worker.
+//! - `verdicts` decides about units that hang or crash the worker, and `version2` did so before.
 //! - `divergence_check` describes how replicas compare the answers of their hosted objects, and
 //!   `divergence` runs this protocol.
 
-mod crashes;
 mod divergence;
 mod divergence_check;
+mod verdicts;
+mod version2;
 mod worker_lag;
 
 use std::time::Duration;
@@ -22,12 +23,13 @@ use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
-use self::crashes::{CrashVerdict, Crashes};
 use self::divergence::Divergence;
+use self::verdicts::Verdicts;
+use self::version2::{CrashVerdict, Crashes};
 use self::worker_lag::WorkerLag;
-use crate::format::entry::StepId;
+use crate::format::entry::{Command, StepId};
 use crate::machine::AnswerHash;
-use crate::peer::{DivergenceMessage, HealthProblem, PeerMessage};
+use crate::peer::{DivergenceMessage, HealthProblem, PeerMessage, StepReport};
 use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
 use crate::replica::events::Action;
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
@@ -45,6 +47,7 @@ pub(crate) struct Health {
     /// Only at the leader: uncommitted entries.
     uncommitted: Backlog,
     worker: WorkerLag,
+    verdicts: Verdicts,
     crashes: Crashes,
     divergence: Divergence,
     rate: CallRate,
@@ -93,10 +96,10 @@ impl CallRate {
 }
 
 /// What must follow from a check of the health.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryAction {
-    /// The log must skip this call on all replicas.
-    Skip(StepId),
+    /// This leader must propose this verdict on a step.
+    Propose(Box<Command>),
     /// This replica must leave, and join again to install the state of the others.
     Rejoin(RejoinReason),
     /// This replica has just been found to have diverged: it must serve no clients.
@@ -127,6 +130,7 @@ impl Health {
     }
 
     pub(crate) fn set_members(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        self.verdicts.set_members(facts.view());
         self.crashes.set_members(facts.view());
         self.divergence.set_members(facts.view(), facts.id(), actions);
     }
@@ -292,7 +296,9 @@ impl Health {
     /// that entry may come after all others. Its backlog stays bounded, since the leader proposes
     /// calls only while its own worker keeps up.
     pub(crate) fn is_worker_full(&self, facts: Facts<'_>) -> bool {
-        let waits = self.crashes.is_stuck() || matches!(facts.phase, Phase::Leaving { .. });
+        let waits = self.verdicts.is_waiting()
+            || self.crashes.is_stuck()
+            || matches!(facts.phase, Phase::Leaving { .. });
         facts.machine.steps().bytes() > UNFINISHED_BYTES_MAX
             && (!waits || facts.is_serving_leader())
     }
@@ -361,11 +367,45 @@ impl Health {
         if self.worker.progress_of(leader).is_none_or(|step| step < facts.machine.last_run()) {
             return None;
         }
-        let is_waited_for = self.is_worker_full(facts) || self.crashes.has_reported(leader);
+        let is_waited_for = self.is_worker_full(facts)
+            || self.verdicts.has_promised(leader)
+            || self.crashes.has_reported(leader);
         is_waited_for.then_some(rejoin)
     }
 
-    /// The worker has crashed twice at the call of that number.
+    /// Workers fail at a step that can't be skipped: its reply may have reached the client.
+    pub(crate) fn handle_stuck_worker(&mut self, now: Duration) {
+        // If the worker is about to get another state, this does not matter.
+        if !self.worker.is_restoring() {
+            let reason = "each crashes at a call that has run before; a snapshot of another \
+                          replica solves this, or a restart with more memory";
+            self.worker.set_unrecoverable(reason.into(), now);
+        }
+    }
+
+    /// The worker waits for a verdict on the step with that number. Report it next.
+    pub(crate) fn await_verdict(&mut self, number: u64, report: StepReport, now: Duration) {
+        self.verdicts.await_verdict(number, report, now);
+    }
+
+    /// A member reports how a step has ended there.
+    pub(crate) fn handle_step_report(
+        &mut self,
+        by: ReplicaId,
+        report: StepReport,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        let verdict = self.verdicts.handle_report(by, report, facts, actions)?;
+        Some(RecoveryAction::Propose(verdict.into()))
+    }
+
+    /// Tells the journal of new verdicts, penalties and blocks.
+    pub(crate) fn update_limits(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        self.verdicts.update_limits(facts, actions);
+    }
+
+    /// The worker has crashed twice at the step of version 1 or 2 with that number.
     pub(crate) fn handle_worker_crash(
         &mut self,
         number: u64,
@@ -373,28 +413,24 @@ impl Health {
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
         let Some(step) = facts.machine.steps().id_of(number) else {
-            // New workers crash at a call that has run here before, and that they have to repeat to
-            // reach the present state. It can't be skipped: its reply may have reached the client.
-            // If the worker is about to get another state, this does not matter.
-            if !self.worker.is_restoring() {
-                let reason = "each crashes at a call that has run here before; a snapshot of \
-                              another replica solves this, or a restart from the disk";
-                self.worker.set_unrecoverable(reason.into(), facts.now());
-            }
+            self.handle_stuck_worker(facts.now());
             return None;
         };
         let text = format!("{step} crashed the object twice");
         actions.note(Level::ERROR, text);
         self.crashes.set_stuck(number, facts.now());
-        self.report_crash(facts, actions)
+        self.report_step(facts, actions)
     }
 
-    /// Reports the call that crashes this worker to the other replicas with objects.
-    pub(crate) fn report_crash(
+    /// Reports the step at which this worker waits for a verdict, if there is one.
+    pub(crate) fn report_step(
         &mut self,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
+        if let Some(verdict) = self.verdicts.report(facts, actions) {
+            return Some(RecoveryAction::Propose(verdict.into()));
+        }
         let call = self.crashes.stuck_call(facts.machine)?;
         actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::CallCrashed(call));
         self.handle_crash_report(facts.id(), call, facts, actions)
@@ -413,7 +449,7 @@ impl Health {
                 actions.send(by, PeerMessage::CallRan(call));
                 None
             }
-            CrashVerdict::Skip => Some(RecoveryAction::Skip(call)),
+            CrashVerdict::Skip => Some(RecoveryAction::Propose(Command::Skip(call).into())),
         }
     }
 

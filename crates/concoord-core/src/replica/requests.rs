@@ -48,12 +48,14 @@ mod reading;
 mod reads;
 mod replies;
 mod session_activity;
+mod timer_turns;
 mod waiting_readers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, SessionId};
 use concoord_protocol::limits::{RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
 use concoord_protocol::message::{Answer, Request};
@@ -67,6 +69,7 @@ pub(crate) use self::proposing::Capacity;
 use self::readers::Readers;
 use self::reads::{ReadKind, Reads};
 use self::session_activity::SessionActivity;
+use self::timer_turns::TimerTurns;
 use self::waiting_readers::ReaderId;
 use crate::format::entry::Command;
 use crate::machine::session::Sessions;
@@ -91,6 +94,7 @@ pub(crate) struct Requests {
     reads: Reads,
     readers: Readers,
     activity: SessionActivity,
+    timers: TimerTurns,
     /// The last leader that the requests were submitted to, and its term.
     leader: Option<(ReplicaId, u64)>,
     /// When calls were last proposed.
@@ -343,10 +347,24 @@ impl Requests {
 
     /// Queues all open requests again.
     pub(crate) fn resubmit_all(&mut self) {
-        self.queue.clear();
+        self.clear_queue();
         self.activity.forget_expirations();
         self.queue.extend(self.pending.resubmit());
         self.reads.resubmit_all();
+    }
+
+    fn clear_queue(&mut self) {
+        self.queue.clear();
+        self.timers.queue_cleared();
+    }
+
+    pub(crate) fn clock_advanced(&mut self) {
+        self.timers.allow_full_turn();
+    }
+
+    /// The worker reports how long its units have taken.
+    pub(crate) fn learn_costs(&mut self, report: &WorkerReport) {
+        self.timers.learn_cost(report.timers);
     }
 
     pub(crate) fn disconnected(&mut self, connection: ConnectionId) {

@@ -166,19 +166,6 @@ impl Replica {
         self.base.machine.last_run()
     }
 
-    /// Returns the step of an unfinished call in the worker. Unlike the call's number, the step is
-    /// the same after a restart.
-    #[must_use]
-    pub fn step_of(&self, number: u64) -> Option<u64> {
-        self.base.machine.steps().step_of(number)
-    }
-
-    /// Returns the index of the last entry in the log.
-    #[must_use]
-    pub fn last_index(&self) -> u64 {
-        self.base.consensus.last_index()
-    }
-
     /// Returns the name and the length of each queue, for metrics.
     #[must_use]
     pub fn queue_lengths(&self) -> [(&'static str, u64); 5] {

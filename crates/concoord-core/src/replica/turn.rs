@@ -52,7 +52,7 @@ impl Replica {
             let has_capacity = !self.health.is_worker_full(self.base.facts())
                 && !self.snapshots.is_full()
                 && !self.membership.is_leaving_voter_needed(self.base.facts());
-            let capacity = if has_capacity { Capacity::Any } else { Capacity::Skips };
+            let capacity = if has_capacity { Capacity::Any } else { Capacity::Verdicts };
             let parts = &mut self.base.proposing(&mut self.actions);
             self.requests.propose(capacity, parts);
             self.requests.request_read_index(parts);
@@ -104,6 +104,7 @@ impl Replica {
             self.requests.enqueue(checkpoint);
             return self.advance();
         }
+        self.health.update_limits(self.base.facts(), &mut self.actions);
         self.health.report_serving(self.base.facts(), &mut self.actions);
     }
 

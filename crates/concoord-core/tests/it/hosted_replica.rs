@@ -444,10 +444,10 @@ fn status_reports_workers_that_crash_on_a_call_that_ran_before() {
     assert_eq!((harness.work(), harness.reason()), (1, None));
     harness.step(Event::CallCrashed(number));
     let reason = harness.reason().unwrap();
-    assert!(reason.contains("has run here before"), "{reason}");
+    assert!(reason.contains("has run before"), "{reason}");
     harness.advance(Duration::from_secs(1));
     assert!(harness.skipped.is_empty());
-    assert!(harness.notes.iter().any(|text| text.contains("has run here before")));
+    assert!(harness.notes.iter().any(|text| text.contains("has run before")));
 }
 
 #[test]

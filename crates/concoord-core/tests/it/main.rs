@@ -24,6 +24,7 @@ mod regressions;
 mod released_messages;
 mod sessions;
 mod sim;
+mod slow_units;
 mod store_faults;
 mod structure;
 mod transfer;

@@ -195,7 +195,9 @@ pub(crate) fn recover_and_check(world: &mut World) {
     // with sets has checkpoints almost all the time, so it may take a while until all replicas have
     // converged.
     world.run_until(20 * SECOND, World::has_converged);
-    check(&world.history, &world.list()).unwrap();
+    let list = world.list();
+    check(&world.history, &list).unwrap();
+    assert!(!world.refused.iter().any(|item| list.contains(item)), "a refused call has run");
     let digests = world.digests();
     let (most, digest, _) = *digests.iter().max().unwrap();
     for (applied, other, node) in &digests {

@@ -198,6 +198,7 @@ fn restart_two_with_backlog() -> World {
     world.failed_checkpoints_percent = 0;
     for node in 0..2 {
         world.crash(node, End::Killed);
+        world.lose_crash_record(node);
     }
     for node in 0..2 {
         world.start(node, vec![]);

@@ -17,6 +17,7 @@ mod nodes;
 mod recorded;
 mod store_file;
 pub(crate) mod stores;
+pub(crate) mod unit_times;
 mod worker_process;
 mod workers;
 
@@ -101,6 +102,7 @@ struct Node {
     /// Events that arrived while the process was paused.
     waiting: Vec<Event>,
     worker: Worker,
+    crash_file: unit_times::CrashFile,
     disk: Disk,
     served: bool,
     /// Whether the replica is started with `--learner`.
@@ -181,6 +183,9 @@ pub(crate) struct World {
     pub(crate) in_memory: BTreeSet<usize>,
     /// Whether clients append negative items now and then.
     pub(crate) sends_poison: bool,
+    pub(crate) unit_times: unit_times::UnitTimes,
+    /// The items whose clients were told that their calls have not run.
+    pub(crate) refused: Vec<i64>,
     /// Whether clients request upgrades now and then.
     pub(crate) sends_upgrades: bool,
     /// The share of migrations that fail.
@@ -266,6 +271,8 @@ impl World {
             has_diverged: false,
             in_memory: BTreeSet::new(),
             sends_poison: false,
+            unit_times: Default::default(),
+            refused: Vec::new(),
             sends_upgrades: false,
             failed_migrations_percent: 0,
             padding: 0,
@@ -445,6 +452,7 @@ impl World {
         let clock_ms = EPOCH_MS.saturating_add_signed(self.nodes[node].clock_ms);
         let replica = self.nodes[node].replica.as_mut().unwrap();
         replica.turn(Duration::from_micros(self.now), clock_ms + self.now / 1000, &mut actions);
+        self.record_progress(node);
         for action in actions {
             self.check_action(node, &action);
             self.perform(node, action);

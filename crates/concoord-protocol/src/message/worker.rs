@@ -1,16 +1,19 @@
 //! The messages between a replica and its worker.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::activity::WorkerReport;
 use crate::call::{CallId, EncodedOrigin, Guard, ObjectName, Outcome, SessionId};
 use crate::classes::ClassList;
 use crate::code::{Code, Sources, UpgradeId};
 use crate::error::ExternalError;
 use crate::operation::Operation;
 use crate::state_part::StatePart;
+use crate::unit::{Block, SkippedUnit};
 use crate::version::Version;
 
 /// Names a snapshot that a worker writes: who needs it, and the number that this one gave it.
@@ -127,6 +130,16 @@ pub enum ToWorker {
         /// The cluster version.
         version: Version,
     },
+    /// From now on, write each [mark](crate::unit::Mark) to the end of the file whose descriptor comes
+    /// with this, and send [`FromWorker::Slow`] and [`FromWorker::Report`].
+    Observe {
+        /// The time of a step above which it is slow.
+        slow_step: Duration,
+        /// The time of a unit above which a report names it.
+        slow_unit: Duration,
+    },
+    /// Skip these units of the later step or checkpoint with this number. Nothing follows.
+    Skip(u64, Vec<SkippedUnit>),
 }
 
 /// The first byte of the key of an object in the table of its class. Its name follows.
@@ -189,6 +202,10 @@ pub enum HostedStep {
     SkippedSweep(Option<SessionId>),
     /// Run the steps of these calls as one, all or none. The call has only an id and a method.
     Transaction(MethodCall, Vec<Self>),
+    /// As [`HostedStep::Wake`], but fire at most so many of the timers that entries have left.
+    Fire(u32),
+    /// Replace the blocks.
+    SetBlocks(Vec<Block>),
 }
 
 /// The result of an operation, as far as the replica knows it.
@@ -210,6 +227,8 @@ pub enum Query {
     Waits(Outcome, Outcome, i64),
     /// The result of [`Operation::ListHeldHosted`], whose sessions the replica then names.
     Held(Option<ObjectName>),
+    /// The result of [`Operation::ListFailedTimers`].
+    FailedTimers(Option<ObjectName>),
 }
 
 /// A part of a list of names.
@@ -266,6 +285,12 @@ impl HostedStep {
         }
     }
 
+    /// Returns the call if it runs a method of its object, or creates or deletes that.
+    #[must_use]
+    pub fn method_call(&self) -> Option<&MethodCall> {
+        self.call().filter(|_| !matches!(self, Self::Query(..) | Self::Transaction(..)))
+    }
+
     /// Returns the guard that the worker must check, to change it.
     pub fn guard_mut(&mut self) -> Option<&mut Guard> {
         if let Self::Call(call) | Self::Create(call) | Self::WithoutCreation(call, _) = self {
@@ -320,12 +345,18 @@ impl HostedStep {
             | Self::Remove(object) => Some(object),
             Self::Query(call, query) => match **query {
                 Query::Describe(..) | Query::State(..) | Query::Waits(..) => Some(&mut call.object),
-                Query::Names(..) | Query::Classes(_) | Query::Schemas | Query::Held(_) => None,
+                Query::Names(..)
+                | Query::Classes(_)
+                | Query::Schemas
+                | Query::Held(_)
+                | Query::FailedTimers(_) => None,
             },
             Self::RemoveClass(_)
             | Self::EndSession(_)
             | Self::Cancel(_)
             | Self::Wake
+            | Self::Fire(_)
+            | Self::SetBlocks(_)
             | Self::Skipped
             | Self::SkippedSweep(_)
             | Self::Transaction(..) => None,
@@ -362,7 +393,7 @@ impl HostedStep {
             Self::Remove(_) | Self::RemoveClass(_) => (none, Operation::Remove.method()),
             Self::EndSession(session) => (CallId { session: *session, ..none }, "__concoordlost__"),
             Self::Cancel(call) => (*call, "__concoordcancel__"),
-            Self::Wake => (none, "__concoordwake__"),
+            Self::Wake | Self::Fire(_) | Self::SetBlocks(_) => (none, "__concoordwake__"),
             Self::Skipped | Self::SkippedSweep(_) => (none, "__concoordskipped__"),
         }
     }
@@ -382,6 +413,8 @@ pub enum StepProgress {
     /// The step with this number has these [notes](crate::history::Note) for the history. They are
     /// no part of its result, since other replicas may keep no history.
     Noted(u64, Bytes),
+    /// The step with this number has skipped a timer or a hook.
+    SkippedUnit(u64),
 }
 
 /// An event of a hosted object.
@@ -403,6 +436,7 @@ impl StepProgress {
         match self {
             Self::Ended(number, _)
             | Self::Parked(number)
+            | Self::SkippedUnit(number)
             | Self::Woken(number, ..)
             | Self::Emitted(number, _)
             | Self::Noted(number, _) => *number,
@@ -439,6 +473,10 @@ pub enum FromWorker {
     Checkpointed(SnapshotId, Result<(), ExternalError>),
     /// So many objects have changed that the next checkpoint is due.
     CheckpointDue,
+    /// The step or read with this number was slow. Its progress comes next.
+    Slow(u64),
+    /// What the worker has done since its last report.
+    Report(Box<WorkerReport>),
 }
 
 /// A snapshot that the worker has written to its pipe.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use concoord_protocol::call::{Guard, Outcome};
+use concoord_protocol::call::{Guard, Outcome, Refusal};
 use concoord_protocol::interface::INIT;
 use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedStep, MethodCall};
@@ -43,6 +43,9 @@ impl<'py> ClientCall<'_, 'py> {
     /// Runs a step or a part of a transaction. Its object counts as changed, unless it only reads it.
     pub(super) fn run(&self, step: &HostedStep, object: &Arc<Object>) -> Ended {
         let (py, runner, key) = (self.py, self.runner, &object.key);
+        if runner.objects.headers.lock().is_blocked(key, &self.call.method) {
+            return Err(Failure::Refused(Refusal::ObjectCrashed));
+        }
         self.call.guard.as_deref().map_or(Ok(()), |guard| self.check_guard(guard))?;
         let refusal =
             if let HostedStep::WithoutCreation(_, it) = step { Some(&**it) } else { None };
@@ -65,6 +68,17 @@ impl<'py> ClientCall<'_, 'py> {
                 }
                 (_, Some(Operation::Create), _) => {
                     self.with_arguments(|it| methods::create(runner, frame, it).map(none))?
+                }
+                (_, Some(operation @ (Operation::RetryTimers | Operation::DeleteTimers)), _)
+                    if runner.rules().contains_failures =>
+                {
+                    let now = runner.context.lock().clock_ms;
+                    let retry_at = (operation == Operation::RetryTimers).then_some(now);
+                    self.with_arguments(|(numbers, _)| {
+                        object
+                            .ask(py, |it| it.end_failed(py, &numbers, retry_at))?
+                            .into_bound_py_any(py)
+                    })?
                 }
                 _ if self.call.method == INIT => {
                     self.with_arguments(|it| methods::reset(runner, frame, it).map(none))?

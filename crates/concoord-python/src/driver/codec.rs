@@ -8,6 +8,7 @@ use concoord_protocol::version::Version;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 
+use super::errors::exit_if_out_of_memory;
 use super::python::{Any, Arguments};
 use crate::value::{arguments_to_python, encode_raised, encode_result};
 
@@ -82,7 +83,12 @@ impl Codec for Wire {
 
     fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome {
         match failure {
-            Failure::Raised(error) => Outcome::Raised(encode_raised(py, &error, self.0)),
+            Failure::Raised(error) => {
+                if self.0 >= Version::V3 {
+                    exit_if_out_of_memory(py, &error);
+                }
+                Outcome::Raised(encode_raised(py, &error, self.0))
+            }
             Failure::Refused(refusal) => Outcome::Refused(refusal),
         }
     }

@@ -1,6 +1,6 @@
 //! The exceptions that the driver raises or handles.
 
-use pyo3::exceptions::PyRuntimeError;
+use pyo3::exceptions::{PyMemoryError, PyRuntimeError};
 use pyo3::import_exception;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -12,6 +12,7 @@ import_exception!(concoord.exception, UnblockingReturn);
 import_exception!(concoord.exception, ObjectRemovedError);
 import_exception!(concoord.exception, QuotaError);
 import_exception!(concoord.exception, RefusedError);
+import_exception!(concoord.exception, ObjectCrashedError);
 import_exception!(concoord.exception, TooLargeError);
 
 /// What a method means by an exception.
@@ -45,6 +46,17 @@ pub(crate) fn exception<'py>(py: Python<'py>, error: &PyErr) -> Any<'py> {
     error.clone_ref(py).into_value(py).into_bound(py).into_any()
 }
 
+/// Ends the worker after a failed allocation. Other replicas may have the memory, so it is no result.
+pub(crate) fn exit_if_out_of_memory(py: Python<'_>, error: &PyErr) {
+    // One with a message comes from a `raise` statement. Numpy has a class of its own.
+    let is_of_allocator =
+        |text: &str| text == "MemoryError" || text.contains(": Unable to allocate");
+    if error.is_instance_of::<PyMemoryError>(py) && is_of_allocator(&describe(py, error)) {
+        error.display(py);
+        std::process::exit(1);
+    }
+}
+
 pub(crate) fn runtime_error<T>(text: impl Into<String>) -> PyResult<T> {
     Err(PyRuntimeError::new_err(text.into()))
 }
@@ -62,7 +74,7 @@ pub(crate) fn quoted(py: Python<'_>, text: &str) -> String {
 /// Returns the class and the message of an exception.
 pub(crate) fn describe(py: Python<'_>, error: &PyErr) -> String {
     let class = error.get_type(py).name().map(|it| it.to_string()).unwrap_or_default();
-    let message = error.value(py).to_string();
+    let message = error.value(py).str().map(|it| it.to_string()).unwrap_or_default();
     if message.is_empty() { class } else { format!("{class}: {message}") }
 }
 

@@ -14,13 +14,6 @@ use super::python::{Any, ObjectWaits};
 use super::runner::Runner;
 use crate::value::encode;
 
-/// Lower numbers are those of the timers of old cluster versions and of migrations. All stay below
-/// 2^53, so that JavaScript can pass them on.
-pub(crate) const FIRST_TIMER_NUMBER: u64 = 1 << 48;
-
-/// The numbers grow at least so fast. So none is used twice, even if an upgrade removes a header.
-const TIMER_NUMBERS_PER_ENTRY: u64 = 1024;
-
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct Running(pub(super) Arc<Runner>);
 
@@ -64,12 +57,7 @@ impl Running {
         if !self.0.rules().has_unique_timer_numbers {
             return Ok(last + 1);
         }
-        let (frame, objects) = (self.changing("call_later")?, &self.0.objects);
-        let least = FIRST_TIMER_NUMBER + objects.index() * TIMER_NUMBERS_PER_ENTRY;
-        let mut headers = objects.headers.lock();
-        let number = least.max(last).max(headers.last_timer()) + 1;
-        headers.of(&frame.key.class).last_timer = number;
-        Ok(number)
+        Ok(self.0.objects.timer_number(&self.changing("call_later")?.key.class, last))
     }
 
     fn check_method(&self, method: &Any<'_>, must_exist: bool) -> PyResult<()> {

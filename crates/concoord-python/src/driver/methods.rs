@@ -197,32 +197,12 @@ pub(super) fn unblocked<'py>(
     }
 }
 
-/// Runs a unit for which no client waits: a timer, or a hook for a session. It enters its own frame.
-/// An exception of the method is only logged.
-pub(super) fn run_unattended(
+pub(super) fn report_failure(
     runner: &Runner,
     key: &Key,
-    session: Option<u64>,
-    method: &Bound<'_, PyString>,
-    arguments: Arguments<'_>,
+    method: &Any<'_>,
+    error: &PyErr,
 ) -> PyResult<()> {
-    let py = method.py();
-    let object = runner.change(py, key)?;
-    let Some(instance) = object.instance(py) else { return Ok(()) };
-    runner.notes.begin_unit(key, method.to_str().unwrap_or_default(), &arguments, session);
-    let result = runner.frames.run(Frame::changing(&object), |_| {
-        let result = instance.call_method(method, arguments.0, arguments.1.as_ref());
-        unblocked(py, runner, result)
-    });
-    runner.notes.end(py, &result);
-    runner.outbox.lock().end_unit(result.is_ok());
-    if let Err(error) = result {
-        report_failure(runner, key, method, &error)?;
-    }
-    runner.finish_removals(py)
-}
-
-fn report_failure(runner: &Runner, key: &Key, method: &Any<'_>, error: &PyErr) -> PyResult<()> {
     let py = method.py();
     runner.host().report_failure(
         py,

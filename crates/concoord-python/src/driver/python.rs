@@ -122,8 +122,11 @@ python_class! {
         fn signatures() -> Vec<String>;
         fn stop_timer(number: u64) -> bool;
         fn stop_timers_after(number: u64);
+        fn keep(due_and_number: (u64, u64), call: impl IntoPyObject<'py>, error: Option<String>);
+        fn failed_timers() -> Vec<Any<'py>>;
+        fn end_failed(numbers: &Bound<'py, PyTuple>, retry_at: Option<u64>) -> usize;
 
-        fn sessions() -> (Vec<(u64, u64)>, bool, bool);
+        fn sessions() -> (Vec<(u64, u64)>, bool, bool, bool);
         fn concerns(session: u64) -> bool;
         fn is_parked(session: u64, sequence: u64) -> bool;
         fn park(command: &Any<'py>, signal: &Any<'py>, wants_json: bool);
@@ -163,6 +166,7 @@ pub(crate) struct Rules {
     pub(crate) has_unique_timer_numbers: bool,
     pub(crate) saves_early: bool,
     pub(crate) lists_types: bool,
+    pub(crate) contains_failures: bool,
 }
 
 impl Rules {

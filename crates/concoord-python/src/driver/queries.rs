@@ -13,12 +13,12 @@ use pyo3::prelude::*;
 
 use super::classes::{Class, HOLDERS_HOOK, Key};
 use super::codec::Codec;
-use super::objects::keys::{self, LOCKED, LOST_CALL};
+use super::objects::keys::{self, FAILED, LOCKED, LOST_CALL};
 use super::objects::table::Objects;
 use super::python::Any;
 
-/// So many objects with holders are in one page.
-const HELD_MAX: usize = 50;
+/// So many objects with holders or failed timers are in one page.
+const PAGE_OBJECTS: usize = 50;
 
 pub(super) fn answer(
     py: Python<'_>,
@@ -48,6 +48,9 @@ pub(super) fn answer(
         },
         Query::Held(after) => {
             codec.outcome(py, held(py, objects, after.as_ref())?.into_bound_py_any(py))
+        }
+        Query::FailedTimers(after) => {
+            codec.outcome(py, failed_timers(py, objects, after.as_ref())?.into_bound_py_any(py))
         }
         Query::Schemas => codec.outcome(py, host.json_schemas(py)),
         Query::Classes(list) => {
@@ -100,6 +103,32 @@ pub(crate) fn path<'py>(py: Python<'py>, part: &StatePart) -> PyResult<Vec<Any<'
     steps.collect()
 }
 
+/// Returns the class, the name and the failed timers of the next objects that have any.
+fn failed_timers<'py>(
+    py: Python<'py>,
+    objects: &Objects,
+    after: Option<&ObjectName>,
+) -> PyResult<Vec<(String, String, Vec<Any<'py>>)>> {
+    let mut page = Vec::new();
+    for class in &objects.classes.by_name {
+        let start = match after {
+            Some(it) if it.class > class.name => continue,
+            Some(it) if it.class == class.name => keys::after(&keys::join(FAILED, &[], &it.name)),
+            Some(_) | None => Vec::new(),
+        };
+        for key in objects.indexes.session_keys(py, &class.name, FAILED, &start, PAGE_OBJECTS)? {
+            let ([], name) = keys::split(&key);
+            let timers =
+                objects.find(py, &Key::new(class, name)).ask(py, |it| it.failed_timers(py))?;
+            page.push((class.name.clone(), name.into(), timers));
+        }
+        if !page.is_empty() {
+            break;
+        }
+    }
+    Ok(page)
+}
+
 /// Describes the next objects that have holders.
 fn held<'py>(
     py: Python<'py>,
@@ -113,11 +142,11 @@ fn held<'py>(
         let mut last = after.filter(|it| it.class == class.name).map(|it| it.name.clone());
         loop {
             let names = maybe_held(py, objects, class, last.take().as_deref())?;
-            for name in names.into_iter().take(HELD_MAX) {
+            for name in names.into_iter().take(PAGE_OBJECTS) {
                 if let Some(contents) = objects.find(py, &Key::new(class, &name)).contents(py) {
                     page.extend(objects.host.show_held(py, &contents, &class.name, &name)?);
                 }
-                if page.len() == HELD_MAX {
+                if page.len() == PAGE_OBJECTS {
                     return Ok(page);
                 }
                 last = Some(name);
@@ -130,7 +159,7 @@ fn held<'py>(
     Ok(page)
 }
 
-/// Returns the next names of objects that may have holders. The first [`HELD_MAX`] have no gap.
+/// Returns the next names of objects that may have holders. The first [`PAGE_OBJECTS`] have no gap.
 fn maybe_held(
     py: Python<'_>,
     objects: &Objects,
@@ -141,7 +170,7 @@ fn maybe_held(
     for index in [LOCKED].into_iter().chain(class.has(py, HOLDERS_HOOK).then_some(LOST_CALL)) {
         let start =
             after.map(|name| keys::after(&keys::join(index, &[], name))).unwrap_or_default();
-        let found = objects.indexes.session_keys(py, &class.name, index, &start, HELD_MAX)?;
+        let found = objects.indexes.session_keys(py, &class.name, index, &start, PAGE_OBJECTS)?;
         names.extend(found.iter().map(|key| keys::split::<0>(key).1.to_owned()));
     }
     Ok(names)

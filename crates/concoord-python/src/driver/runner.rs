@@ -10,6 +10,7 @@ pub(crate) mod savepoints;
 pub(crate) mod woken;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use foldhash::HashSet;
 use pyo3::exceptions::{PyException, PyTypeError};
@@ -22,13 +23,14 @@ use self::outbox::Outbox;
 use self::savepoints::{Owner, Savepoint, Savepoints};
 use self::woken::Woken;
 use super::classes::Key;
-use super::errors::{Signal, describe, exception, removed};
+use super::errors::{Signal, describe, exception, exit_if_out_of_memory, removed};
 use super::exclusive::Exclusive;
 use super::frames::{Frame, Frames, Mode};
 use super::object::Object;
 use super::objects::records::Records;
 use super::objects::table::Objects;
 use super::python::{Host, ObjectWaits, Rules};
+use super::units::Units;
 
 /// What the replica has said about the running step.
 #[derive(Clone, Copy, Default)]
@@ -60,9 +62,10 @@ impl Runner {
         py: Python<'_>,
         host: Host,
         records: Arc<Exclusive<Records>>,
+        units: Arc<Exclusive<Units>>,
     ) -> PyResult<Self> {
         let (frames, context, savepoints, outbox, woken, used, removals) = Default::default();
-        let objects = Objects::open(py, host, records, Arc::clone(&frames))?;
+        let objects = Objects::open(py, host, records, units, Arc::clone(&frames))?;
         let notes = Notes::new(objects.host.unrecorded(py)?);
         Ok(Self { objects, frames, context, savepoints, outbox, woken, notes, used, removals })
     }
@@ -187,8 +190,12 @@ impl Runner {
         if !self.savepoints.lock().needs(&object.key) {
             return Ok(());
         }
+        let start = Instant::now();
         let image =
             BeforeImage::take(py, &self.objects, object, self.rules()).map_err(|error| {
+                if self.rules().contains_failures {
+                    exit_if_out_of_memory(py, &error);
+                }
                 if !error.is_instance_of::<PyException>(py) {
                     return error;
                 }
@@ -198,6 +205,7 @@ impl Runner {
                     describe(py, &error)
                 ))
             })?;
+        self.objects.units.lock().add_undo(&object.key, start.elapsed());
         self.savepoints.lock().add(object.key.clone(), image);
         Ok(())
     }

@@ -8,14 +8,13 @@ use std::sync::Arc;
 
 use concoord_protocol::call::{CallId, Outcome, Refusal};
 use pyo3::prelude::*;
-use pyo3::types::{PyString, PyTuple};
+use pyo3::types::PyTuple;
 
 use super::classes::{CANCELLED_HOOK, Class, Key, LOST_HOOK};
-use super::methods::run_unattended;
 use super::objects::headers::{Header, STRIKES_MAX};
 use super::objects::keys::{self, SESSION};
-use super::python::Timer;
 use super::runner::Runner;
+use super::unattended::{call_hook, fire};
 
 /// One step tells so many objects of a class that a session has ended.
 const SWEPT_MAX: usize = 500;
@@ -90,7 +89,7 @@ impl SessionEnds {
         Ok(())
     }
 
-    /// Takes the place of [`SessionEnds::resume`], at which workers have crashed.
+    /// Takes the place of [`SessionEnds::resume`], at which workers of version 2 have crashed.
     pub(super) fn blame(&self, py: Python<'_>) -> PyResult<()> {
         let Some(class) = self.next_class() else { return Ok(()) };
         if !self.0.objects.headers.lock().strikes().blame_sweep() {
@@ -136,9 +135,13 @@ impl SessionEnds {
                 &Outcome::Refused(Refusal::Cancelled),
             );
             if class.has(py, CANCELLED_HOOK) {
-                let (hook, arguments) =
-                    (PyString::new(py, CANCELLED_HOOK), PyTuple::new(py, [command])?);
-                run_unattended(runner, &key, Some(session), &hook, (arguments, None))?;
+                call_hook(
+                    runner,
+                    &key,
+                    CANCELLED_HOOK,
+                    PyTuple::new(py, [command])?,
+                    Some(session),
+                )?;
             }
             return Ok(true);
         }
@@ -243,8 +246,7 @@ impl SessionEnds {
         self.0.change(py, key)?.fields.lock().sessions_seen = ended;
         for &session in pending.iter().skip(pending.len().saturating_sub(unseen)) {
             self.0.host().begin_unit(py, ("lost", key.names(), session))?;
-            let (hook, arguments) = (PyString::new(py, LOST_HOOK), PyTuple::new(py, [session])?);
-            run_unattended(&self.0, key, Some(session), &hook, (arguments, None))?;
+            call_hook(&self.0, key, LOST_HOOK, PyTuple::new(py, [session])?, Some(session))?;
         }
         Ok(())
     }
@@ -253,17 +255,6 @@ impl SessionEnds {
 fn finish_first(header: &mut Header) {
     header.ending.remove(0);
     header.muted = None;
-}
-
-/// Makes the call of a timer, or with a session that of `call_when_lost`.
-pub(super) fn fire(
-    runner: &Runner,
-    key: &Key,
-    timer: Timer<'_>,
-    session: Option<u64>,
-) -> PyResult<()> {
-    runner.host().begin_unit(timer.method.py(), ("timer", key.names(), timer.number))?;
-    run_unattended(runner, key, session, &timer.method, (timer.args, Some(timer.kwargs)))
 }
 
 /// Logs that work is left undone.

@@ -1,6 +1,7 @@
 //! Fires the timers that are due at the beginning of a log entry.
 //!
-//! Any number may be due at once, so an entry fires only some. Before a call changes an object, the
+//! Any number may be due at once, so an entry fires only some. The leader fires the others in turns,
+//! and until then entries fire none. Before a call changes an object, the
 //! rest of its own are fired. A read-only call may still see the earlier state.
 //!
 //! A timer of `call_later` follows log time, and one of `call_at` wall clock time. Each entry has both.
@@ -17,10 +18,14 @@ use super::objects::indexes::Clock;
 use super::objects::keys::WALL_CLOCK;
 use super::python::Timer;
 use super::runner::Runner;
-use super::session_ends::{SessionEnds, fire, report_dropped};
+use super::session_ends::{SessionEnds, report_dropped};
+use super::unattended::fire;
 
-/// So many timers fire at the beginning of an entry. The others wait for the next one.
-const TIMERS_MAX: usize = 500;
+/// So many timers fire at the beginning of an entry.
+const TIMERS_MAX: u32 = 8;
+
+/// The same if there are no turns. The others then wait for the next entry.
+const TIMERS_MAX_WITHOUT_TURNS: u32 = 500;
 
 /// The limits of a wait for the wall clock. That may stand still, or jump after an outage.
 const CHECK_MS_MIN: i64 = 10;
@@ -49,8 +54,33 @@ impl Timers {
         self.entry.lock().defers_sweep
     }
 
-    /// Fires the timers of an entry. If its first step `is_skipped`, blames the first one instead.
+    /// Fires the timers of an entry. If its first step `is_skipped`, loading their objects may be the cause.
     pub(super) fn begin_entry(&self, py: Python<'_>, is_skipped: bool) -> PyResult<()> {
+        if !self.runner.rules().contains_failures {
+            return self.begin_entry_with_strikes(py, is_skipped);
+        }
+        let headers = &self.runner.objects.headers;
+        *headers.lock().strikes() = Strikes::default();
+        let must_wait = is_skipped || headers.lock().first().has_overdue;
+        self.take_turn(py, if must_wait { 0 } else { TIMERS_MAX })
+    }
+
+    /// Fires at most so many timers.
+    pub(super) fn take_turn(&self, py: Python<'_>, count: u32) -> PyResult<()> {
+        let mut due = self.most_overdue(py)?;
+        for _ in 0..count {
+            if !due.as_ref().map_or(Ok(false), |key| self.fire_first(py, key))? {
+                break;
+            }
+            due = self.most_overdue(py)?;
+        }
+        *self.entry.lock() = Entry { has_overdue: due.is_some(), defers_sweep: false };
+        self.runner.objects.headers.lock().first().has_overdue = due.is_some();
+        Ok(())
+    }
+
+    /// Version 2 skips only whole steps. So if the first one is skipped, this blames the first timer.
+    fn begin_entry_with_strikes(&self, py: Python<'_>, is_skipped: bool) -> PyResult<()> {
         let headers = &self.runner.objects.headers;
         let strikes = *headers.lock().strikes();
         let (mut due, mut has_overdue) = (self.most_overdue(py)?, false);
@@ -68,7 +98,7 @@ impl Timers {
             return blamed.map_or(Ok(()), |key| self.drop_first(py, &key));
         }
         headers.lock().strikes().timers = 0;
-        for _ in 0..TIMERS_MAX {
+        for _ in 0..TIMERS_MAX_WITHOUT_TURNS {
             let Some(key) = due else { return Ok(()) };
             if !self.fire_first(py, &key)? {
                 break;

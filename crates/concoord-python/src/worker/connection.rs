@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use concoord_protocol::message::{
-    FromWorker, StepProgress, ToWorker, read_message, take_frame, write_frame,
+    FromWorker, HostedCall, StepProgress, ToWorker, read_message, take_frame, write_frame,
 };
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -19,6 +19,8 @@ use rustix::io::{FdFlags, fcntl_setfd, retry_on_intr};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 
 use super::saving::Writer;
+use crate::driver::exclusive::Exclusive;
+use crate::driver::units::Units;
 
 /// Limit for one read from the socket, in bytes.
 const READ_BYTES: usize = 64 << 10;
@@ -36,9 +38,6 @@ const RESULT_OVERHEAD_BYTES: usize = 48;
 const OUTGOING_BYTES_MAX: usize = 8 << 20;
 
 /// How long the worker collects answers while it has more calls to execute.
-///
-/// The replica measures how long the first call without an answer takes, and blames that call if
-/// the worker dies. So the worker must send earlier answers before a long call.
 const FLUSH_AFTER: Duration = Duration::from_millis(2);
 
 pub(super) struct Connection {
@@ -51,6 +50,8 @@ pub(super) struct Connection {
     outgoing: BytesMut,
     /// When `outgoing` was last empty.
     pub(super) last_flush: Instant,
+    /// See [`ToWorker::Observe`].
+    pub(super) slow_step: Duration,
 }
 
 impl Connection {
@@ -63,6 +64,7 @@ impl Connection {
             pipes,
             outgoing,
             last_flush: Instant::now(),
+            slow_step: Duration::MAX,
         }
     }
 
@@ -94,11 +96,12 @@ impl Connection {
     }
 
     /// Runs the calls of a request and sends their progress. Each frame has the time of the next timer.
-    pub(super) fn answer_all<T>(
+    pub(super) fn answer_all(
         &mut self,
         py: Python<'_>,
-        calls: &[T],
-        run: impl Fn(&T, &mut Vec<StepProgress>) -> PyResult<()>,
+        units: &Exclusive<Units>,
+        calls: &[HostedCall],
+        run: impl Fn(&HostedCall, &mut Vec<StepProgress>) -> PyResult<()>,
         wake_at: impl Fn() -> PyResult<Option<u64>>,
     ) -> PyResult<()> {
         let (mut progress, mut batch) = (Vec::new(), (Vec::with_capacity(calls.len()), 0));
@@ -107,12 +110,19 @@ impl Connection {
                 to.send(&FromWorker::Done { done: std::mem::take(batch).0, wake_at });
             })
         };
+        let mut waited = Duration::ZERO;
         for call in calls {
-            if !batch.0.is_empty() && self.is_flush_due() {
+            if waited > FLUSH_AFTER {
                 send(self, &mut batch)?;
                 self.flush(py)?;
             }
+            units.lock().begin_step(call);
             run(call, &mut progress)?;
+            waited = self.last_flush.elapsed();
+            if waited > self.slow_step {
+                send(self, &mut batch)?;
+                self.send(&FromWorker::Slow(call.number));
+            }
             for done in progress.drain(..) {
                 if !batch.0.is_empty() && batch.1 + size(&done) > FRAME_RESULTS_BYTES {
                     send(self, &mut batch)?;
@@ -127,20 +137,26 @@ impl Connection {
         send(self, &mut batch)
     }
 
-    /// Sends the answers. Then waits for data from the replica or a writer, and reads it. Returns false
-    /// once the replica has closed the connection.
-    pub(super) fn wait(&mut self, py: Python<'_>, writers: &mut [Writer]) -> io::Result<bool> {
-        let is_open = self.flush(py).and_then(|()| py.detach(|| self.receive(writers)));
+    /// Sends the answers. Then waits at most `limit` for data from the replica or a writer, and reads it.
+    /// Returns false once the replica has closed the connection.
+    pub(super) fn wait(
+        &mut self,
+        py: Python<'_>,
+        writers: &mut [Writer],
+        limit: Option<Duration>,
+    ) -> io::Result<bool> {
+        let is_open = self.flush(py).and_then(|()| py.detach(|| self.receive(writers, limit)));
         self.last_flush = Instant::now();
         is_open.or_else(|error| if is_gone(&error) { Ok(false) } else { Err(error) })
     }
 
-    fn receive(&mut self, writers: &mut [Writer]) -> io::Result<bool> {
+    fn receive(&mut self, writers: &mut [Writer], limit: Option<Duration>) -> io::Result<bool> {
         let Self { socket, buffer, incoming, pipes, .. } = self;
         // Even for the socket alone: a blocked read also wakes whenever the replica reads an answer.
         let mut ready = vec![PollFd::new(&*socket, PollFlags::IN)];
         ready.extend(writers.iter().map(|writer| PollFd::new(&writer.pipe, PollFlags::IN)));
-        retry_on_intr(|| poll(&mut ready, None))?;
+        let limit = limit.and_then(|limit| limit.try_into().ok());
+        retry_on_intr(|| poll(&mut ready, limit.as_ref()))?;
         let ready: Vec<bool> = ready.iter().map(|each| !each.revents().is_empty()).collect();
         let (socket_ready, writers_ready) = ready.split_first().expect("the socket is the first");
         for (writer, _) in writers.iter_mut().zip(writers_ready).filter(|(_, ready)| **ready) {
@@ -174,7 +190,7 @@ fn size(done: &StepProgress) -> usize {
             it.object.class.len() + it.object.name.len() + it.value.len()
         }
         StepProgress::Noted(_, notes) => notes.len(),
-        StepProgress::Parked(_) => 0,
+        StepProgress::Parked(_) | StepProgress::SkippedUnit(_) => 0,
     }
 }
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use concoord_os::SharedPage;
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
@@ -23,10 +24,14 @@ use super::version1::BlockHost;
 use crate::driver::codec::Wire;
 use crate::driver::exclusive::Exclusive;
 use crate::driver::objects::records::Records;
-use crate::driver::objects::saver::{PROGRESS_OBJECTS, Saver, Unsaved};
+use crate::driver::objects::saver::{Saver, Unsaved};
 use crate::driver::python::{Host, Rules};
+use crate::driver::units::Units;
 use crate::driver::{Driver, Entry, migration};
 use crate::interface::{self, InterfaceTuple};
+
+/// The shortest time between two reports.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The owner of the objects. The first request that needs them tells the cluster version.
 enum Holder {
@@ -41,6 +46,8 @@ pub(super) struct Service<'py> {
     host: Host,
     connection: Connection,
     records: Arc<Exclusive<Records>>,
+    units: Arc<Exclusive<Units>>,
+    last_report: Instant,
     holder: Holder,
     saver: Saver,
     version: Version,
@@ -61,6 +68,8 @@ impl<'py> Service<'py> {
             host,
             connection,
             records,
+            units: Arc::default(),
+            last_report: Instant::now(),
             holder,
             saver,
             version,
@@ -72,21 +81,54 @@ impl<'py> Service<'py> {
     }
 
     pub(super) fn run(mut self) -> PyResult<()> {
-        while self.connection.wait(self.py, &mut self.writers)? {
+        loop {
+            let limit = self.units.lock().has_report().then_some(REPORT_INTERVAL);
+            if !self.connection.wait(self.py, &mut self.writers, limit)? {
+                return Ok(());
+            }
             self.finish_writers(|writer| writer.is_closed)?;
             while let Some(request) = self.connection.next()? {
+                let start = Instant::now();
                 self.serve(request)?;
+                self.units.lock().end_request(start.elapsed());
                 if self.connection.is_flush_due() {
+                    self.send_report()?;
                     self.connection.flush(self.py)?;
                 }
             }
+            self.send_report()?;
+        }
+    }
+
+    /// Tells the replica what the last requests have taken, if it is time for that.
+    fn send_report(&mut self) -> PyResult<()> {
+        if self.last_report.elapsed() >= REPORT_INTERVAL && self.units.lock().has_report() {
+            let mut report = self.units.lock().take_report();
+            if let Holder::Driver(driver) = &self.holder {
+                let objects = driver.objects();
+                report.failed_timers =
+                    objects.indexes.count_failed(self.py, &objects.classes.by_name)?;
+            }
+            self.connection.send(&FromWorker::Report(report.into()));
+            self.last_report = Instant::now();
         }
         Ok(())
     }
 
     fn serve(&mut self, request: ToWorker) -> PyResult<()> {
         let py = self.py;
+        if let ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } = &request
+            && let Some(first) = calls.first()
+        {
+            self.units.lock().begin_step(first);
+        }
         match request {
+            ToWorker::Observe { slow_step, slow_unit } => {
+                self.connection.slow_step = slow_step;
+                let page = SharedPage::at_end_of(&self.connection.pipe()?.into())?;
+                self.units.lock().observe(page, slow_unit);
+            }
+            ToWorker::Skip(number, units) => self.units.lock().skip(number, units),
             ToWorker::Load { classes, sources, default_class, cache } => {
                 *self.records.lock() = Records::new(Some(self.connection.pipe()?.into()), cache);
                 let loaded = self.load(&classes, sources.as_ref(), &default_class);
@@ -199,11 +241,9 @@ impl<'py> Service<'py> {
                 (self.block_host(Version::V2)?.take_objects(self.py)?, self.open()?)
             }
         };
-        for (count, (class, name, contents)) in (1..).zip(objects) {
+        for (class, name, contents) in objects {
             driver.adopt(self.py, &ObjectName { class, name }, contents)?;
-            if count % PROGRESS_OBJECTS == 0 {
-                self.records.lock().report_progress();
-            }
+            self.units.lock().restart_limit();
         }
         self.follow(version)?;
         driver.set_rules(self.rules);
@@ -216,7 +256,12 @@ impl<'py> Service<'py> {
         self.follow(Version::V2)?;
         self.host.take_objects(self.py)?;
         let host = Host(self.host.0.clone_ref(self.py));
-        let driver = Arc::new(Driver::open(self.py, host, Arc::clone(&self.records))?);
+        let driver = Arc::new(Driver::open(
+            self.py,
+            host,
+            Arc::clone(&self.records),
+            Arc::clone(&self.units),
+        )?);
         self.host.activate(self.py, driver.running())?;
         (self.saver, self.holder) =
             (Saver::new(driver.objects()), Holder::Driver(Arc::clone(&driver)));
@@ -231,6 +276,7 @@ impl<'py> Service<'py> {
             host.begin_entry(py, entry.index, entry.time_ms, entry.clock_ms, is_skipped)?;
             self.connection.answer_all(
                 py,
+                &self.units,
                 calls,
                 |it, to| host.apply(py, it, to),
                 || host.wake_at(py),
@@ -249,6 +295,7 @@ impl<'py> Service<'py> {
         driver.begin_entry(py, entry, calls)?;
         self.connection.answer_all(
             py,
+            &self.units,
             calls,
             |it, to| driver.apply(py, &Wire(version), it, to),
             || driver.wake_at(py),
@@ -268,6 +315,7 @@ impl<'py> Service<'py> {
             host.begin_reads(py, time_ms)?;
             self.connection.answer_all(
                 py,
+                &self.units,
                 calls,
                 |it, to| host.read(py, it, to),
                 || host.wake_at(py),
@@ -281,7 +329,7 @@ impl<'py> Service<'py> {
                 .read(py, &Wire(version), &call.step)
                 .map(|it| to.push(StepProgress::Ended(call.number, it)))
         };
-        self.connection.answer_all(py, calls, read, || driver.wake_at(py))?;
+        self.connection.answer_all(py, &self.units, calls, read, || driver.wake_at(py))?;
         driver.end_request(py)
     }
 
@@ -315,8 +363,9 @@ impl<'py> Service<'py> {
         self.finish_checkpoint()?;
         // Otherwise a crash at this checkpoint would be blamed on that one.
         self.connection.flush(py)?;
+        self.units.lock().begin_checkpoint(number);
         let (driver, pipe) = (self.driver(version)?, self.connection.pipe()?);
-        let begun = self.saver.begin(py, driver.objects(), self.rules)?;
+        let begun = self.saver.begin(py, driver.objects(), self.rules, driver.clock_ms())?;
         let has_large = matches!(begun, Ok(true));
         let pickle = || match begun.and_then(|_| self.saver.changes(py, driver.objects())) {
             Ok(changes) => Ok((changes, false)),

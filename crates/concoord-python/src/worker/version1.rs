@@ -80,6 +80,8 @@ impl BlockHost {
             }
             HostedStep::Wake | HostedStep::Skipped | HostedStep::SkippedSweep(_) => Some(DONE),
             HostedStep::RemoveClass(_)
+            | HostedStep::Fire(_)
+            | HostedStep::SetBlocks(_)
             | HostedStep::WithoutCreation(..)
             | HostedStep::Transaction(..) => {
                 unreachable!("version 1 has no such step")

@@ -153,7 +153,7 @@ impl Authorizer {
                 self.check_search(call)?;
             }
             Access::List => self.identity.check_all(Right::Read)?,
-            Access::Quotas => self.identity.check_all(Right::Admin)?,
+            Access::Quotas | Access::Operate => self.identity.check_all(Right::Admin)?,
             Access::Revoke | Access::Code => self.check_operator()?,
             // The replica refuses a transaction whose calls can't be read.
             Access::Inner => transaction::calls(call)

@@ -1,60 +1,36 @@
-//! The file of a [`CrashRecord`].
+//! The file of a [crash record](concoord_core::journal::CrashRecord).
 //!
 //! It has two lines, which are overwritten in place: the worker's progress, and the evidence about
-//! suspects. Each has a checksum, and JSON with the id of the replica.
+//! suspects. Each has a checksum, and JSON with the id of the replica. The file ends with the page that
+//! the replica shares with its worker.
 //!
-//! A thread syncs the file after each progress, so that finished steps are still known after a power
-//! failure. A line that such a failure has damaged counts as missing. Write errors are ignored: the
-//! replica can do without the file.
+//! A thread persists each progress, so that finished steps are still known after a power failure. A line
+//! that such a failure has damaged counts as missing. Write errors are ignored: the replica can do
+//! without the file.
 
-use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
-use std::time::{Duration, Instant};
 
-use concoord_core::journal::{CrashRecord, Evidence, EvidenceWriter};
+use concoord_core::journal::{Evidence, EvidenceWriter};
+use concoord_os::SharedPage;
 use concoord_protocol::view::ReplicaId;
+use rustix::fs::OFlags;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Length of the first line.
 const PROGRESS_BYTES: usize = 64;
 
-/// Maximum bytes that are read.
-const FILE_BYTES_MAX: u64 = 16 << 10;
+/// The space for both lines.
+const LINES_BYTES: usize = 32 << 10;
 
-/// How long a replica that stops waits to learn whether its worker is dying. The kernel frees the
-/// memory of a process before it reports its end, and systemd may be faster.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const FILE_BYTES: usize = LINES_BYTES + SharedPage::BYTES;
 
-/// Continues the record in that file. `last_index` is the last entry in the replica's log.
-pub(crate) fn open(path: &Path, replica: ReplicaId, boot: String, last_index: u64) -> CrashRecord {
-    match CrashFile::open(path, replica) {
-        Ok((file, found)) => CrashRecord::open(Box::new(file), found, boot, last_index),
-        Err(error) => {
-            let path = path.display();
-            tracing::warn!("calls that kill this replica can't be found: {path}: {error}");
-            CrashRecord::default()
-        }
-    }
-}
-
-/// Records that the replica stops. Its worker must still be supervised.
-pub(crate) async fn close(record: &RefCell<CrashRecord>) {
-    let running = record.borrow().running();
-    let end = Instant::now() + STOP_TIMEOUT;
-    while running.is_some() && record.borrow().running() == running && Instant::now() < end {
-        tokio::time::sleep(STOP_POLL_INTERVAL).await;
-    }
-    record.borrow_mut().stop();
-}
-
-struct CrashFile {
+pub(super) struct CrashFile {
     file: File,
     replica: ReplicaId,
     /// To the thread that writes the progress, so that a slow disk delays no call.
@@ -64,24 +40,34 @@ struct CrashFile {
 impl CrashFile {
     /// Opens or creates the file. Also returns the evidence and the progress in it, if this replica
     /// has written them.
-    fn open(path: &Path, replica: ReplicaId) -> io::Result<(Self, Option<(Evidence, u64)>)> {
+    pub(super) fn open(
+        path: &Path,
+        replica: ReplicaId,
+    ) -> io::Result<(Self, Option<Evidence>, u64)> {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).mode(0o600).open(path)?;
         let mut bytes = Vec::new();
-        (&file).take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        (&file).take(FILE_BYTES as u64).read_to_end(&mut bytes)?;
+        // On a full disk, a hole in the page would crash the process that writes to it.
+        (&file).write_all(&vec![0; FILE_BYTES - bytes.len()])?;
         let (progress, evidence) = bytes.split_at_checked(PROGRESS_BYTES).unwrap_or_default();
         let progress = decode(progress, replica).unwrap_or(0);
-        let found = decode(evidence, replica).map(|evidence| (evidence, progress));
+        let evidence = decode(evidence, replica);
 
         let (progress_tx, progress_rx) = sync_channel::<u64>(1);
-        let copy = file.try_clone()?;
+        // A sync of the whole file would include the page, and the worker might have to wait for that.
+        let copy = options.custom_flags(OFlags::DSYNC.bits().cast_signed()).open(path)?;
         thread::Builder::new().name("crash-record".into()).spawn(move || {
             for step in progress_rx {
                 let line = format!("{:1$}\n", encode(&step, replica), PROGRESS_BYTES - 1);
-                drop(copy.write_all_at(line.as_bytes(), 0).and_then(|()| copy.sync_data()));
+                drop(copy.write_all_at(line.as_bytes(), 0));
             }
         })?;
-        Ok((Self { file, replica, progress_tx }, found))
+        Ok((Self { file, replica, progress_tx }, evidence, progress))
+    }
+
+    pub(super) fn try_clone(&self) -> io::Result<File> {
+        self.file.try_clone()
     }
 }
 
@@ -90,9 +76,14 @@ impl EvidenceWriter for CrashFile {
         self.progress_tx.try_send(step).is_ok()
     }
 
-    fn write(&self, evidence: &Evidence) {
+    fn write(&self, evidence: &Evidence, sync: bool) {
         let line = encode(evidence, self.replica) + "\n";
-        drop(self.file.write_all_at(line.as_bytes(), PROGRESS_BYTES as u64));
+        if PROGRESS_BYTES + line.len() <= LINES_BYTES {
+            drop(self.file.write_all_at(line.as_bytes(), PROGRESS_BYTES as u64));
+        }
+        if sync {
+            drop(self.file.sync_data());
+        }
     }
 }
 
@@ -120,7 +111,14 @@ mod tests {
 
     /// Returns the progress in the file, if that has evidence of this replica.
     fn found(path: &Path, replica: ReplicaId) -> Option<u64> {
-        CrashFile::open(path, replica).unwrap().1.map(|(_, progress)| progress)
+        let (_, evidence, progress) = CrashFile::open(path, replica).unwrap();
+        evidence.map(|_| progress)
+    }
+
+    fn create(path: &Path) -> CrashFile {
+        let (file, ..) = CrashFile::open(path, REPLICA).unwrap();
+        file.write(&Evidence::default(), false);
+        file
     }
 
     #[test]
@@ -128,9 +126,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("record");
         assert_eq!(found(&path, REPLICA), None);
-        let mut record = open(&path, REPLICA, "boot".into(), 0);
+        let file = create(&path);
         assert_eq!(found(&path, REPLICA), Some(0));
-        record.record_progress(9, Duration::ZERO);
+        assert!(file.write_progress(9));
         concoord_test::until("it is written", || found(&path, REPLICA) == Some(9));
     }
 
@@ -138,10 +136,10 @@ mod tests {
     fn damaged_record_and_that_of_another_replica_are_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("record");
-        open(&path, REPLICA, "boot".into(), 0);
+        create(&path);
         assert_eq!((found(&path, REPLICA), found(&path, ReplicaId(2))), (Some(0), None));
         let whole = fs::read(&path).unwrap();
-        for at in PROGRESS_BYTES..whole.len() - 1 {
+        for at in PROGRESS_BYTES..whole.iter().rposition(|byte| *byte == b'\n').unwrap() {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             for bytes in [&changed[..], &whole[..at]] {

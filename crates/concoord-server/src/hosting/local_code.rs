@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 
 use self::backup_error::{BackupError, or_by_position};
 use crate::hosting::migration::Migrator;
+use crate::hosting::monitor::Monitor;
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
@@ -196,8 +197,11 @@ async fn migrate_tables(
             Some(process) => process,
             None => start(&migration.code).await?,
         };
-        exporter =
-            Some((Rc::new(Worker::adopt(spec.clone(), process, "", Inbox::default())), classes));
+        let worker = Worker::adopt(spec.clone(), process, "", Inbox::default());
+        worker.set_monitor(
+            &Monitor::in_memory().map_err(|error| LoadError(error.to_string()))?.into(),
+        );
+        exporter = Some((Rc::new(worker), classes));
     }
     let mut migrator =
         Migrator::start(spec, (store.clone(), tables.clone()), exporter, migration, version)

@@ -4,12 +4,16 @@ use std::io::{self, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use concoord_store::remote::Request;
 use concoord_store::{Table, Tables};
 
 use crate::storage::SharedStore;
+
+/// A read that takes longer waits for the disk. Shorter ones count towards the limit of their unit, or a
+/// loop of reads would have none.
+const CACHED_READ: Duration = Duration::from_millis(1);
 
 /// The tables that the processes of one worker read.
 #[derive(Clone)]
@@ -22,9 +26,17 @@ struct Shared {
 
 #[derive(Clone, Copy, Default)]
 struct Reads {
-    /// The number of requests that have no answer yet.
-    open: usize,
-    last_ended: Option<Instant>,
+    /// When the request began that has no answer yet.
+    open_since: Option<Instant>,
+    /// How long the earlier ones have waited for the disk.
+    waited: Duration,
+}
+
+impl Reads {
+    fn waited(self) -> Duration {
+        self.waited
+            + self.open_since.map_or(Duration::ZERO, |it| it.elapsed().saturating_sub(CACHED_READ))
+    }
 }
 
 impl WorkerTables {
@@ -57,11 +69,9 @@ impl WorkerTables {
         tables
     }
 
-    /// Returns when a process last waited for the store, or `now` if one still does. The timeout of its
-    /// request starts again then.
-    pub(crate) fn last_read(&self, now: Instant) -> Option<Instant> {
-        let Reads { open, last_ended } = *self.reads();
-        if open > 0 { Some(now) } else { last_ended }
+    /// Returns for how long the processes have waited for the disk so far.
+    pub(crate) fn disk_time(&self) -> Duration {
+        self.reads().waited()
     }
 
     fn reads(&self) -> MutexGuard<'_, Reads> {
@@ -81,7 +91,7 @@ impl WorkerTables {
         let mut requests = BufReader::new(socket);
         loop {
             let request = Request::receive(&mut requests)?;
-            self.reads().open += 1;
+            self.reads().open_since = Some(Instant::now());
             let (shared, table) = (self.store(), self.of(&request.table));
             let sent = match shared.store.reader().and_then(|it| request.answer(&it, &table)) {
                 Ok(answer) => socket.write_all(&answer),
@@ -92,7 +102,7 @@ impl WorkerTables {
                 }
             };
             let mut reads = self.reads();
-            *reads = Reads { open: reads.open - 1, last_ended: Some(Instant::now()) };
+            *reads = Reads { open_since: None, waited: reads.waited() };
             sent?;
         }
     }

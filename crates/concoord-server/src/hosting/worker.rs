@@ -12,12 +12,11 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_core::journal::{CheckpointProgress, CrashRecord};
+use concoord_core::journal::CheckpointProgress;
 use concoord_core::replica::WorkerAction;
 use concoord_protocol::code::Code;
 use concoord_protocol::message::ExportPage;
@@ -27,6 +26,7 @@ pub(crate) use self::migrated_process::{MigratedProcess, export_saved_state};
 pub use self::process::LoadError;
 use self::process::Process;
 use self::supervisor::{Host, start_and_supervise, supervise};
+use crate::hosting::monitor::Monitor;
 use crate::hosting::record_service::WorkerTables;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
@@ -89,9 +89,10 @@ impl Worker {
         Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host }
     }
 
-    /// Passes the record to the journal. Call it before the first request.
-    pub(crate) fn set_crash_record(&self, record: &Rc<RefCell<CrashRecord>>) {
-        self.host.journal.borrow_mut().set_crash_record(Rc::clone(record));
+    /// Makes this the worker that the replica observes. Call it before the first request.
+    pub(crate) fn set_monitor(&self, monitor: &Rc<Monitor>) {
+        self.host.journal.borrow_mut().set_crash_record(Rc::clone(&monitor.record));
+        assert!(self.host.monitor.set(Rc::clone(monitor)).is_ok(), "a worker has one replica");
     }
 
     pub(crate) fn code(&self) -> &Arc<Code> {
@@ -142,5 +143,6 @@ impl Worker {
         self.host.deliver(event);
         self.host.free_outdated();
         self.host.changed.notify_one();
+        self.host.released.notify_one();
     }
 }

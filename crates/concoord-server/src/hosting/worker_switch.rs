@@ -9,18 +9,17 @@
 
 mod attempt;
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use concoord_core::journal::CrashRecord;
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
 use concoord_store::Tables;
 
 use self::attempt::{Attempt, MigrationProgress, Successor};
+use crate::hosting::monitor::Monitor;
 use crate::hosting::worker::Worker;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
@@ -31,7 +30,7 @@ pub(crate) struct WorkerSwitch {
     spec: WorkerSpec,
     store: SharedStore,
     inbox: Inbox,
-    crash_record: Rc<RefCell<CrashRecord>>,
+    monitor: Rc<Monitor>,
     /// `None` if the replica has no hosted classes, or no code yet.
     current: Option<Rc<Worker>>,
     next: Option<NextWorker>,
@@ -51,14 +50,14 @@ impl WorkerSwitch {
         store: SharedStore,
         inbox: Inbox,
         worker: Option<Worker>,
-        crash_record: Rc<RefCell<CrashRecord>>,
+        monitor: Rc<Monitor>,
     ) -> Self {
         if let Some(worker) = &worker {
-            worker.set_crash_record(&crash_record);
+            worker.set_monitor(&monitor);
             worker.tables().replace(store.clone(), Tables::new());
         }
         let current = worker.map(Rc::new);
-        Self { spec, store, inbox, crash_record, current, next: None, waiting: VecDeque::new() }
+        Self { spec, store, inbox, monitor, current, next: None, waiting: VecDeque::new() }
     }
 
     pub(crate) const fn spec(&self) -> &WorkerSpec {
@@ -87,11 +86,13 @@ impl WorkerSwitch {
                 }
                 self.waiting.push_front(action);
             }
-            // The migration may wait for this.
-            WorkerAction::Stored(_) => self.waiting.push_front(action),
+            // The migration may wait for these.
+            WorkerAction::Stored(_) | WorkerAction::Limit(_) => self.waiting.push_front(action),
             // Bypass the queue: the old worker may be stuck at this call, which blocks the
             // migration.
-            WorkerAction::Skip(number) if !self.is_waiting(number) => {
+            WorkerAction::Skip(number) | WorkerAction::SkipUnit(number, _)
+                if !self.is_waiting(number) =>
+            {
                 self.waiting.push_front(action);
             }
             WorkerAction::Apply { .. }
@@ -100,6 +101,7 @@ impl WorkerSwitch {
             | WorkerAction::Checkpoint(..)
             | WorkerAction::SaveChanges(..)
             | WorkerAction::Skip(_)
+            | WorkerAction::SkipUnit(..)
             | WorkerAction::Code(_) => self.waiting.push_back(action),
         }
         self.advance();
@@ -210,7 +212,7 @@ impl WorkerSwitch {
 
     fn replace(&mut self, worker: Option<Worker>) {
         if let Some(worker) = &worker {
-            worker.set_crash_record(&self.crash_record);
+            worker.set_monitor(&self.monitor);
             // The core does not repeat reads, so the new worker takes over the unanswered ones.
             for read in self.current.iter().flat_map(|old| old.reads()) {
                 worker.request(read);

@@ -312,6 +312,18 @@ impl Clients {
                 named.extend(events.map(|bytes| format!("--events {bytes}")));
                 self.audit.request("quota", identity, source, &named.join(" "));
             }
+            Access::Operate if call.method == Operation::ListFailedTimers.method() => {}
+            Access::Operate => {
+                let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+                let mut words = vec![call.method.clone(), call.object.class.clone()];
+                words.extend(arguments.positional.iter().take(2).filter_map(Value::to::<String>));
+                self.audit.request(
+                    "block",
+                    identity,
+                    source,
+                    &format!("{:.1500}", words.join(" ")),
+                );
+            }
             Access::Code => self.audit.request("code", identity, source, &call.method),
             Access::Inner => {
                 for inner in transaction::calls(call).iter().flatten() {

@@ -169,13 +169,14 @@ pub struct WorkerSpec {
     pub load_timeout: Duration,
     /// How long a call may take before the worker is killed.
     pub apply_timeout: Duration,
+    /// The log names each call, timer or hook that takes longer.
+    pub slow_call: Duration,
     /// How much memory the objects may take that the store has as well.
     pub cache: CacheLimit,
 }
 
 impl WorkerSpec {
-    /// How long it may take to find a call at which workers hang. The first worker hangs at it. The
-    /// next ones run all unanswered calls one by one, until two of them have hung at the call.
+    /// How long it may take until a unit at which workers hang is skipped, with a margin.
     pub(crate) fn diagnosis_timeout(&self) -> Duration {
         4 * self.apply_timeout
     }
@@ -191,6 +192,7 @@ impl WorkerSpec {
             commands: commands.collect(),
             load_timeout: Duration::from_secs(60),
             apply_timeout: Duration::from_secs(30),
+            slow_call: Duration::from_secs(1),
             cache: CacheLimit::default(),
         }
     }

@@ -17,7 +17,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use concoord_core::journal::CrashRecord;
 use concoord_core::replica::{Action, Event, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
@@ -31,8 +30,9 @@ use crate::access::AuditLog;
 use crate::date::wall_ms;
 use crate::fail_point::maybe_abort;
 use crate::history::History;
+use crate::hosting::local_code;
+use crate::hosting::monitor::Monitor;
 use crate::hosting::worker_switch::WorkerSwitch;
-use crate::hosting::{crash_file, local_code};
 use crate::net::clients::Clients;
 use crate::net::endpoint::Endpoint;
 use crate::net::peers::Peers;
@@ -103,7 +103,7 @@ pub async fn run(
         driver.with_history(History::stop);
         match end {
             End::Stop(reason) => {
-                crash_file::close(&driver.crash_record).await;
+                driver.monitor.close().await;
                 return reason.map_err(RunError::Stopped);
             }
             End::Restart(addresses, reason) => {
@@ -135,7 +135,7 @@ struct Driver {
     worker_batch: WorkerBatch,
     store: StoreThread,
     history: Option<Rc<History>>,
-    crash_record: Rc<RefCell<CrashRecord>>,
+    monitor: Rc<Monitor>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
     dns: Rc<DnsPublishers>,
@@ -279,15 +279,13 @@ impl Driver {
             front_end.set_applied(replica.applied());
         }
         if !replica.code().interfaces.is_empty() {
-            self.crash_record.borrow_mut().record_progress(replica.last_run_step(), now);
+            self.monitor.record_progress(replica.last_run_step(), now);
         }
         replica.next_timer().filter(|at| *at < now + TICK).map(|at| self.started + at)
     }
 
     fn send_batch(&mut self) {
         for action in self.worker_batch.take() {
-            let step_of = |number| self.replica.borrow().step_of(number);
-            self.crash_record.borrow_mut().examine(&action, step_of);
             self.metrics.record_worker_request(&action);
             self.workers.request(action);
         }

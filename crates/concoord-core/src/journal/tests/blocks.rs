@@ -27,7 +27,7 @@ fn long_journal_requests_a_snapshot_and_continues_from_it() {
     for number in 1..=last {
         journal.add(apply(number));
         send(&mut journal);
-        journal.receive(done(number), NOW).unwrap();
+        journal.receive(done(number)).unwrap();
     }
     assert_eq!(journal.requests.unfinished_snapshot(), Some(SnapshotId::Journal(1)));
     journal.add(apply(last + 1));
@@ -36,7 +36,7 @@ fn long_journal_requests_a_snapshot_and_continues_from_it() {
     let saved = journal.receive_state(SnapshotId::Journal(1), Ok(state(false)));
     assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Journal(1), Ok(_)))));
     assert_eq!(journal.requests, only_sent(last + 1));
-    journal.receive(done(last + 1), NOW).unwrap();
+    journal.receive(done(last + 1)).unwrap();
     journal.worker_ended();
     assert_eq!(send(&mut journal), 2, "the saved state and the call after it");
 }
@@ -47,15 +47,15 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
     journal.add(apply(1));
     journal.add(WorkerAction::Snapshot(SnapshotId::Core(2)));
     send(&mut journal);
-    journal.receive(done(1), NOW).unwrap();
+    journal.receive(done(1)).unwrap();
     let sets_found = journal.receive_state(SnapshotId::Core(2), Ok(state(true)));
     assert!(matches!(sets_found, Some(Event::SetsFound(SnapshotId::Core(2)))));
     assert!(matches!(journal.saved_state, StartingState::Loaded));
     journal.add(WorkerAction::Checkpoint(SnapshotId::Core(3), Version::V1));
     journal.add(apply(4));
     assert_eq!(send(&mut journal), 2);
-    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(3), Ok(())), NOW).unwrap();
-    journal.receive(done(4), NOW).unwrap();
+    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(3), Ok(()))).unwrap();
+    journal.receive(done(4)).unwrap();
     let saved = journal.receive_state(SnapshotId::Core(3), Ok(state(true)));
     assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Core(3), Ok(_)))));
     assert!(matches!(&journal.saved_state, StartingState::Block(it) if *it == state(true).bytes));
@@ -67,7 +67,7 @@ fn new_worker_repeats_the_checkpoint_at_the_same_index() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     journal.add(WorkerAction::Checkpoint(SnapshotId::Core(1), Version::V1));
     send(&mut journal);
-    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(1), Ok(())), NOW).unwrap();
+    journal.receive(FromWorker::Checkpointed(SnapshotId::Core(1), Ok(()))).unwrap();
     let lost = journal
         .receive_state(SnapshotId::Core(1), Err("the process that wrote it was killed".into()));
     assert!(matches!(lost, Some(Event::Snapshot(SnapshotId::Core(1), Err(_)))));

@@ -11,9 +11,9 @@ use crate::replica::SavedChanges;
 fn sent(journal: &mut Journal) -> Vec<String> {
     let next = || {
         let mut to = BytesMut::new();
-        let request = match journal.send(NOW, &mut to) {
+        let request = match journal.send(&mut to) {
             NextMessage::Nothing => return None,
-            NextMessage::Frame => read_message(&take_frame(&mut to, 1 << 20).unwrap()?).unwrap(),
+            NextMessage::Frame => last_request(to),
             NextMessage::SaveState(request, _) => request,
             NextMessage::RestoreState(_) => ToWorker::Restore,
         };
@@ -27,7 +27,7 @@ fn sent(journal: &mut Journal) -> Vec<String> {
 }
 
 fn answer(journal: &mut Journal, answer: FromWorker) -> Option<Event> {
-    journal.receive(answer, NOW).unwrap()
+    journal.receive(answer).unwrap()
 }
 
 /// Ends the checkpoint with that number. Returns what the core is told.
@@ -81,7 +81,7 @@ fn new_worker_waits_until_the_last_checkpoint_is_stored_and_repeats_only_later_s
     assert_eq!(send(&mut journal), 0);
     journal.add(WorkerAction::Stored(2));
     assert_eq!(send(&mut journal), 0, "the store has only the checkpoint before");
-    assert_eq!(journal.time_left(NOW + MINUTE), None, "the wait has no timeout");
+    assert!(!journal.observe(None, 2 * MINUTE), "the wait has no timeout");
     journal.add(WorkerAction::Stored(4));
     assert_eq!(sent(&mut journal), ["Open", "Stored(4)", "call 5"]);
     assert!(answer(&mut journal, FromWorker::Restored(Ok(()))).is_none());
@@ -142,16 +142,15 @@ fn checkpoint_that_only_a_later_worker_has_completed_is_no_start_for_the_next_on
 fn checkpoint_at_which_two_workers_crash_stops_calls_until_it_is_skipped() {
     let mut journal = at_checkpoint();
     assert!(journal.worker_ended().is_none(), "the first crash may have another cause");
-    assert_eq!(sent(&mut journal), ["call 1", "save 2"]);
+    assert_eq!(sent(&mut journal), ["call 1", "save 2", "call 3"]);
     answer(&mut journal, done(1));
     assert!(matches!(journal.worker_ended(), Some(Event::CheckpointCrashed(2))));
     assert_eq!(send(&mut journal), 0);
     let skipped = journal.add(WorkerAction::Skip(2));
     assert!(matches!(skipped, Some(Event::Changes(2, SavedChanges::Failed(_)))));
     assert!(matches!(journal.checkpoints().failure, Some((2, _))));
-    assert_eq!(sent(&mut journal), ["call 1"]);
+    assert_eq!(sent(&mut journal), ["call 1", "call 3"]);
     answer(&mut journal, done(1));
-    assert_eq!(sent(&mut journal), ["call 3"]);
     assert!(matches!(answer(&mut journal, done(3)), Some(Event::Done(..))));
 }
 
@@ -166,14 +165,14 @@ fn call_that_crashes_workers_is_not_blamed_on_the_checkpoint_or_the_restore_befo
         let mut journal = Journal::new(MINUTE, MINUTE);
         journal.add(work);
         journal.add(apply(2));
-        assert_eq!(send(&mut journal), 2);
         for _ in 0..2 {
+            assert_eq!(send(&mut journal), 2);
+            journal.observe(Some(fake_worker::mark(&fake_worker::call(2, "add"))), Duration::ZERO);
             assert!(journal.worker_ended().is_none());
-            assert_eq!(send(&mut journal), 1, "the call waits for the answer");
-            answer(&mut journal, ended.clone());
-            assert_eq!(sent(&mut journal), ["call 2"]);
         }
-        assert!(matches!(journal.worker_ended(), Some(Event::CallCrashed(2))));
+        assert_eq!(send(&mut journal), 1);
+        answer(&mut journal, ended);
+        assert!(matches!(journal.report_barred(), Some(Event::CallCrashed(2))));
     }
 }
 

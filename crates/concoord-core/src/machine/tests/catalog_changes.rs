@@ -136,7 +136,7 @@ fn cluster_without_worker_gains_a_class_and_loses_it_again() {
     assert_eq!(harness.steps()[0].object(), Some(&object("a.New", "x")));
 
     harness.change(&[], removing("a.New", true));
-    assert_eq!(harness.steps(), [HostedStep::RemoveClass("a.New".into()), HostedStep::Wake]);
+    assert_eq!(harness.steps(), [HostedStep::RemoveClass("a.New".into()), HostedStep::Fire(0)]);
     harness.request(&[], ClassChanges::default());
     harness.pause();
     harness.apply(Command::Close(SessionId(2)));
@@ -248,7 +248,7 @@ fn watcher_and_deferred_call_learn_that_their_class_has_gone() {
             (3, _, Outcome::Returned(_))
         ]
     ));
-    assert_eq!(harness.steps(), [HostedStep::RemoveClass("a.Second".into()), HostedStep::Wake]);
+    assert_eq!(harness.steps(), [HostedStep::RemoveClass("a.Second".into()), HostedStep::Fire(0)]);
     assert_eq!(harness.machine.state.directory.count("a.Second"), 0);
 }
 

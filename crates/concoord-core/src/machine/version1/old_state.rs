@@ -173,6 +173,7 @@ impl OldState {
         let catalog =
             Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };
         State {
+            containment: Default::default(),
             view: self.view,
             sessions: self.sessions,
             time_ms: self.time_ms,

@@ -9,6 +9,7 @@ use concoord_protocol::limits::{
 use concoord_protocol::message::{Answer, ClientHello, Welcome};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
+use concoord_protocol::version::Version;
 
 use super::Requests;
 use crate::machine::Machine;
@@ -83,6 +84,9 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
             return inner.map_or_else(Some, |all| all.iter().find_map(|it| refusal(it, machine)));
         }
     } else if let Some(operation) = operation {
+        if operation.first_version() >= Version::V3 && !machine.has_operation(operation) {
+            return Some(Refusal::NoSuchObject("this needs release 2.2 on all replicas".into()));
+        }
         let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
         let words = "this read must bypass the log, so it can't acknowledge replies";
         return would_be_logged.then(|| Refusal::Malformed(words.into()));

@@ -48,6 +48,8 @@ impl Requests {
             Effect::Host(_)
             | Effect::HostDeferred(..)
             | Effect::Skip(_)
+            | Effect::SkipUnit(..)
+            | Effect::Blocked(..)
             | Effect::Checkpoint
             | Effect::Upgraded(_)
             | Effect::UpgradeAborted(_) => {}

@@ -45,6 +45,10 @@ impl RequestKey {
             | Command::FirstQuotas(_)
             | Command::Usage(..)
             | Command::Publish(..)
+            | Command::SkipUnit(..)
+            | Command::Keep(_)
+            | Command::Penalize(_)
+            | Command::Fire(_)
             | Command::Wake => None,
         }
     }

@@ -8,7 +8,7 @@ use concoord_protocol::view::ReplicaId;
 
 use super::Requests;
 use super::pending::RequestKey;
-use crate::format::entry::{Command, StepId, Times, in_parts, pack};
+use crate::format::entry::{Command, Times, in_parts, pack};
 use crate::peer::PeerMessage;
 use crate::replica::base::{Leader, Proposing};
 
@@ -21,9 +21,9 @@ const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
 pub(crate) enum Capacity {
     /// As many as the consensus takes.
     Any,
-    /// Only commands to skip a call: workers wait for them. Calls stay in the queue. There they
+    /// Only verdicts on steps: workers wait for them. Calls stay in the queue. There they
     /// count towards the limits of their clients; in a worker that lags they would fill the memory.
-    Skips,
+    Verdicts,
 }
 
 impl Requests {
@@ -38,7 +38,7 @@ impl Requests {
             }
             Leader::Unknown => {
                 // All open requests stay in `pending`, and are submitted again when there is a leader.
-                self.queue.clear();
+                self.clear_queue();
                 self.leader = None;
             }
         }
@@ -73,18 +73,15 @@ impl Requests {
         );
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if capacity == Capacity::Any {
-            let timer = parts.machine.due();
-            if parts.clock.must_wake(timer, applied.clock_ms, times.clock_ms) {
-                self.queue.push(Command::Wake);
-            }
+            self.queue.extend(self.timers.next(times.clock_ms, parts));
             self.drop_abandoned();
         }
         let most = match capacity {
             Capacity::Any => self.queue.len(),
-            // `enqueue_skip` puts them at the front.
-            Capacity::Skips => {
+            // `enqueue_verdict` puts them at the front.
+            Capacity::Verdicts => {
                 let commands = self.queue.iter();
-                commands.take_while(|command| matches!(command, Command::Skip(..))).count()
+                commands.take_while(|command| command.is_verdict()).count()
             }
         };
         let mut proposed = 0;
@@ -100,10 +97,12 @@ impl Requests {
             self.proposed_at = parts.clock.now();
         }
         let index = parts.consensus.last_index();
-        let Self { queue, activity, .. } = self;
+        let Self { queue, activity, timers, .. } = self;
         queue.take(proposed, |command| {
             if let Command::Expire(session) = *command {
                 activity.expire(session, index);
+            } else if let Command::Fire(1..) = *command {
+                timers.proposed(index);
             }
         });
     }
@@ -142,12 +141,10 @@ impl Requests {
         self.queue.push(command);
     }
 
-    /// Queues the command that makes all replicas skip a call, before all others: they may wait for
-    /// it.
-    pub(crate) fn enqueue_skip(&mut self, step: StepId) {
-        let skip = Command::Skip(step);
-        if !self.queue.iter().any(|command| *command == skip) {
-            self.queue.push_first(skip);
+    /// Queues a verdict on a step before all other commands: they may wait for it.
+    pub(crate) fn enqueue_verdict(&mut self, verdict: Command) {
+        if !self.queue.iter().any(|command| *command == verdict) {
+            self.queue.push_first(verdict);
         }
     }
 

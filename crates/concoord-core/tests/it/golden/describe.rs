@@ -36,6 +36,7 @@ impl Printed {
             "Migrated",
             "Prepared",
             "CallRan",
+            "Step",
             "Ask",
             "Digest",
             "RequestPreVote term",
@@ -60,6 +61,10 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         PeerMessage::Leave => "Leave".into(),
         PeerMessage::Removed(_) => "Removed".into(),
         PeerMessage::CallCrashed(step) => format!("CallCrashed {step}"),
+        PeerMessage::Step(report) => {
+            let end = if report.culprit.is_some() { "failed" } else { "run" };
+            format!("Step {} has {end}", report.attempt.step)
+        }
         PeerMessage::CallRan(step) => format!("CallRan {step}"),
         PeerMessage::ActiveSessions(sessions) => {
             let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();

@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 
 use concoord_core::object::{Context, Object, Reply, Restore, Step as ObjectStep};
+use concoord_core::peer::StepReport;
 use concoord_core::replica::{CodeAction, Event, SavedChanges, WorkerAction};
 use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::code::UpgradeId;
 use concoord_protocol::message::{HostedCall, StepProgress};
+use concoord_protocol::unit::{Attempt, Culprit};
 use concoord_protocol::value::{Arguments, Value};
 use concoord_store::{NamedChanges, Table, Tables};
 
@@ -37,7 +39,7 @@ impl Cluster {
         let worker = &mut self.node(node).worker;
         match &action {
             // The call to skip may be the one that crashes the worker, or wait in the queue.
-            WorkerAction::Skip(number) => {
+            WorkerAction::SkipUnit(number, _) => {
                 worker.crashing_call.take_if(|crashing| crashing == number);
                 for request in &mut worker.queue {
                     if let WorkerAction::Apply { calls, .. } = request {
@@ -48,6 +50,11 @@ impl Cluster {
             WorkerAction::Restore(_) | WorkerAction::Open(_) => {
                 worker.crashing_call = None;
                 worker.queue.retain(|request| matches!(request, WorkerAction::Read { .. }));
+            }
+            // The step is kept, but it crashes the next workers, too.
+            WorkerAction::Limit(limits) if worker.crashing_call.is_some() && limits.settled > 0 => {
+                self.print(format_args!("the worker of {node} crashes again"));
+                return self.step(node, Event::WorkerStuck);
             }
             _ => {}
         }
@@ -84,7 +91,9 @@ impl Cluster {
                         if !done.is_empty() {
                             self.step(node, Event::Done(done, None));
                         }
-                        return self.step(node, Event::CallCrashed(call.number));
+                        let attempt = Attempt { step: call.first_token, skips: 0 };
+                        let report = StepReport { attempt, culprit: Some(Culprit::default()) };
+                        return self.step(node, Event::VerdictNeeded(call.number, report));
                     }
                     if call.step.call().is_some() {
                         worker.changed = Some(index);
@@ -116,9 +125,10 @@ impl Cluster {
             WorkerAction::Open(tables) => self.open_counter(node, tables),
             WorkerAction::SaveChanges(number, _) => self.save_changes(node, number),
             // This worker keeps no records in memory.
-            WorkerAction::Stored(_) => return self.work(node),
+            WorkerAction::Stored(_) | WorkerAction::Limit(_) => return self.work(node),
+            WorkerAction::Skip(_) => unreachable!("no script crashes a worker of an old version"),
             WorkerAction::Code(action) => self.change_code(node, action),
-            WorkerAction::Skip(number) => {
+            WorkerAction::SkipUnit(number, _) => {
                 let skipped = Outcome::Refused(Refusal::ObjectCrashed);
                 Event::Done(vec![StepProgress::Ended(number, skipped)], None)
             }

@@ -90,7 +90,13 @@ impl World {
             (_, Ok(Value::Int(int))) => Some(int),
             // The call may have run or not.
             (_, Err(Error::SessionExpired)) => None,
-            (_, Err(Error::Refusal(Refusal::ObjectCrashed))) if self.hosted => None,
+            (kind, Err(Error::Refusal(Refusal::ObjectCrashed))) if self.hosted => {
+                self.record("call skipped");
+                if let Kind::Append(item) = kind {
+                    self.refused.push(item);
+                }
+                None
+            }
             // The client says that the call has not run. If it has, it now runs twice.
             (_, Err(Error::Unreachable { .. })) => return self.start_list_call(number, position),
             (_, other) => panic!("call {position} ended as {other:?}\n{}", self.dump()),

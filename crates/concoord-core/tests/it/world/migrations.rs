@@ -96,8 +96,9 @@ impl World {
             WorkerAction::Code(CodeAction::Load(..))
             | WorkerAction::Restore(_)
             | WorkerAction::Open(_) => self.cancel_requests(node, &action),
-            WorkerAction::Stored(_) => {}
-            WorkerAction::Skip(number) if !is_waiting(*number) => {}
+            WorkerAction::Stored(_) | WorkerAction::Limit(_) => {}
+            WorkerAction::Skip(number) | WorkerAction::SkipUnit(number, _)
+                if !is_waiting(*number) => {}
             _ => return worker.waiting.push_back(action),
         }
         self.nodes[node].worker.waiting.push_front(action);
@@ -127,8 +128,11 @@ impl World {
 
     /// Starts another journal, which takes over the unanswered reads.
     fn replace_worker(&mut self, node: usize, table: Table) {
-        let journal = &mut self.nodes[node].worker.journal;
-        for read in std::mem::take(journal).reads() {
+        let worker = &mut self.nodes[node].worker;
+        let journal = &mut worker.journal;
+        for read in
+            std::mem::replace(journal, super::unit_times::new_journal(&worker.record)).reads()
+        {
             journal.add(read);
         }
         self.start_process(node, table);

@@ -32,6 +32,7 @@ impl World {
             clock_ms: 0,
             waiting: Vec::new(),
             worker: Worker::default(),
+            crash_file: Default::default(),
             disk: Disk::default(),
             served: false,
             learner: false,
@@ -93,7 +94,10 @@ impl World {
             let list = Arc::clone(&slot.list);
             crate::list::embedded(move || List(Arc::clone(&list)))
         };
-        slot.worker = Worker::new(slot.disk.thread.store.clone());
+        if recovered.is_none() {
+            slot.crash_file = Default::default();
+        }
+        slot.worker = Worker::new(slot.disk.thread.store.clone(), slot.crash_file.open());
         let config = self.config(member, bootstrap, seed);
         let slot = &mut self.nodes[node];
         slot.replica = Some(match recovered {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use concoord_core::journal::SavedState;
 use concoord_core::object::{Context, Object, Reply, Step};
 use concoord_core::replica::SavedChanges;
-use concoord_protocol::call::{CallId, Outcome};
+use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::message::{
     Emitted, FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker,
 };
@@ -32,6 +32,8 @@ pub(super) struct WorkerProcess {
     pub(super) answers: Vec<WorkerAnswer>,
     /// What forked processes are writing while calls continue.
     forked: VecDeque<WorkerAnswer>,
+    /// The time that its next step takes, and how much of that has passed.
+    pub(super) running: Option<(u64, u64)>,
     pub(super) objects: HostedObjects,
     /// Iteration order of the sets in the state. It depends on the last loaded state and on all
     /// calls since.
@@ -273,7 +275,10 @@ impl World {
     /// whether or not their state was restored from a snapshot.
     fn check_order(&mut self, node: usize, index: u64) {
         let slot = &self.nodes[node];
-        let is_checked = self.has_sets && !self.sends_poison && !self.has_diverged;
+        let is_checked = self.has_sets
+            && !self.sends_poison
+            && self.unit_times.factor == 0
+            && !self.has_diverged;
         let replica = slot.replica.as_ref().filter(|_| is_checked);
         let Some(view) = replica.and_then(|replica| replica.status().view) else { return };
         let (order, calls) = (slot.worker.process.iteration_order, slot.list.lock().unwrap().len());
@@ -300,6 +305,7 @@ fn manage(objects: &mut HostedObjects, step: &HostedStep) -> Option<Outcome> {
     let mut result = Value::None;
     match step {
         HostedStep::Call(_) => return None,
+        HostedStep::Skipped => return Some(Outcome::Refused(Refusal::ObjectCrashed)),
         HostedStep::Query(call, query) => return Some(objects.answer(&call.object, query)),
         HostedStep::Create(call) => drop(objects.set_exists(name_of(&call.object), true)),
         HostedStep::Remove(object) => drop(objects.set_exists(name_of(object), false)),

@@ -1,10 +1,12 @@
 //! The worker of each node: the real journal, and a model of the server's supervisor around it.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::ops::ControlFlow;
+use std::rc::Rc;
 
 use bytes::BytesMut;
-use concoord_core::journal::{Journal, NextMessage};
+use concoord_core::journal::{CrashRecord, Journal, NextMessage};
 use concoord_core::replica::{Event, WorkerAction};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{ToWorker, read_message, take_frame};
@@ -12,6 +14,7 @@ use concoord_store::{Store, Table};
 
 use super::hosted_objects::HostedObjects;
 use super::migrations::Versions;
+use super::unit_times::new_journal;
 use super::worker_process::{WorkerAnswer, WorkerProcess};
 use super::{SimEvent, Time, World};
 
@@ -21,7 +24,7 @@ const SOCKET_REQUESTS: usize = 8;
 /// Hosts the list, if the replica does not do so itself.
 #[derive(Default)]
 pub(super) struct Worker {
-    /// Its timeouts are not used: it treats a process that hangs like one that has crashed.
+    pub(super) record: Rc<RefCell<CrashRecord>>,
     pub(super) journal: Journal,
     pub(super) process: WorkerProcess,
     pub(super) versions: Versions,
@@ -41,9 +44,9 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(store: Store) -> Self {
+    pub(super) fn new(store: Store, record: Rc<RefCell<CrashRecord>>) -> Self {
         let process = WorkerProcess::new(HostedObjects::new(store, Table::default()));
-        Self { process, ..Self::default() }
+        Self { journal: new_journal(&record), record, process, ..Self::default() }
     }
 
     /// Whether the process has run all requests of the journal.
@@ -123,10 +126,12 @@ impl World {
         let Worker { journal, process, .. } = &mut self.nodes[node].worker;
         let mut frame = BytesMut::new();
         while process.requests.len() < SOCKET_REQUESTS {
-            let request = match journal.send(Duration::from_micros(self.now), &mut frame) {
+            let request = match journal.send(&mut frame) {
                 NextMessage::Nothing => break,
+                // The stand-in of a skipped step is enough for this process.
                 NextMessage::Frame => {
-                    read_message(&take_frame(&mut frame, usize::MAX).unwrap().unwrap()).unwrap()
+                    let frames = std::iter::from_fn(|| take_frame(&mut frame, usize::MAX).unwrap());
+                    read_message(&frames.last().unwrap()).unwrap()
                 }
                 NextMessage::SaveState(request, _) => request,
                 NextMessage::RestoreState(block) => {
@@ -136,6 +141,9 @@ impl World {
             };
             process.requests.push_back(request);
         }
+        if let Some(event) = journal.report_barred() {
+            self.post(node, event);
+        }
         self.wake_worker(node);
     }
 
@@ -144,7 +152,8 @@ impl World {
         if worker.has_caught_up() {
             worker.crashes = 0;
         }
-        let has_work = worker.is_loading || !worker.process.is_idle();
+        let has_work =
+            worker.is_loading || !worker.process.is_idle() && !worker.journal.is_holding();
         if has_work && !worker.is_paused && !std::mem::replace(&mut worker.is_scheduled, true) {
             let slow = worker.crashes == 0 && self.random.chance(3);
             let time = 20 + self.random.below(if slow { 200_000 } else { 1_000 });
@@ -166,7 +175,13 @@ impl World {
         if std::mem::take(&mut worker.is_loading) && !worker.journal.is_restoring() {
             self.post(node, Event::Restored(Ok(())));
         }
-        if self.crashes_by_chance(node) || self.run_process(node).is_break() {
+        let spent = self.spend_time(node);
+        if let ControlFlow::Break(Some(time)) = spent {
+            self.nodes[node].worker.is_scheduled = true;
+            self.read_answers(node);
+            return self.schedule(self.now + time, SimEvent::Work(node, incarnation));
+        }
+        if spent.is_break() || self.crashes_by_chance(node) || self.run_process(node).is_break() {
             self.replace_process(node);
         }
         // A process collects its answers for a while.
@@ -194,11 +209,13 @@ impl World {
 
     pub(super) fn read_answers(&mut self, node: usize) {
         for answer in std::mem::take(&mut self.nodes[node].worker.process.answers) {
-            let journal = &mut self.nodes[node].worker.journal;
+            let Worker { journal, process, .. } = &mut self.nodes[node].worker;
+            if journal.is_holding() {
+                process.answers.push(answer);
+                continue;
+            }
             let event = match answer {
-                WorkerAnswer::Frame(answer) => {
-                    journal.receive(answer, Duration::from_micros(self.now)).unwrap()
-                }
+                WorkerAnswer::Frame(answer) => journal.receive(answer).unwrap(),
                 WorkerAnswer::Block(id, block) => journal.receive_state(id, Ok(block)),
                 WorkerAnswer::Changes(number, saved) => journal.receive_changes(number, saved),
             };

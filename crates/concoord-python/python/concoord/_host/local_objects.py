@@ -145,8 +145,10 @@ class LocalObjects:
         _findings.report(hosted.warnings())
         sentinels.find_in(with_own_imports(hosted.modules()))
         self._failures: collections.deque[BaseException] = collections.deque()
+        # No leader gives timers their turns, and `advance` raises their failures.
+        local_rules = dataclasses.replace(rules.LATEST, contains_failures=False)
         # A traceback refers to this object, and Python can't collect a cycle through the driver.
-        self._driver = LocalDriver(Host(hosted, weakref.proxy(self._failures)), rules.LATEST)
+        self._driver = LocalDriver(Host(hosted, weakref.proxy(self._failures)), local_rules)
         self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 

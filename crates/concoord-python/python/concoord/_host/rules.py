@@ -38,6 +38,8 @@ class Rules:
     """Small plain objects are also saved between checkpoints."""
     lists_types: bool = True
     """Each table lists the types in its records."""
+    contains_failures: bool = True
+    """Timers take turns with calls, failed ones stay, and a failed allocation ends the worker."""
 
 
 LATEST = Rules()
@@ -48,6 +50,7 @@ VERSION_2 = Rules(
     has_unique_timer_numbers=False,
     saves_early=False,
     lists_types=False,
+    contains_failures=False,
 )
 VERSION_1 = Rules(*(False for _ in dataclasses.fields(Rules)))
 

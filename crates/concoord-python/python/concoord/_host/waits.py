@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import bisect
 import copyreg
+import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from concoord._host import rules
 from concoord._host.runtime import determinism
-from concoord._host.runtime.copies import IMMUTABLE
+from concoord._host.runtime.copies import IMMUTABLE, pickle_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -111,7 +112,15 @@ class Timer(NamedTuple):
 UNCHANGING = IMMUTABLE | {Command}
 
 State = tuple[Any, ...]
-"""The parked calls, timers, owned locks, calls of `call_when_lost`, and the last number."""
+"""The parked calls, timers, owned locks, calls of `call_when_lost`, and the last number.
+
+The failed timers follow, if there are any.
+"""
+
+FAILED_MAX = 100
+"""An object keeps so many failed timers: the first ones."""
+
+ERROR_LENGTH_MAX = 300
 
 
 class ObjectWaits:
@@ -126,7 +135,9 @@ class ObjectWaits:
 
     def restore(self, state: State | None) -> None:
         """Replace the contents by those of a state, which stays as it is."""
-        parked, timers, owned, lost, last_number = state or ({}, [], {}, {}, 0)
+        parked, timers, owned, lost, last_number, *failed = state or ({}, [], {}, {}, 0)
+        self._failed: list[tuple[Timer, str]] = failed
+        """Each with its error. `due` is when it has failed, in milliseconds since 1970."""
         self.parked: dict[tuple[int, int], Parked] = parked.copy()
         self.pending: list[Timer] = timers.copy()
         """The timers of `call_later` and then those of `call_at`, each in order."""
@@ -143,7 +154,7 @@ class ObjectWaits:
         """Return what the record must contain."""
         if not self.last_number and not self.parked:
             return None
-        return self.parked, self.pending, self.owned, self._lost, self.last_number
+        return self.parked, self.pending, self.owned, self._lost, self.last_number, *self._failed
 
     def copy_state(self) -> tuple[State, bool]:
         """Return a shallow copy of the state, and whether that is enough for an undo."""
@@ -155,7 +166,7 @@ class ObjectWaits:
                 is_enough and not timer.kwargs and UNCHANGING.issuperset(map(type, timer.args))
             )
         copies = self.parked.copy(), self.pending.copy(), self.owned.copy(), self._lost.copy()
-        return (*copies, self.last_number), is_enough
+        return (*copies, self.last_number, *self._failed), is_enough
 
     def latest_number(self) -> int:
         """Return the highest number of a timer or lock so far."""
@@ -209,6 +220,7 @@ class ObjectWaits:
         self.pending = [each for each in self.pending if not is_stopped(each)]
         self._due = {timer.number: timer.due for timer in self.pending}
         self._lost = {number: call for number, call in self._lost.items() if not is_stopped(call)}
+        self._failed = [each for each in self._failed if not is_stopped(each[0])]
 
     def first_timers(self) -> list[Timer]:
         """Return the first timer of `call_later` and the first of `call_at`, if there are any."""
@@ -229,6 +241,33 @@ class ObjectWaits:
         """Return each call's method, its number of positional arguments, and the other names."""
         words = ([it.method, str(len(it.args)), *sorted(it.kwargs)] for it in self.timers)
         return [" ".join(each).encode(errors="backslashreplace").decode() for each in words]
+
+    # Failed timers.
+
+    def keep(self, due_and_number: tuple[int, int], call: Any, error: str | None) -> None:
+        """Take back a method with its arguments: as a pending timer, or as a failed one."""
+        timer = Timer(*due_and_number, self.key, *call)
+        self.last_number = max(self.last_number, timer.number)
+        if error is None:
+            self.add_timer(timer)
+        # Arguments that can't be pickled would make each checkpoint fail.
+        elif len(self._failed) < FAILED_MAX and pickle_of(timer) is not None:
+            self._failed.append((timer, error[:ERROR_LENGTH_MAX]))
+        else:
+            sys.stderr.write(f"ERROR: the failed timer {timer.method} can't be kept for a retry\n")
+
+    def failed_timers(self) -> list[tuple[int, str, int, str]]:
+        """Return the number, the method, the time and the error of each."""
+        return [(timer.number, timer.method, timer.due, error) for timer, error in self._failed]
+
+    def end_failed(self, numbers: tuple[Any, ...], retry_at: int | None) -> int:
+        """Delete those with these numbers, or make them due at a time. Return their count."""
+        ended = [timer for timer, _ in self._failed if timer.number in numbers]
+        self._failed = [each for each in self._failed if each[0].number not in numbers]
+        if retry_at is not None:
+            for timer in ended:
+                self.add_timer(timer._replace(due=retry_at))
+        return len(ended)
 
     # Parked calls.
 
@@ -285,14 +324,14 @@ class ObjectWaits:
             del owned.__dict__["_number"]
             del self.owned[number]
 
-    def sessions(self) -> tuple[list[tuple[int, int]], bool, bool]:
+    def sessions(self) -> tuple[list[tuple[int, int]], bool, bool, bool]:
         """Return each session that concerns the object: with a parked call's number, or with 0.
 
-        Also return whether there are owned locks, and whether there are calls of `call_when_lost`.
+        Also return whether there are owned locks, calls of `call_when_lost`, and failed timers.
         """
         owners = [(it, 0) for _, lock in self.owned.values() for it in lock._concoord_owners()]  # noqa: SLF001 - of `Owned`
         lost = [(call.due, 0) for call in self._lost.values()]
-        return [*self.parked, *owners, *lost], bool(self.owned), bool(lost)
+        return [*self.parked, *owners, *lost], bool(self.owned), bool(lost), bool(self._failed)
 
     def concerns(self, session: int) -> bool:
         """Return whether a session is one of these."""

@@ -6,6 +6,7 @@ Its standard input is a socket to the replica. `concoord._concoord.Worker` serve
 from __future__ import annotations
 
 import contextlib
+import faulthandler
 import gc
 import os
 import signal
@@ -70,6 +71,9 @@ def main() -> None:
     _restart_deterministic()
     # Ctrl-C also reaches the replica, which ends its worker once it has left the cluster.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    # A crash writes the Python stack to the log. So does this signal, which ends a hung worker.
+    faulthandler.enable(all_threads=False)
+    faulthandler.register(signal.SIGUSR1, all_threads=False, chain=True)
     # Output of methods appears in the replica's log at once.
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     worker = Worker()

@@ -1,17 +1,18 @@
 //! What a worker knows about all objects of a class.
 
 use bytes::Bytes;
+use concoord_protocol::unit::Block;
 use pyo3::prelude::*;
 
 use super::keys::HEADER;
 use super::records::Records;
-use crate::driver::classes::{Class, Classes};
+use crate::driver::classes::{Class, Classes, Key};
 use crate::driver::python::Host;
 
 /// So many strikes in a row drop a timer or a part of the sweep.
 pub(crate) const STRIKES_MAX: u8 = 3;
 
-/// Finds out whether a timer or the sweep crashes workers. No client waits for either.
+/// How version 2 finds out whether a timer or the sweep crashes workers.
 ///
 /// The cluster skips a step at which workers crash. But timers fire before the first step of an
 /// entry, so each such skip is a strike against the first timer that is due. A skipped `Wake` is also
@@ -60,19 +61,48 @@ pub(crate) struct Header {
     pub(crate) strikes: Strikes,
     /// The last number that a timer of the class has got, from version 3 on.
     pub(crate) last_timer: u64,
+    /// The blocked methods, each for one object or for all.
+    pub(crate) blocks: Vec<(String, Option<String>)>,
+    /// Whether an entry has left due timers of any class. It is beside the strikes.
+    pub(crate) has_overdue: bool,
 }
 
 /// The record is the pickle of this tuple, so the order is fixed.
-type Stored =
-    (u64, Vec<u64>, Option<u64>, u64, Vec<u64>, Option<(usize, Vec<u8>)>, u64, (u8, u8), u64);
+type Stored = (
+    u64,
+    Vec<u64>,
+    Option<u64>,
+    u64,
+    Vec<u64>,
+    Option<(usize, Vec<u8>)>,
+    u64,
+    (u8, u8),
+    Option<Added>,
+);
+
+/// The fields from version 3 on.
+type Added = (u64, Vec<(String, Option<String>)>, bool);
 
 impl Header {
     pub(crate) fn load(py: Python<'_>, host: &Host, record: Option<&[u8]>) -> PyResult<Self> {
         let Some(record) = record else { return Ok(Self::default()) };
-        let (count, ending, muted, ended, pending, walk, last_token, (timers, sweep), last_timer): Stored =
+        let (count, ending, muted, ended, pending, walk, last_token, (timers, sweep), added): Stored =
             host.load_header(py, record)?.extract()?;
         let strikes = Strikes { timers, sweep };
-        Ok(Self { count, ending, muted, ended, pending, walk, last_token, strikes, last_timer })
+        let (last_timer, blocks, has_overdue) = added.unwrap_or_default();
+        Ok(Self {
+            count,
+            ending,
+            muted,
+            ended,
+            pending,
+            walk,
+            last_token,
+            strikes,
+            last_timer,
+            blocks,
+            has_overdue,
+        })
     }
 
     /// Returns the record; `None` if a new header needs none.
@@ -80,10 +110,12 @@ impl Header {
         if self == Self::default() {
             return Ok(None);
         }
-        let Self { count, ending, muted, ended, pending, walk, last_token, last_timer, .. } = self;
+        let Self { count, ending, muted, ended, pending, walk, last_token, .. } = self;
+        let added = Some((self.last_timer, self.blocks, self.has_overdue));
+        let added = added.filter(|it| *it != Added::default());
         let strikes = (self.strikes.timers, self.strikes.sweep);
         let stored: Stored =
-            (count, ending, muted, ended, pending, walk, last_token, strikes, last_timer);
+            (count, ending, muted, ended, pending, walk, last_token, strikes, added);
         Ok(Some(Bytes::from_owner(host.dump_header(py, stored)?)))
     }
 }
@@ -92,7 +124,7 @@ impl Header {
 pub(crate) struct Headers {
     /// As they are, and as of the last checkpoint.
     all: Vec<(Header, Header)>,
-    with_strikes: usize,
+    first: usize,
 }
 
 impl Headers {
@@ -109,7 +141,7 @@ impl Headers {
             *header = Header::load(py, host, record.as_deref())?;
             saved.clone_from(header);
         }
-        Ok(Self { all, with_strikes: classes.by_name.first().map_or(0, |class| class.number) })
+        Ok(Self { all, first: classes.by_name.first().map_or(0, |class| class.number) })
     }
 
     pub(super) fn save(
@@ -132,8 +164,26 @@ impl Headers {
         &mut self.all.get_mut(class.number).expect("each class has a header").0
     }
 
+    /// Returns the header that has the fields of the whole worker.
+    pub(crate) fn first(&mut self) -> &mut Header {
+        &mut self.all.get_mut(self.first).expect("there is a header").0
+    }
+
     pub(crate) fn strikes(&mut self) -> &mut Strikes {
-        &mut self.all.get_mut(self.with_strikes).expect("there is a header").0.strikes
+        &mut self.first().strikes
+    }
+
+    pub(crate) fn set_blocks(&mut self, classes: &Classes, blocks: &[Block]) {
+        for class in &classes.as_loaded {
+            let own = blocks.iter().filter(|block| block.method.class == class.name);
+            self.of(class).blocks =
+                own.map(|it| (it.method.method.clone(), it.name.clone())).collect();
+        }
+    }
+
+    pub(crate) fn is_blocked(&mut self, key: &Key, method: &str) -> bool {
+        let mut blocks = self.of(&key.class).blocks.iter().filter(|block| block.0 == method);
+        blocks.any(|(_, name)| name.as_ref().is_none_or(|name| **name == *key.name))
     }
 
     pub(crate) fn last_timer(&self) -> u64 {

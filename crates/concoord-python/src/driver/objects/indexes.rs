@@ -10,7 +10,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use pyo3::prelude::*;
 
-use super::keys::{self, DUE, LOCKED, LOST_CALL, SESSION, WALL_CLOCK};
+use super::keys::{self, DUE, FAILED, LOCKED, LOST_CALL, SESSION, WALL_CLOCK};
 use super::records::Records;
 use crate::driver::classes::{Class, Key};
 use crate::driver::exclusive::Exclusive;
@@ -66,12 +66,14 @@ pub(crate) struct Indexes {
     stale_timers: Stale,
     stale_sessions: Stale,
     windows: Exclusive<HashMap<(usize, Clock), Window>>,
+    /// The number of objects with failed timers, once they were counted.
+    failed: Exclusive<Option<u64>>,
 }
 
 impl Indexes {
     pub(super) fn new(records: Arc<Exclusive<Records>>) -> Self {
-        let (stale_timers, stale_sessions, windows) = Default::default();
-        Self { records, stale_timers, stale_sessions, windows }
+        let (stale_timers, stale_sessions, windows, failed) = Default::default();
+        Self { records, stale_timers, stale_sessions, windows, failed }
     }
 
     /// Notes the keys that the store has for an object that was just loaded.
@@ -110,7 +112,7 @@ impl Indexes {
         Ok(())
     }
 
-    fn update_sessions(&self, py: Python<'_>, object: &Object) -> PyResult<()> {
+    pub(crate) fn update_sessions(&self, py: Python<'_>, object: &Object) -> PyResult<()> {
         let new = session_keys(py, object)?;
         self.replace(&object.key.class, &mut object.fields.lock().session_keys, new);
         Ok(())
@@ -119,6 +121,11 @@ impl Indexes {
     fn replace(&self, class: &Class, old: &mut BTreeSet<Vec<u8>>, new: BTreeSet<Vec<u8>>) {
         for key in old.symmetric_difference(&new) {
             let value = new.contains(key).then(Bytes::new);
+            if key.starts_with(FAILED)
+                && let Some(count) = &mut *self.failed.lock()
+            {
+                *count = count.saturating_add_signed(if value.is_some() { 1 } else { -1 });
+            }
             self.records.lock().set(class, key.clone().into(), 0, value);
         }
         *old = new;
@@ -150,6 +157,27 @@ impl Indexes {
         Ok(first.map(|([due], name)| (due, Key::new(class, name))))
     }
 
+    /// Returns how many objects have failed timers.
+    pub(crate) fn count_failed(&self, py: Python<'_>, classes: &[Arc<Class>]) -> PyResult<u64> {
+        // An object gets that key at once, but loses it like any other.
+        let had_any = |it: &&Arc<Object>| {
+            it.fields.lock().session_keys.contains(&keys::join(FAILED, &[], &it.key.name))
+        };
+        if *self.failed.lock() != Some(0) {
+            let stale: Vec<_> =
+                self.stale_sessions.lock().values().filter(had_any).cloned().collect();
+            stale.iter().try_for_each(|object| self.update_sessions(py, object))?;
+        }
+        let count = |class: &Arc<Class>| {
+            let page =
+                |start: &[u8]| self.records.lock().keys(&class.name, FAILED, start, WINDOW_KEYS);
+            let pages =
+                std::iter::successors(Some(page(b"")), |it| Some(page(&keys::after(it.last()?))));
+            pages.map(|keys| keys.len() as u64).sum::<u64>()
+        };
+        Ok(*self.failed.lock().get_or_insert_with(|| classes.iter().map(count).sum()))
+    }
+
     /// Returns the first keys with a prefix in an index of sessions, from `start` on.
     pub(crate) fn session_keys(
         &self,
@@ -172,9 +200,14 @@ fn timer_keys(py: Python<'_>, object: &Object) -> PyResult<BTreeSet<Vec<u8>>> {
 }
 
 fn session_keys(py: Python<'_>, object: &Object) -> PyResult<BTreeSet<Vec<u8>>> {
-    let (calls, has_owned, has_lost_calls) = object.ask(py, |waits| waits.sessions(py))?;
+    let (calls, has_owned, has_lost_calls, has_failed) =
+        object.ask(py, |waits| waits.sessions(py))?;
     let name = &object.key.name;
-    let kinds = [has_owned.then_some(LOCKED), has_lost_calls.then_some(LOST_CALL)];
+    let kinds = [
+        has_owned.then_some(LOCKED),
+        has_lost_calls.then_some(LOST_CALL),
+        has_failed.then_some(FAILED),
+    ];
     let flags = kinds.into_iter().flatten().map(|kind| keys::join(kind, &[], name));
     let calls = calls.iter().map(|call| keys::join(SESSION, &[call.0, call.1], name));
     Ok(calls.chain(flags).collect())

@@ -7,6 +7,7 @@
 //! | `s` session sequence name | index: this call is parked there, or (0) the session owns something |
 //! | `l` name | index: a session owns one of its locks |
 //! | `c` name | index: it has a pending call of `call_when_lost` |
+//! | `f` name | index: it has failed timers |
 //! | `h` | the header of the class |
 //! | `t` | the types in the records of its objects |
 //!
@@ -19,6 +20,7 @@ pub(crate) const DUE: &[u8] = b"d";
 pub(crate) const SESSION: &[u8] = b"s";
 pub(crate) const LOCKED: &[u8] = b"l";
 pub(crate) const LOST_CALL: &[u8] = b"c";
+pub(crate) const FAILED: &[u8] = b"f";
 pub(crate) const HEADER: &[u8] = b"h";
 pub(crate) const TYPES: &[u8] = b"t";
 

@@ -108,11 +108,6 @@ impl Records {
         self.overlay.set(&class.name, key, record);
     }
 
-    /// Keeps the replica from ending a worker that converts many objects. Any read does so.
-    pub(crate) fn report_progress(&mut self) {
-        self.keys("", b"", b"", 1);
-    }
-
     pub(super) fn stop_replica(&mut self, reason: String) -> ! {
         self.overlay.source().0.as_mut().expect("only a store has records to load").fail(reason);
         std::process::exit(1)

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use concoord_protocol::unit::UnitKind;
 use foldhash::HashSet;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
@@ -47,8 +48,8 @@ const STILL_LARGE_BYTES: usize = 896 << 10;
 /// Loading an object of this size takes about 0.1 s. The log names one with sets that exceeds it.
 const PAUSE_BYTES: usize = 2 << 20;
 
-/// The worker shows the replica that it is alive after so many objects.
-pub(crate) const PROGRESS_OBJECTS: usize = 10_000;
+/// After the saving of an object has hung, it is not tried again for so long.
+const HUNG_MS: u64 = 300_000;
 
 /// Why a checkpoint is incomplete.
 pub(crate) enum Unsaved {
@@ -65,6 +66,18 @@ pub(crate) struct Saver {
     /// The large objects of the checkpoint that has not ended.
     large: Vec<Arc<Object>>,
     warned: HashSet<Key>,
+    /// No checkpoint is complete meanwhile, so a new worker finds the same ones.
+    hung: Vec<Hung>,
+    /// The log time of the checkpoint.
+    clock_ms: u64,
+}
+
+/// An object whose saving has hung. Others of its class probably have the same hook, so no checkpoint
+/// pickles any of them until this one is removed, or is changed and has rested.
+struct Hung {
+    object: Arc<Object>,
+    version: u64,
+    until_ms: u64,
 }
 
 impl Saver {
@@ -125,23 +138,29 @@ impl Saver {
         py: Python<'_>,
         objects: &Objects,
         rules: Rules,
+        clock_ms: u64,
     ) -> PyResult<Result<bool, Unsaved>> {
+        self.clock_ms = clock_ms;
+        self.hung.retain(|Hung { object, version, until_ms }| {
+            object.exists() && (object.fields.lock().version == *version || clock_ms < *until_ms)
+        });
         let (start, mut failure, mut resident) = (Instant::now(), None, Vec::new());
         take_recent(objects);
         // A replica that starts from this checkpoint does not know what came before it.
         objects.changed.lock().is_scattered = false;
         objects.changed.lock().index = 0;
         let changed = std::mem::take(&mut objects.changed.lock().all);
-        for (count, (key, object)) in (1..).zip(changed) {
-            if count % PROGRESS_OBJECTS == 0 || objects.cache.lock().is_resident(&key) {
-                objects.records.lock().report_progress();
-            }
-            if let Err(unsaved) = self.save(py, objects, &object)? {
+        for (key, object) in changed {
+            objects.units.lock().begin_next(UnitKind::Saving, &key, "");
+            let saved = self.save(py, objects, &object)?;
+            objects.units.lock().end();
+            if let Err(unsaved) = saved {
                 failure.get_or_insert(unsaved);
                 objects.changed.lock().all.insert(key.clone(), object);
             }
             resident.extend(objects.cache.lock().is_resident(&key).then_some(key));
         }
+        self.hung.retain(|hung| objects.changed.lock().all.contains_key(&hung.object.key));
         let (mut headers, mut records) = (objects.headers.lock(), objects.records.lock());
         headers.save(py, &objects.host, &objects.classes, &mut records)?;
         for (class, types) in objects.classes.as_loaded.iter().zip(&mut self.types) {
@@ -188,10 +207,21 @@ impl Saver {
         object: &Arc<Object>,
     ) -> PyResult<Result<(), Unsaved>> {
         let key = &object.key;
+        if objects.units.lock().verdict().is_some() {
+            let (version, until_ms) = (object.fields.lock().version, self.clock_ms + HUNG_MS);
+            self.hung.push(Hung { object: Arc::clone(object), version, until_ms });
+        }
         if object.fields.lock().is_large {
             self.large.push(Arc::clone(object));
         } else if self.save_plain(py, objects, object, WEIGHT_MAX)?.is_some() {
             return Ok(Ok(()));
+        } else if let Some(hung) =
+            self.hung.iter().find(|it| it.object.key.class.number == key.class.number)
+        {
+            let object = hung.object.key.described(py);
+            return Ok(Err(Unsaved::Failed(format!(
+                "pickling {object} hangs: change or remove it"
+            ))));
         } else {
             let contents = object.contents(py).expect("an absent object counts as plain");
             match fatal_if_out_of_memory(

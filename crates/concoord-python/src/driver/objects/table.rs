@@ -14,15 +14,23 @@ use super::instance_cache::InstanceCache;
 use super::keys;
 use super::records::Records;
 use crate::driver::classes::{Class, Classes, Key};
-use crate::driver::errors::describe;
+use crate::driver::errors::{describe, exit_if_out_of_memory};
 use crate::driver::exclusive::Exclusive;
 use crate::driver::frames::{Frame, Frames, Mode};
 use crate::driver::object::Object;
 use crate::driver::parts::Layouts;
 use crate::driver::python::{Contents, Host};
+use crate::driver::units::Units;
 
 /// Follows the pickle of a large object. A pickle itself ends with a dot.
 pub(super) const LARGE: &[u8] = b"L";
+
+/// Lower numbers are those of the timers of old cluster versions and of migrations. All stay below
+/// 2^53, so that JavaScript can pass them on.
+pub(crate) const FIRST_TIMER_NUMBER: u64 = 1 << 48;
+
+/// The numbers grow at least so fast. So none is used twice, even if an upgrade removes a header.
+const TIMER_NUMBERS_PER_ENTRY: u64 = 1024;
 
 #[derive(Default)]
 pub(super) struct Changed {
@@ -45,6 +53,7 @@ pub(crate) struct Objects {
     pub(crate) classes: Classes,
     pub(crate) layouts: Layouts,
     pub(crate) records: Arc<Exclusive<Records>>,
+    pub(crate) units: Arc<Exclusive<Units>>,
     pub(crate) headers: Exclusive<Headers>,
     pub(crate) indexes: Indexes,
     pub(super) changed: Exclusive<Changed>,
@@ -59,6 +68,7 @@ impl Objects {
         py: Python<'_>,
         host: Host,
         records: Arc<Exclusive<Records>>,
+        units: Arc<Exclusive<Units>>,
         frames: Arc<Frames>,
     ) -> PyResult<Self> {
         records.lock().reset();
@@ -72,6 +82,7 @@ impl Objects {
             classes,
             layouts,
             records,
+            units,
             headers,
             indexes,
             changed,
@@ -89,6 +100,24 @@ impl Objects {
     pub(crate) fn begin_entry(&self, index: u64) {
         let mut changed = self.changed.lock();
         (changed.index, changed.entry) = (index, changed.entry + 1);
+    }
+
+    /// Returns a number that no timer has had. `last` is the highest one of the object.
+    pub(crate) fn timer_number(&self, class: &Class, last: u64) -> u64 {
+        let least = FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY;
+        let mut headers = self.headers.lock();
+        let number = least.max(last).max(headers.last_timer()) + 1;
+        headers.of(class).last_timer = number;
+        number
+    }
+
+    /// Returns whether the log skips the present unit. If so, the blocks of that verdict apply.
+    pub(crate) fn follow_verdict(&self) -> bool {
+        let units = self.units.lock();
+        units
+            .verdict()
+            .map(|it| self.headers.lock().set_blocks(&self.classes, &it.blocks))
+            .is_some()
     }
 
     fn in_memory(&self, key: &Key) -> Option<Arc<Object>> {
@@ -240,6 +269,7 @@ impl Objects {
             Indexes::note_stored(py, &object)
         });
         if let Err(error) = loaded {
+            exit_if_out_of_memory(py, &error);
             // Other replicas may have the object in memory, so this must not end the call.
             let reason = format!("{} can't be loaded: {}", key.described(py), describe(py, &error));
             self.records.lock().stop_replica(reason);

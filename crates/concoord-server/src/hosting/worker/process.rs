@@ -19,7 +19,7 @@ use concoord_protocol::message::{
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 use concoord_store::Tables;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -236,9 +236,19 @@ impl Process {
         }
     }
 
+    /// Makes a worker that hangs write its Python stack to the log, and end.
+    pub(super) async fn end_with_stack(&mut self) {
+        if self.pid().is_some_and(|pid| kill_process(pid, Signal::USR1).is_ok()) {
+            self.end_with_output().await;
+        }
+    }
+
+    fn pid(&self) -> Option<Pid> {
+        Pid::from_raw(i32::try_from(self.child.id()?).ok()?)
+    }
+
     fn kill_group(&self) {
-        let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-        if let Some(pid) = pid
+        if let Some(pid) = self.pid()
             && let Err(error) = kill_process_group(pid, Signal::KILL)
         {
             tracing::debug!("the process group of the worker can't be killed: {error}");

@@ -16,13 +16,14 @@ use concoord_protocol::message::{
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::process::{Process, describe, next};
 use super::state_pipes::{self, StatePipes, decode_changes};
 use crate::fail_point::{before_worker_event, maybe_abort};
+use crate::hosting::monitor::Monitor;
 use crate::hosting::record_service::WorkerTables;
 use crate::net::connection::Reader;
 use crate::node::config::WorkerSpec;
@@ -39,6 +40,11 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause. A worker that ran for longer resets the pause.
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 
+/// How often the mark of the worker is read. A much longer interval is a pause of the whole host, which
+/// is not the fault of a unit.
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(25);
+const OBSERVE_INTERVAL_MAX: Duration = Duration::from_millis(250);
+
 /// What outlives the processes of a worker.
 pub(super) struct Host {
     spec: WorkerSpec,
@@ -49,8 +55,9 @@ pub(super) struct Host {
     /// Notified when the journal has changed.
     pub(super) changed: Notify,
     inbox: Inbox,
-    /// The origin of the journal's time.
-    started: Instant,
+    /// The same as `changed`, for answers that the journal holds back.
+    pub(super) released: Notify,
+    pub(super) monitor: SetOnce<Rc<Monitor>>,
     /// Delivers the result of the last export.
     export_tx: Cell<Option<oneshot::Sender<Exported>>>,
 }
@@ -71,16 +78,23 @@ pub(super) async fn start_and_supervise(host: Rc<Host>) {
 
 /// Keeps a worker running until this task is dropped.
 pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
-    let mut pause = RESTART_PAUSE;
+    let (mut pause, monitor) = (RESTART_PAUSE, host.monitor.wait().await);
     loop {
         let started = Instant::now();
-        let reason = host.serve(&mut process).await;
+        let reason = host.serve(&mut process, monitor).await;
         process.kill().await;
+        host.observe(monitor, Duration::ZERO);
+        monitor.clear_mark();
+        let is_invalid = host.journal.borrow().is_invalid();
+        let unit = monitor.statistics.borrow_mut().interrupt().filter(|_| !is_invalid);
+        let during = unit.as_ref().map(|unit| format!("during {unit}, ")).unwrap_or_default();
+        let classes = host.code.classes().join(" and ");
+        tracing::warn!("the worker of {classes} is replaced: {during}{reason}");
         let event = host.journal.borrow_mut().worker_ended();
-        tracing::warn!("the worker of {} is replaced: {reason}", host.code.classes().join(" and "));
         host.deliver(event);
         host.deliver_export();
-        if started.elapsed() > RESTART_PAUSE_MAX {
+        // A unit ends only a few workers.
+        if unit.is_some() || is_invalid || started.elapsed() > RESTART_PAUSE_MAX {
             pause = RESTART_PAUSE;
         }
         process = host.replace(&mut pause).await;
@@ -104,7 +118,8 @@ impl Host {
             journal,
             changed: Notify::new(),
             inbox,
-            started: Instant::now(),
+            released: Notify::new(),
+            monitor: SetOnce::new(),
             export_tx: Cell::new(None),
         })
     }
@@ -136,34 +151,55 @@ impl Host {
     }
 
     /// Serves a worker until it must be replaced. Returns the reason.
-    async fn serve(self: &Rc<Self>, process: &mut Process) -> String {
-        let Process { child, reader, writer, states, tail, .. } = process;
-        let ended = tokio::select! {
-            ended = self.write(writer, states) => ended,
-            error = self.read(reader, states) => error,
-            reason = self.check_timeouts(states) => return reason,
+    async fn serve(self: &Rc<Self>, process: &mut Process, monitor: &Monitor) -> String {
+        let Process { child, reader, writer, states, .. } = process;
+        let reason = tokio::select! {
+            ended = self.write(writer, states, monitor) => ended,
+            error = self.read(reader, states, monitor) => error,
+            reason = self.check(states, monitor) => reason,
             ended = child.wait() => describe(ended),
         };
-        tail.append_to(ended)
+        if self.journal.borrow().has_timed_out() {
+            process.end_with_stack().await;
+        }
+        process.tail.append_to(reason)
+    }
+
+    /// Tells the journal what the worker is running. Returns whether that has exceeded its limit.
+    fn observe(&self, monitor: &Monitor, passed: Duration) -> bool {
+        let mut journal = self.journal.borrow_mut();
+        let has_timed_out = journal.observe(monitor.mark(), passed);
+        let running = journal.running().map(|(mark, age)| (mark.clone(), age));
+        monitor.statistics.borrow_mut().running = running;
+        has_timed_out
     }
 
     /// Sends requests. Returns when the worker can't be written to or must be replaced.
-    async fn write(&self, writer: &mut OwnedWriteHalf, states: &RefCell<StatePipes>) -> String {
+    async fn write(
+        &self,
+        writer: &mut OwnedWriteHalf,
+        states: &RefCell<StatePipes>,
+        monitor: &Monitor,
+    ) -> String {
         let mut out = BytesMut::new();
+        let (slow_step, slow_unit) = (self.journal.borrow().slow_step(), self.spec.slow_call);
+        write_frame(&ToWorker::Observe { slow_step, slow_unit }, &mut out);
+        monitor.clear_mark();
+        let sent = async { state_pipes::send(writer, &mut out, monitor.descriptor()?).await };
+        if let Err(error) = sent.await {
+            return format!("it can't be written to: {error}");
+        }
         loop {
-            if self.journal.borrow().is_invalid() {
-                return "it has run a call that must be skipped".into();
-            }
             if self.journal.borrow().has_failed() {
                 return "it could not restore the state".into();
             }
-            let next = self.journal.borrow_mut().send(self.started.elapsed(), &mut out);
+            let next = self.journal.borrow_mut().send(&mut out);
             // Collect frames, so that one system call writes many of them.
             if next == NextMessage::Frame && out.len() < WRITE_BYTES {
                 continue;
             }
             if next == NextMessage::Nothing && out.is_empty() {
-                let report = self.journal.borrow_mut().report_suspect();
+                let report = self.journal.borrow_mut().report_barred();
                 match report {
                     Some(event) => self.deliver(Some(event)),
                     None => self.changed.notified().await,
@@ -181,8 +217,12 @@ impl Host {
         self: &Rc<Self>,
         reader: &mut Reader<OwnedReadHalf>,
         states: &RefCell<StatePipes>,
+        monitor: &Monitor,
     ) -> String {
         loop {
+            while self.journal.borrow().is_holding() {
+                self.released.notified().await;
+            }
             let answer = match next(reader).await {
                 // The state itself comes through a pipe, and may still be on its way.
                 Ok(FromWorker::Snapshot(id, written)) => {
@@ -202,7 +242,10 @@ impl Host {
                 Ok(answer) => answer,
                 Err(error) => return error.to_string(),
             };
-            let received = self.journal.borrow_mut().receive(answer, self.started.elapsed());
+            if let FromWorker::Report(report) = &answer {
+                monitor.statistics.borrow_mut().add(report);
+            }
+            let received = self.journal.borrow_mut().receive(answer);
             match received {
                 Ok(event) => self.deliver(event),
                 Err(error) => return error.to_string(),
@@ -269,35 +312,27 @@ impl Host {
         }
     }
 
-    /// Returns when the worker has exceeded a timeout, with the reason for its replacement.
-    async fn check_timeouts(&self, states: &RefCell<StatePipes>) -> String {
+    /// Returns when a worker that is alive must be replaced, with the reason.
+    async fn check(&self, states: &RefCell<StatePipes>, monitor: &Monitor) -> String {
+        let load_timeout = self.spec.load_timeout;
         loop {
-            match self.time_left(states) {
-                Ok(left) => sleep(left).await,
-                Err(reason) => return reason,
+            let (start, disk_time) = (Instant::now(), self.tables.disk_time());
+            sleep(OBSERVE_INTERVAL).await;
+            let excused = self.tables.disk_time().saturating_sub(disk_time);
+            let passed = start.elapsed().saturating_sub(excused).min(OBSERVE_INTERVAL_MAX);
+            if self.observe(monitor, passed) {
+                return "it did not answer a request in time".into();
+            }
+            let journal = self.journal.borrow();
+            if journal.is_invalid() {
+                return "it has run a call that must be skipped".into();
+            }
+            if states.borrow_mut().stalled(Instant::now(), |id| journal.is_saving(id))
+                > load_timeout
+            {
+                return format!("saving its state made no progress for {load_timeout:?}");
             }
         }
-    }
-
-    /// Returns when to check again, or why the worker must be replaced.
-    fn time_left(&self, states: &RefCell<StatePipes>) -> Result<Duration, String> {
-        let WorkerSpec { apply_timeout, load_timeout, .. } = self.spec;
-        // No request that begins until the next check can exceed its timeout before.
-        let shortest = apply_timeout.min(load_timeout);
-        let now = Instant::now();
-        if let Some(read) = self.tables.last_read(now) {
-            self.journal.borrow_mut().restart_timeout(read - self.started);
-        }
-        let journal = self.journal.borrow();
-        let left = journal.time_left(now - self.started).unwrap_or(shortest);
-        if left.is_zero() {
-            return Err("it did not answer a request in time".into());
-        }
-        let stalled = states.borrow_mut().stalled(now, |id| journal.is_saving(id));
-        if stalled > load_timeout {
-            return Err(format!("saving its state made no progress for {load_timeout:?}"));
-        }
-        Ok(left.min(shortest))
     }
 
     /// Starts a new worker. Tries again until one has loaded the code.

@@ -4,14 +4,13 @@ use std::io;
 use std::rc::Rc;
 
 use concoord_core::format::durable::Recovered;
-use concoord_core::journal::CrashRecord;
 use concoord_core::replica::Replica;
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::Store;
 
 use crate::history::History;
-use crate::hosting::crash_file;
+use crate::hosting::monitor::Monitor;
 use crate::node::config::ReplicaConfig;
 use crate::node::inbox::Inbox;
 use crate::node::run_error::RunError;
@@ -90,11 +89,14 @@ impl Disk {
         }
     }
 
-    /// Opens the record of calls that kill the replica. Without a data folder, it records nothing.
-    pub(super) fn crash_record(&self, replica: &Replica) -> CrashRecord {
-        let Some(storage) = &self.0 else { return CrashRecord::default() };
-        let boot = concoord_os::own_identity().map(|process| process.boot).unwrap_or_default();
-        crash_file::open(&storage.crash_record(), storage.replica(), boot, replica.last_index())
+    pub(super) fn monitor(&self) -> io::Result<Monitor> {
+        let Some(storage) = &self.0 else { return Monitor::in_memory() };
+        let path = storage.crash_record();
+        Monitor::open(&path, storage.replica()).or_else(|error| {
+            let path = path.display();
+            tracing::warn!("calls that kill this replica can't be found: {path}: {error}");
+            Monitor::in_memory()
+        })
     }
 
     pub(super) fn storage(&self) -> &Storage {

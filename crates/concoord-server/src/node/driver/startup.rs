@@ -77,7 +77,7 @@ impl Driver {
             disk.describe(&replica);
         }
 
-        let crash_record = Rc::new(RefCell::new(disk.crash_record(&replica)));
+        let monitor = Rc::new(disk.monitor()?);
         let spec = config.object.worker.clone();
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
@@ -100,12 +100,12 @@ impl Driver {
                 store.shared.clone(),
                 inbox.clone(),
                 worker,
-                Rc::clone(&crash_record),
+                Rc::clone(&monitor),
             ),
             worker_batch: WorkerBatch::default(),
             store,
             history,
-            crash_record,
+            monitor,
             local_code,
             inbox,
             dns: Rc::clone(&endpoint.dns),

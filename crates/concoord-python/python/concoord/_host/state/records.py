@@ -89,10 +89,10 @@ class RecordFormat:
 
 
 def dump_header(fields: tuple[Any, ...]) -> bytes:
-    """Return the record of a header. Release 2.1 lacks the last field, which is then 0."""
+    """Return the record of a header. Release 2.1 lacks the last field, which is then `None`."""
     return pickle.dumps(fields if fields[-1] else fields[:-1])
 
 
 def load_header(pickled: bytes) -> tuple[Any, ...]:
     """Return the fields of a header."""
-    return (*pickle.loads(pickled), 0)[:HEADER_FIELDS]  # noqa: S301 - from a replica
+    return (*pickle.loads(pickled), None)[:HEADER_FIELDS]  # noqa: S301 - from a replica

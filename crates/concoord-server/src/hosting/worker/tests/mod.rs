@@ -38,7 +38,12 @@ fn spec(class: &str) -> WorkerSpec {
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),
+        slow_call: TIMEOUT,
     }
+}
+
+fn monitor() -> Rc<Monitor> {
+    Monitor::in_memory().expect("it can be created").into()
 }
 
 struct Hosted {
@@ -56,6 +61,7 @@ impl Hosted {
     async fn load_as(spec: WorkerSpec) -> Self {
         let inbox = Inbox::default();
         let worker = Worker::from_local_files(spec, "", inbox.clone()).await.expect("it loads");
+        worker.set_monitor(&monitor());
         Self { worker, inbox, events: Vec::new(), number: 0 }
     }
 
@@ -80,7 +86,8 @@ impl Hosted {
     }
 
     fn read(&mut self, method: &str) {
-        let calls = self.calls(&[method]);
+        self.number += 1;
+        let calls = vec![fake_worker::read(self.number, method)];
         self.worker.request(WorkerAction::Read { time_ms: 0, version: Version::V2, calls });
     }
 
@@ -96,12 +103,17 @@ impl Hosted {
     async fn done(&mut self, count: usize) -> Vec<(u64, Result<i64, Refusal>)> {
         let mut all = Vec::new();
         while all.len() < count {
-            let Event::Done(done, _) = self.event().await else { panic!("calls are done") };
+            let event = self.event().await;
+            let Event::Done(done, _) = event else {
+                assert!(matches!(event, Event::ReadFailed(_)), "{event:?}");
+                continue;
+            };
             let ended = done.into_iter().map(|done| match done {
                 StepProgress::Ended(number, outcome) => (number, outcome),
                 StepProgress::Parked(_)
                 | StepProgress::Woken(..)
                 | StepProgress::Noted(..)
+                | StepProgress::SkippedUnit(_)
                 | StepProgress::Emitted(..) => {
                     panic!("nothing waits here")
                 }
@@ -379,7 +391,7 @@ fn upgrade_that_replaces_a_starting_worker_ends_its_restore() {
         let never_loads =
             WorkerSpec { commands: vec![vec!["sleep".into(), "60".into()]], ..spec("") };
         let (store, inbox) = (SharedStore::detached(), hosted.inbox.clone());
-        let mut switch = WorkerSwitch::new(never_loads, store, inbox, None, Rc::default());
+        let mut switch = WorkerSwitch::new(never_loads, store, inbox, None, monitor());
         let (code, changes) = Default::default();
         let removal = Migration {
             id: UpgradeId(1),

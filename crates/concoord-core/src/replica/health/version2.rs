@@ -1,4 +1,4 @@
-//! Calls that crash the worker.
+//! How replicas skip a step of cluster version 1 or 2. Later versions have `verdicts`.
 //!
 //! A call may crash the process that hosts its object, on every replica and again after each
 //! restart. The replicas agree to skip it:
@@ -11,13 +11,6 @@
 //! 3. If a majority of the replicas with objects has reported the call, and the rest is silent or
 //!    behind the leader's log, the leader proposes
 //!    [`Command::Skip`](crate::format::entry::Command::Skip). No replica runs the call any more.
-//!
-//! # Examples
-//!
-//! `tests/golden` shows these cases message by message:
-//!
-//! - `worker_crash.txt`: a call crashes all workers
-//! - `worker_crash_elsewhere.txt`: a call crashes only one worker
 
 use std::collections::BTreeMap;
 use std::time::Duration;

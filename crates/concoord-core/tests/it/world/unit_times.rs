@@ -1,0 +1,122 @@
+//! How long the units of each worker take, and the crash record that a durable node keeps.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::time::Duration;
+
+use concoord_core::journal::{CrashRecord, Evidence, EvidenceWriter, Journal};
+use concoord_protocol::message::{FromWorker, HostedCall, ToWorker};
+use concoord_protocol::value::{Arguments, Value};
+use concoord_test::fake_worker;
+
+use super::worker_process::WorkerAnswer;
+use super::{Time, World};
+
+pub(crate) const APPLY_TIMEOUT: Time = 2_000_000;
+
+/// How often the supervisor reads the mark.
+const OBSERVE_INTERVAL: Time = 25_000;
+
+#[derive(Default)]
+pub(crate) struct UnitTimes {
+    /// The share of the appends that take time.
+    pub(crate) percent: u64,
+    /// The range of their usual times.
+    pub(crate) usual: std::ops::Range<Time>,
+    /// Each run takes from the usual time of its item up to so many times as long.
+    pub(crate) factor: u64,
+    /// Whether marks name their method, so that it gets penalties.
+    pub(crate) names_method: bool,
+    of_items: BTreeMap<i64, Time>,
+}
+
+/// The evidence and the last revealed step.
+#[derive(Clone, Default)]
+pub(super) struct CrashFile(Rc<RefCell<(Evidence, u64)>>);
+
+impl EvidenceWriter for CrashFile {
+    fn write(&self, evidence: &Evidence, _sync: bool) {
+        self.0.borrow_mut().0 = evidence.clone();
+    }
+
+    fn write_progress(&self, _step: u64) -> bool {
+        true
+    }
+}
+
+impl CrashFile {
+    pub(super) fn open(&self) -> Rc<RefCell<CrashRecord>> {
+        let (evidence, revealed) = self.0.borrow().clone();
+        Rc::new(CrashRecord::open(Box::new(self.clone()), evidence, revealed, None).into())
+    }
+}
+
+pub(super) fn new_journal(record: &Rc<RefCell<CrashRecord>>) -> Journal {
+    let mut journal = Journal::new(Duration::from_micros(APPLY_TIMEOUT), Duration::MAX);
+    journal.set_crash_record(Rc::clone(record));
+    journal
+}
+
+impl World {
+    /// The node forgets which steps it has revealed.
+    pub(crate) fn lose_crash_record(&mut self, node: usize) {
+        self.nodes[node].crash_file = CrashFile::default();
+    }
+
+    /// The replica is about to perform the actions of a turn.
+    pub(super) fn record_progress(&self, node: usize) {
+        let node = &self.nodes[node];
+        let step = node.replica.as_ref().unwrap().last_run_step();
+        node.worker.record.borrow_mut().record_progress(step, Duration::ZERO);
+        let revealed = &mut node.crash_file.0.borrow_mut().1;
+        *revealed = step.max(*revealed);
+    }
+
+    /// Marks the next step, and lets some of its time pass. Breaks with that time, or with `None` at its
+    /// time limit. Continues if the step can end now.
+    pub(super) fn spend_time(&mut self, node: usize) -> ControlFlow<Option<Time>> {
+        let worker = &mut self.nodes[node].worker;
+        let Some(ToWorker::Apply { calls, .. }) = worker.process.requests.front() else {
+            worker.journal.observe(None, Duration::ZERO);
+            return ControlFlow::Continue(());
+        };
+        let (call, running) = (calls[0].clone(), worker.process.running.take());
+        let (total, taken) = running.unwrap_or_else(|| (self.draw_time(&call), 0));
+        let mut mark = fake_worker::mark(&call);
+        if !self.unit_times.names_method {
+            mark.unit.method.clear();
+        }
+        let (worker, time) = (&mut self.nodes[node].worker, OBSERVE_INTERVAL.min(total - taken));
+        if worker.journal.observe(Some(mark), Duration::from_micros(time)) {
+            self.record("unit timed out");
+            return ControlFlow::Break(None);
+        }
+        if time > 0 {
+            worker.process.running = Some((total, taken + time));
+            return ControlFlow::Break(Some(time));
+        }
+        if Duration::from_micros(total) > worker.journal.slow_step() {
+            worker.process.answers.push(WorkerAnswer::Frame(FromWorker::Slow(call.number)));
+            self.record("slow unit ended");
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn draw_time(&mut self, call: &HostedCall) -> Time {
+        let Self { unit_times: UnitTimes { percent, usual, factor, of_items, .. }, random, .. } =
+            self;
+        let Some(call) = call.step.call().filter(|_| *percent > 0) else { return 0 };
+        let [Value::Int(item), ..] = Arguments::decode(&call.arguments).unwrap().positional[..]
+        else {
+            return 0;
+        };
+        let usual = *of_items.entry(item).or_insert_with(|| {
+            u64::from(random.chance(*percent))
+                * (usual.start + random.below(usual.end - usual.start))
+        });
+        // Mostly the extremes, which tell replicas apart.
+        usual * [1, *factor, *factor, 1 + random.below(*factor)][random.below(4) as usize]
+    }
+}

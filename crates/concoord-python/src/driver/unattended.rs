@@ -1,0 +1,97 @@
+//! Runs the units for which no client waits: timers, and the hooks for sessions.
+//!
+//! From version 3 on, none is lost. One that raises or is skipped stays with its object as a *failed
+//! timer*, and one whose method is blocked becomes a later timer.
+
+use std::sync::Arc;
+
+use concoord_protocol::unit::UnitKind;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyString, PyTuple};
+
+use super::classes::Key;
+use super::errors::{ObjectCrashedError, describe, exit_if_out_of_memory};
+use super::frames::Frame;
+use super::methods::{report_failure, unblocked};
+use super::object::Object;
+use super::python::Timer;
+use super::runner::Runner;
+
+/// A timer of a blocked method is tried again after this time.
+const POSTPONED_MS: u64 = 30_000;
+
+/// Makes the call of a timer, or with a session that of `call_when_lost`.
+pub(super) fn fire(
+    runner: &Runner,
+    key: &Key,
+    timer: Timer<'_>,
+    session: Option<u64>,
+) -> PyResult<()> {
+    runner.host().begin_unit(timer.method.py(), ("timer", key.names(), timer.number))?;
+    run(runner, key, timer, session)
+}
+
+pub(super) fn call_hook(
+    runner: &Runner,
+    key: &Key,
+    hook: &str,
+    args: Bound<'_, PyTuple>,
+    session: Option<u64>,
+) -> PyResult<()> {
+    let (method, kwargs) = (PyString::new(args.py(), hook), PyDict::new(args.py()));
+    run(runner, key, Timer { due: 0, number: 0, method, args, kwargs }, session)
+}
+
+fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -> PyResult<()> {
+    let (py, name) = (timer.method.py(), timer.method.clone());
+    let (object, method) = (runner.change(py, key)?, name.to_str().unwrap_or_default());
+    let Some(instance) = object.instance(py) else { return Ok(()) };
+    if runner.objects.headers.lock().is_blocked(key, method) {
+        timer.due = runner.context.lock().clock_ms + POSTPONED_MS;
+        return keep(runner, &object, timer, None);
+    }
+    let kind = if session.is_some() { UnitKind::Hook } else { UnitKind::Timer };
+    runner.objects.units.lock().begin_next(kind, key, method);
+    runner.notes.begin_unit(
+        key,
+        method,
+        &(timer.args.clone(), Some(timer.kwargs.clone())),
+        session,
+    );
+    let result = if runner.objects.follow_verdict() {
+        Err(ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit"))
+    } else {
+        runner.frames.run(Frame::changing(&object), |_| {
+            unblocked(py, runner, instance.call_method(&name, &timer.args, Some(&timer.kwargs)))
+        })
+    };
+    runner.notes.end(py, &result);
+    runner.outbox.lock().end_unit(result.is_ok());
+    if let Err(error) = result {
+        if runner.rules().contains_failures {
+            exit_if_out_of_memory(py, &error);
+            timer.due = runner.context.lock().time_ms;
+            keep(runner, &object, timer, Some(describe(py, &error)))?;
+        }
+        report_failure(runner, key, &name, &error)?;
+    }
+    runner.finish_removals(py)?;
+    runner.objects.units.lock().end();
+    Ok(())
+}
+
+/// Gives a call back to its object: as a failed timer if it has an error, or else as a pending one.
+fn keep(
+    runner: &Runner,
+    object: &Arc<Object>,
+    Timer { due, mut number, method, args, kwargs }: Timer<'_>,
+    error: Option<String>,
+) -> PyResult<()> {
+    let (py, waits) = (args.py(), runner.waits(args.py(), object)?);
+    if number == 0 {
+        number = runner.objects.timer_number(&object.key.class, waits.latest_number(py)?);
+    }
+    runner.objects.indexes.invalidate(object);
+    waits.keep(py, (due, number), (method, args, kwargs), error)?;
+    runner.objects.indexes.update_sessions(py, object)
+}

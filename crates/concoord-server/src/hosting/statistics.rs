@@ -1,0 +1,71 @@
+//! Adds up the reports of all workers of a replica, and logs their slow units.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use concoord_protocol::activity::{RunTime, WorkerReport};
+use concoord_protocol::unit::{Mark, MethodName, Unit, UnitKind};
+
+/// Further methods are not listed. A class may make up the names of its timers' methods.
+const METHODS_MAX: usize = 1000;
+
+/// The log names so many slow units of one method in each interval.
+const LINES_MAX: u32 = 3;
+const LINES_INTERVAL: Duration = Duration::from_mins(1);
+
+#[derive(Default)]
+pub(crate) struct Statistics {
+    pub(crate) methods: BTreeMap<MethodName, RunTime>,
+    pub(crate) busy: Duration,
+    pub(crate) failed_timers: u64,
+    /// How many workers have ended in a unit.
+    pub(crate) interrupted: u64,
+    /// The unit that the worker is running, and its age.
+    pub(crate) running: Option<(Mark, Duration)>,
+    /// When the present interval of a method began, and its slow units since.
+    lines: BTreeMap<MethodName, (Instant, u32)>,
+}
+
+impl Statistics {
+    pub(super) fn add(&mut self, report: &WorkerReport) {
+        report.methods.iter().for_each(|(method, time)| self.add_time(method, *time));
+        report.slow.iter().for_each(|(unit, time)| self.log(unit, *time));
+        self.busy += report.busy;
+        self.failed_timers = report.failed_timers;
+    }
+
+    /// The worker has ended, and so can't report its last unit. Returns that.
+    pub(super) fn interrupt(&mut self) -> Option<Unit> {
+        let (Mark { unit, .. }, age) = self.running.take()?;
+        if !unit.method.is_empty() {
+            self.add_time(&unit.method_name(), RunTime::of_one(age));
+        }
+        self.busy += age;
+        self.interrupted += 1;
+        Some(unit)
+    }
+
+    fn add_time(&mut self, method: &MethodName, time: RunTime) {
+        if let Some(sum) = self.methods.get_mut(method) {
+            sum.add(time);
+        } else if self.methods.len() < METHODS_MAX {
+            self.methods.insert(method.clone(), time);
+        }
+    }
+
+    fn log(&mut self, unit: &Unit, time: Duration) {
+        self.lines.retain(|_, (start, _)| start.elapsed() < LINES_INTERVAL);
+        let (_, count) =
+            self.lines.entry(unit.method_name()).or_insert_with(|| (Instant::now(), 0));
+        *count += 1;
+        let is_large = matches!(unit.kind, UnitKind::Saving | UnitKind::Undo);
+        let advice = if is_large { ": split the object" } else { "" };
+        let limit =
+            if *count == LINES_MAX { " (no further such line for up to a minute)" } else { "" };
+        if *count <= LINES_MAX {
+            tracing::warn!(
+                "{unit} took {time:.1?}, and other hosted calls had to wait{advice}{limit}"
+            );
+        }
+    }
+}
