@@ -14,6 +14,7 @@ impl From<Error> for Failure {
             Error::Bootstrap(_) | Error::Encode(_) | Error::TooLarge { .. } => Exit::Usage,
             Error::Unreachable { .. } => Exit::Unreachable,
             Error::Lost { .. } => Exit::Lost,
+            Error::TimedOut { .. } if error.is_overloaded() => Exit::NotReady,
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => Exit::Unknown,
             Error::Raised(exception) if is_quota_error(exception) => Exit::Refused,
             Error::Raised(_) => Exit::Raised,

@@ -53,6 +53,15 @@ pub(crate) struct Options {
     /// How long a connection may be idle once it has shown a valid token [default: 75s]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     idle_timeout: Option<Duration>,
+    /// Which replicas run the read-only calls of hosted objects
+    #[arg(long, value_enum, default_value_t = Reads::Leader)]
+    reads: Reads,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Reads {
+    Leader,
+    Followers,
 }
 
 pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
@@ -66,8 +75,12 @@ pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
         ));
     }
     let scheme = if certificate.is_some() { "https" } else { "http" };
+    let bootstrap: concoord::Bootstrap = options.boot.parse()?;
     let config = GatewayConfig {
-        bootstrap: options.boot.parse()?,
+        bootstrap: match options.reads {
+            Reads::Leader => bootstrap,
+            Reads::Followers => bootstrap.with_reads_at_followers(),
+        },
         certificate,
         hosts: options.host.iter().map(|text| host_name(text).into()).collect(),
         origins: options.allow_origin.clone(),

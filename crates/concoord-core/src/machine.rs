@@ -52,7 +52,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::address::Address;
-use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
+use concoord_protocol::call::{Call, CallId, Outcome, Refusal, SessionId};
 use concoord_protocol::code::{Code, Migration, UpgradeError};
 use concoord_protocol::history::{Batch, Position};
 use concoord_protocol::interface::Interface;
@@ -300,12 +300,13 @@ impl Machine {
                 at.emit(Effect::Opened(replica, connection, opened));
             }
             // The session table detects calls that were applied before.
-            Command::Call(call) => match at.state.sessions.admit(&call) {
+            Command::Call(call) => match at.state.sessions.admit(&call, at.state.window()) {
                 Admission::Reply(outcome) => at.emit(Effect::Replied(call.id(), outcome)),
                 Admission::Running => {}
                 Admission::Parked => at.emit(Effect::Parked(call.id())),
                 Admission::Run => calls::run(at, objects, steps, call),
             },
+            Command::Refuse(call) => refuse(at, call),
             Command::Cancel(call) => cancel(at, objects, steps, call),
             Command::Acknowledge { session, acked, received } => {
                 at.state.sessions.acknowledge(session, acked, &received);
@@ -532,6 +533,18 @@ impl Machine {
     }
 }
 
+/// Makes sure that a call never runs, unless it has. Its client learns which it is.
+fn refuse(at: &mut Applying<'_>, call: CallId) {
+    let (CallId { session, sequence }, window) = (call, at.state.window());
+    let sessions = &mut at.state.sessions;
+    sessions.cancel_if_new(session, sequence, window);
+    match sessions.admit(&Call { session, sequence, ..Call::default() }, window) {
+        Admission::Reply(outcome) => at.emit(Effect::Replied(call, outcome)),
+        Admission::Parked => at.emit(Effect::Parked(call)),
+        Admission::Running | Admission::Run => {}
+    }
+}
+
 /// Cancels a call whose caller no longer waits. If the call has ended, the client gets its reply.
 fn cancel(at: &mut Applying<'_>, objects: &mut Objects, steps: &mut HostedSteps, call: CallId) {
     let CallId { session, sequence } = call;
@@ -544,7 +557,7 @@ fn cancel(at: &mut Applying<'_>, objects: &mut Objects, steps: &mut HostedSteps,
     if at.state.waits.is_parked(call) {
         objects.unpark(at, call);
         at.finish_parked(call, Outcome::Refused(Refusal::Cancelled));
-    } else if at.state.sessions.cancel_if_new(session, sequence) {
+    } else if at.state.sessions.cancel_if_new(session, sequence, at.state.window()) {
         at.emit(Effect::Replied(call, Outcome::Refused(Refusal::Cancelled)));
     } else {
         // Replicas learn at different times that a hosted call has ended, so the worker decides at

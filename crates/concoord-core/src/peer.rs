@@ -1,6 +1,8 @@
 //! The messages between replicas.
 
-use concoord_protocol::call::SessionId;
+use std::time::Duration;
+
+use concoord_protocol::call::{Call, CallId, Outcome, SessionId};
 use concoord_protocol::code::UpgradeId;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::AdminRequest;
@@ -59,6 +61,14 @@ pub enum PeerMessage {
     Checkpoint(CheckpointMessage),
     /// How a step has ended at the sender. This and the following messages need version 3.
     Step(StepReport),
+    /// The clients of these calls wait for so much longer.
+    Deadlines(Vec<(CallId, Duration)>),
+    /// From the leader, under this number: once this index is applied, run this read.
+    Read(u64, u64, Call),
+    /// For the leader: the outcome of the read with this number.
+    ReadResult(u64, CallId, Outcome),
+    /// For the leader: the sender will not answer its reads.
+    ReadsDropped,
 }
 
 /// How an attempt at a step has ended.

@@ -133,6 +133,7 @@ impl Replica {
 /// Events.
 impl Replica {
     /// Processes an event.
+    #[expect(clippy::too_many_lines, reason = "it has a short arm for each event")]
     pub fn step(&mut self, event: Event) {
         if self.base.phase() == Phase::Stopped {
             return;
@@ -146,6 +147,7 @@ impl Replica {
                 requests.clock_advanced();
             }
             Event::Connected(connection, origin) => requests.connected(connection, origin),
+            Event::Negotiated(connection, version) => requests.negotiated(connection, version),
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {
                 requests.disconnected(connection);
@@ -233,6 +235,10 @@ impl Replica {
                 self.actions.answer(connection, Answer::Status(status));
             }
             Request::Admin(request) => self.handle_admin_request(connection, &request),
+            // A client also sends this to a witness that it asks for its status.
+            Request::ReadAtFollowers => {
+                self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
+            }
             request if self.base.is_witness() || self.has_wrong_state() => {
                 self.refuse(connection, &request);
             }
@@ -253,6 +259,8 @@ impl Replica {
             | Request::Acknowledge { .. }
             | Request::Close(_)
             | Request::Cancel(_)
+            | Request::Deadline(..)
+            | Request::Window
             | Request::Interface(_)
             | Request::ClassNames
             | Request::Events(..)
@@ -280,6 +288,7 @@ impl Replica {
     }
 
     /// Processes a message of a peer.
+    #[expect(clippy::too_many_lines, reason = "it has a short arm for each message")]
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
         let Self { base, actions, requests, membership, health, .. } = self;
         if base.consensus.is_going_solo() {
@@ -308,6 +317,24 @@ impl Replica {
                 requests.handle_forwarded(from, commands, now);
             }
             PeerMessage::ActiveSessions(sessions) => requests.handle_active_sessions(sessions, now),
+            PeerMessage::Deadlines(deadlines) => {
+                deadlines
+                    .into_iter()
+                    .for_each(|(call, left)| requests.set_deadline(call, left, now));
+            }
+            PeerMessage::Read(number, index, call) => {
+                let follows =
+                    base.phase() == Phase::Joined && base.consensus.leader() == Some(from);
+                if follows && !health.has_diverged() {
+                    requests.handle_delegated(from, number, index, call);
+                } else {
+                    actions.send(from, PeerMessage::ReadsDropped);
+                }
+            }
+            PeerMessage::ReadResult(number, call, outcome) => {
+                requests.handle_read_result((from, number, call), outcome, &base.machine, actions);
+            }
+            PeerMessage::ReadsDropped => requests.take_back_reads(from),
             PeerMessage::Join(member) => {
                 if membership.handle_join_request(member, base.facts(), actions) {
                     self.propose_change();
@@ -462,6 +489,7 @@ impl Replica {
     }
 
     fn tick_member(&mut self) {
+        self.requests.choose_read_members(self.health.reported(), self.base.facts());
         self.requests.end_waits_of_readers(self.base.now());
         if self.base.clock.is_every(CHECK_TICKS) {
             self.requests.tick(self.not_ready(), self.base.facts(), &mut self.actions);

@@ -36,6 +36,7 @@ pub(crate) enum ProblemKind {
     ObjectCrashed,
     NoHistory,
     Unavailable,
+    Overloaded,
     UnknownOutcome,
     Full,
 }
@@ -97,6 +98,7 @@ impl ProblemKind {
             Self::Quota => (429, "quota", "A limit is reached"),
             Self::ObjectCrashed => (500, "object-crashed", "The call crashed its object"),
             Self::NoHistory => (501, "no-history", "The replica keeps no history"),
+            Self::Overloaded => (503, "overloaded", "The cluster has no time for the call"),
             Self::Unavailable => (503, "unavailable", "The cluster can't be reached"),
             Self::UnknownOutcome => (504, "unknown-outcome", "The call may have run"),
             Self::Full => (507, "full", "The cluster is above a quota for its data"),
@@ -187,6 +189,9 @@ impl Problem {
             Error::Closed | Error::Lost { .. } => ProblemKind::SessionEnded,
             Error::Bootstrap(_) | Error::Unreachable { .. } | Error::Refused(_) => {
                 ProblemKind::Unavailable
+            }
+            Error::TimedOut { .. } if error.is_overloaded() => {
+                return ProblemKind::Overloaded.with(error).with_header("retry-after", "1");
             }
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => {
                 ProblemKind::UnknownOutcome

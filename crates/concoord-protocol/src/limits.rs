@@ -148,6 +148,20 @@ pub const CLIENT_KEYED_BYTES_MAX: usize = 64 << 20;
 /// does not read its replies can't fill the memory of a replica.
 pub const SESSION_CALLS_MAX: u64 = 256;
 
+/// From version 3 on, so many calls of a session may overtake a slow one. Their replies are kept until
+/// that has ended.
+pub const SESSION_WINDOW: u64 = 250_000;
+
+/// Bytes of the calls that wait at one replica for its worker, of the clients with one name. Further ones
+/// wait in their clients.
+pub const CLIENT_WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// The same for all clients together. Each name may still have one call there.
+pub const WAITING_BYTES_MAX: usize = 128 << 20;
+
+/// A client tells the deadline of a call at most so long before.
+pub const DEADLINE_NOTICE: Duration = Duration::from_secs(5);
+
 /// Maximum number of open calls of one connection, in all its sessions. Beyond it the connection is
 /// closed. A client that keeps to [`SESSION_CALLS_MAX`] never reaches it.
 pub const CONNECTION_CALLS_MAX: usize = 1024;

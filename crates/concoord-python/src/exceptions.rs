@@ -24,6 +24,7 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
         Error::Bootstrap(_) => "BootstrapError",
         Error::Unreachable { .. } => "UnreachableError",
         Error::Lost { .. } => "LockLost",
+        Error::TimedOut { .. } if error.is_overloaded() => "OverloadedError",
         Error::TimedOut { .. } | Error::Interrupted => "CallTimeoutError",
         Error::SessionExpired | Error::Refusal(Refusal::SessionExpired) => "SessionExpiredError",
         Error::Refusal(Refusal::NoSuchMethod { .. }) => "NoSuchMethodError",

@@ -93,6 +93,17 @@ impl Fake {
         self.total
     }
 
+    fn step(&mut self, call: &HostedCall) -> StepProgress {
+        let mut encoded = Vec::new();
+        mark(call).encode(&mut encoded);
+        self.page.iter().for_each(|page| page.write(&encoded));
+        if call.step.is_skipped() {
+            return StepProgress::Ended(call.number, Outcome::Refused(Refusal::ObjectCrashed));
+        }
+        let total = Value::Int(self.run(&call.step).try_into().expect("it is small"));
+        StepProgress::Ended(call.number, Outcome::Returned(total.encode().expect("it is flat")))
+    }
+
     fn first_time(&self) -> bool {
         File::create_new(self.scratch.join("tried")).is_ok()
     }
@@ -162,25 +173,10 @@ impl Fake {
                 let interfaces = vec![interface(class)];
                 FromWorker::Loaded(Code { interfaces, fingerprint, ..Code::default() }, Vec::new())
             }
-            ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => {
-                let mut run = |call: &HostedCall| {
-                    let mut encoded = Vec::new();
-                    mark(call).encode(&mut encoded);
-                    self.page.iter().for_each(|page| page.write(&encoded));
-                    if call.step.is_skipped() {
-                        return StepProgress::Ended(
-                            call.number,
-                            Outcome::Refused(Refusal::ObjectCrashed),
-                        );
-                    }
-                    let total = Value::Int(self.run(&call.step).try_into().expect("it is small"));
-                    StepProgress::Ended(
-                        call.number,
-                        Outcome::Returned(total.encode().expect("it is flat")),
-                    )
-                };
-                FromWorker::Done { done: calls.iter().map(&mut run).collect(), wake_at: None }
-            }
+            ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => FromWorker::Done {
+                done: calls.iter().map(|call| self.step(call)).collect(),
+                wake_at: None,
+            },
             ToWorker::Snapshot(_) if self.scratch.join(HANGS_OF_SNAPSHOT).exists() => {
                 std::mem::forget(pipes.pop_front());
                 FromWorker::Done { done: Vec::new(), wake_at: None }

@@ -47,6 +47,7 @@ pub struct Bootstrap {
     pub(crate) credentials: Credentials,
     /// The replica in this process. A client that has one connects to no other.
     pub(crate) local: Option<MemoryConnector>,
+    pub(crate) reads_at_followers: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,15 +83,18 @@ impl Bootstrap {
             return Err(Error::Bootstrap(what));
         }
         let mut dns = variable.filter(|it| !it.is_empty()).map(|it| (DNS_SERVERS_VARIABLE, it));
-        let mut key_file = None;
+        let (mut key_file, mut reads_at_followers) = (None, false);
         let options = options.map(split_options).unwrap_or_default();
         for option in &options {
             match option.split_once('=') {
                 Some(("dns", list)) => dns = Some(("?dns=", list)),
+                Some(("reads", at @ ("leader" | "followers"))) => {
+                    reads_at_followers = at == "followers";
+                }
                 Some(("key", path)) if !path.is_empty() => key_file = Some(Path::new(path)),
                 _ => {
-                    let known = "use ?dns=ADDRESS:PORT, ?key=FILE, or both joined by &, and \
-                                 write && for an & in a path";
+                    let known = "use ?dns=ADDRESS:PORT, ?key=FILE, ?reads=followers, or several \
+                                 joined by &, and write && for an & in a path";
                     return Err(Error::Bootstrap(format!("'?{option}' is not an option: {known}")));
                 }
             }
@@ -99,7 +103,13 @@ impl Bootstrap {
             Some((source, list)) => parse_servers(source, list)?,
             None => Vec::new(),
         };
-        Ok(Self { endpoints, servers, credentials: Credentials::find(key_file), local: None })
+        Ok(Self {
+            endpoints,
+            servers,
+            credentials: Credentials::find(key_file),
+            local: None,
+            reads_at_followers,
+        })
     }
 
     /// Returns the bootstrap of a replica in this process. Messages call it by its `address`.
@@ -113,6 +123,13 @@ impl Bootstrap {
     #[must_use]
     pub const fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    /// Lets followers and learners run the read-only calls of hosted objects, as `?reads=followers` does.
+    /// They stay linearizable.
+    #[must_use]
+    pub fn with_reads_at_followers(self) -> Self {
+        Self { reads_at_followers: true, ..self }
     }
 
     /// Returns a bootstrap with the same addresses, which uses this token instead of a file.

@@ -4,6 +4,9 @@ use std::{fmt, io};
 use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::value::{Exception, ValueError};
 
+/// The reason of the [`Error::TimedOut`] that is an overload. A further variant would break programs.
+const OVERLOADED: &str = "the cluster is overloaded";
+
 /// The reason why a call has no result.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum Error {
@@ -18,8 +21,9 @@ pub enum Error {
         /// The timeout.
         timeout: Duration,
     },
-    /// No reply arrived in time. The call may have run.
-    #[error("no reply within {timeout:?}, so whether the call has run is not known{}", because(.reason))]
+    /// No reply arrived in time. The call may have run, unless the error [is an
+    /// overload](Error::is_overloaded).
+    #[error("{}", timed_out(*.timeout, .reason.as_deref()))]
     TimedOut {
         /// The timeout.
         timeout: Duration,
@@ -81,6 +85,19 @@ impl Error {
     #[must_use]
     pub const fn outcome_unknown(&self) -> bool {
         matches!(self, Self::TimedOut { .. } | Self::SessionExpired | Self::Interrupted)
+            && !self.is_overloaded()
+    }
+
+    /// Returns whether the cluster had no time for the call within its timeout. The call has not run, and
+    /// never will.
+    #[must_use]
+    pub const fn is_overloaded(&self) -> bool {
+        const REASON: &[u8] = OVERLOADED.as_bytes();
+        matches!(self, Self::TimedOut { reason: Some(it), .. } if matches!(it.as_bytes(), REASON))
+    }
+
+    pub(crate) fn overloaded(timeout: Duration) -> Self {
+        Self::TimedOut { timeout, reason: Some(OVERLOADED.into()) }
     }
 }
 
@@ -135,8 +152,12 @@ fn under(token: &Option<u64>) -> String {
     token.map(|token| format!(" (fencing token {token})")).unwrap_or_default()
 }
 
-fn because(reason: &Option<String>) -> String {
-    reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default()
+fn timed_out(timeout: Duration, reason: Option<&str>) -> String {
+    if reason == Some(OVERLOADED) {
+        return format!("{OVERLOADED}: the call could not run within {timeout:?}, and never will");
+    }
+    let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
+    format!("no reply within {timeout:?}, so whether the call has run is not known{reason}")
 }
 
 /// Formats an exception as the last line of a Python traceback.

@@ -179,6 +179,9 @@ impl ClientConnection {
                 | Request::ClassNames
                 | Request::Quotas
                 | Request::History
+                | Request::Deadline(..)
+                | Request::Window
+                | Request::ReadAtFollowers
                 | Request::Events(..)
                 | Request::CancelEvents(_)
                 | Request::Keys(_)

@@ -65,13 +65,14 @@
 mod answers;
 mod calls;
 mod creation;
+mod deadlines;
 mod dialing;
 mod ledger;
 mod link;
 mod polls;
 mod release_on_cancel;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -87,6 +88,8 @@ use concoord_protocol::view::ClusterId;
 use self::calls::Calls;
 pub use self::calls::NewCall;
 pub use self::creation::Creation;
+use self::deadlines::Deadline;
+pub(crate) use self::deadlines::first_check;
 pub use self::ledger::{KnownToken, Ledger};
 use self::link::Link;
 use self::polls::Polls;
@@ -183,6 +186,8 @@ pub struct Session {
     /// silence of the session from a later time.
     confirmed_at: Duration,
     calls: Calls,
+    /// Those of the slow calls.
+    deadlines: BTreeMap<Ticket, Deadline>,
     /// How many sessions have ended.
     losses: u64,
     closed: bool,
@@ -292,6 +297,7 @@ impl Session {
     /// still run, once.
     pub fn abandon(&mut self, now: Duration, ticket: Ticket) {
         self.queries.retain(|(asked, _)| *asked != ticket);
+        self.deadlines.remove(&ticket);
         self.abandon_poll(ticket);
         self.ledger().abandon(ticket);
         self.calls.abandon(ticket, self.id.is_some());
@@ -350,16 +356,18 @@ impl Session {
     ///
     /// # Errors
     /// The error for the caller, if the timeout has passed.
-    pub(crate) fn check_timeout(
+    pub fn check_timeout(
         &mut self,
         now: Duration,
         ticket: Ticket,
         start: Duration,
         timeout: Duration,
     ) -> Result<Duration, Error> {
-        let deadline = self.deadline(ticket, start, timeout);
-        let check_at = deadline.unwrap_or(now + PARKED_CHECK_INTERVAL);
-        if now < check_at { Ok(check_at) } else { Err(self.time_out(now, ticket, timeout)) }
+        match self.deadline(ticket, start, timeout) {
+            None => Ok(now + PARKED_CHECK_INTERVAL),
+            Some(at) if now < at => Ok(self.announce_deadline(now, ticket, at, timeout)),
+            Some(_) => Err(self.time_out(now, ticket, timeout)),
+        }
     }
 
     /// Abandons a call or query that was not answered within `timeout`. Returns the error, which
@@ -368,9 +376,12 @@ impl Session {
         // A call that runs without its caller has an unknown outcome, too.
         let was_sent = self.calls.was_sent(ticket)
             || self.calls.runs_without_caller(ticket, self.id.is_some());
+        let is_overloaded = self.no_contact_since.is_none() && self.calls.lacks_room(ticket);
         self.abandon(now, ticket);
         let attempts = self.route.attempts().clone();
-        if matches!(self.link, Link::Up(_)) || self.waiting_reason.is_some() {
+        if is_overloaded {
+            Error::overloaded(timeout)
+        } else if matches!(self.link, Link::Up(_)) || self.waiting_reason.is_some() {
             Error::TimedOut { timeout, reason: self.waiting_reason.clone() }
         } else if was_sent {
             Error::TimedOut { timeout, reason: Some(attempts.to_string()) }
@@ -409,7 +420,9 @@ impl Session {
 
     /// Returns the next finished call or query.
     pub fn next_result(&mut self) -> Option<Done> {
-        self.done.pop_front()
+        self.done.pop_front().inspect(|(ticket, _)| {
+            self.deadlines.remove(ticket);
+        })
     }
 
     fn end_session(&mut self) {

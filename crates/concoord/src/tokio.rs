@@ -230,7 +230,7 @@ impl Client {
         let mut request = PendingRequest { commands_tx, ticket, reply_rx, is_over: false };
         request.send(make(ticket, reply_tx))?;
         let start = Instant::now();
-        let mut left = within;
+        let mut left = crate::session::first_check(within);
         let reply = loop {
             if let Ok(reply) = timeout(left, &mut request.reply_rx).await {
                 break reply;

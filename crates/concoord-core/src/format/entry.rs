@@ -62,6 +62,8 @@ pub enum Command {
     Penalize(Culprit),
     /// As [`Command::Wake`], for at most so many of the hosted timers that entries have left.
     Fire(u32),
+    /// Cancel a call for which the worker has no time, unless a copy of it was applied.
+    Refuse(CallId),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -124,6 +126,7 @@ impl Command {
             | Self::SkipUnit(..)
             | Self::Keep(_)
             | Self::Penalize(_)
+            | Self::Refuse(_)
             | Self::Fire(_)
             | Self::Wake => 32,
         }
@@ -152,6 +155,7 @@ impl fmt::Display for Command {
             Self::Wake | Self::Fire(_) => f.write_str("fire timers"),
             Self::SkipUnit(attempt, _) => write!(f, "skip a unit of step {}", attempt.step),
             Self::Keep(attempt) => write!(f, "keep step {}", attempt.step),
+            Self::Refuse(call) => write!(f, "refuse call {}.{}", call.session, call.sequence),
             Self::Penalize(_) => f.write_str("penalize a method"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
             Self::EndUpgrade(_, Ok(())) => f.write_str("commit the upgrade"),

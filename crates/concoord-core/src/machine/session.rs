@@ -31,7 +31,7 @@
 //! - Duplicates are detected when entries are applied, not when calls are proposed. So all replicas
 //!   agree on which copy of a call is the first.
 //! - All replicas agree on whether a call runs. It runs if its number is at least `acked`, has no
-//!   record, and is within the window of [`SESSION_CALLS_MAX`] calls after `acked`. So a record at
+//!   record, and is within the window of calls after `acked`. So a record at
 //!   or above `acked` must never be deleted: the call would run again.
 //! - Calls of hosted objects run in the worker, which may be faster on another replica. So replicas
 //!   may differ in how far such a call is, and in the bytes of stored replies. Nothing that `apply`
@@ -63,8 +63,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use concoord_protocol::call::{Call, EncodedOrigin, Origin, Outcome, Refusal, SessionId};
 use concoord_protocol::limits::{
-    CLIENT_REPLY_BYTES_MAX, CLIENT_SESSIONS_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
-    SESSION_REPLY_BYTES_MAX, SESSIONS_MAX,
+    CLIENT_REPLY_BYTES_MAX, CLIENT_SESSIONS_MAX, SESSION_PARKED_MAX, SESSION_REPLY_BYTES_MAX,
+    SESSION_WINDOW, SESSIONS_MAX,
 };
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -256,7 +256,7 @@ impl Sessions {
 
     /// Decides whether a call of an applied entry runs. After [`Admission::Run`], record a call for
     /// the worker with [`Sessions::start`], and each outcome with [`Sessions::store_outcome`].
-    pub(crate) fn admit(&mut self, call: &Call) -> Admission {
+    pub(crate) fn admit(&mut self, call: &Call, window: u64) -> Admission {
         let Some(session) = self.open.get_mut(&call.session) else {
             return Admission::Reply(Outcome::Refused(Refusal::SessionExpired));
         };
@@ -276,7 +276,7 @@ impl Sessions {
             }
             // Without this limit, a faulty client could fill the memory with records. One that
             // keeps to its window never reaches it.
-            None if session.is_beyond_window(call.sequence) => {
+            None if call.sequence - session.acked > window => {
                 Admission::Reply(Outcome::Refused(Refusal::TooManyCalls))
             }
             None => Admission::Run,
@@ -414,14 +414,14 @@ impl Sessions {
 
     /// Cancels a call that has not been applied, so that it never runs. Returns false, and changes
     /// nothing, if the call has been applied.
-    pub(crate) fn cancel_if_new(&mut self, id: SessionId, sequence: u64) -> bool {
+    pub(crate) fn cancel_if_new(&mut self, id: SessionId, sequence: u64, window: u64) -> bool {
         let Some(session) = self.open.get_mut(&id) else { return true };
         let is_new = sequence >= session.acked && !session.calls.contains_key(&sequence);
         if is_new {
             // `sequence` may be far above `acked`: reads have sequence numbers too, but bypass the
-            // log. A client has at most `SESSION_CALLS_MAX` open calls, so it has received all
+            // log. A client keeps to the window, so it has received all
             // replies below that distance.
-            session.acknowledge(sequence.saturating_sub(SESSION_CALLS_MAX));
+            session.acknowledge(sequence.saturating_sub(window));
             // Without this record, a copy of the call that is applied later would run.
             session.store_reply(sequence, Outcome::Refused(Refusal::Cancelled));
         }
@@ -508,13 +508,9 @@ impl Session {
         }
     }
 
-    fn is_beyond_window(&self, sequence: u64) -> bool {
-        sequence - self.acked > SESSION_CALLS_MAX
-    }
-
     fn is_overfull(&self) -> bool {
         self.reply_bytes > SESSION_REPLY_BYTES_MAX
-            || self.calls.len() > 2 * SESSION_PARKED_MAX + SESSION_CALLS_MAX as usize
+            || self.calls.len() > 2 * SESSION_PARKED_MAX + SESSION_WINDOW as usize
     }
 }
 
@@ -522,6 +518,8 @@ impl Session {
 mod tests {
     use bytes::Bytes;
     use concoord_protocol::limits::RESULT_BYTES_MAX;
+
+    use concoord_protocol::limits::SESSION_CALLS_MAX;
 
     use super::*;
 
@@ -567,9 +565,12 @@ mod tests {
     fn repeated_call_does_not_run_and_gets_stored_reply() {
         let mut sessions = Sessions::default();
         let id = sessions.open(0, Origin::default()).unwrap();
-        assert_eq!(sessions.admit(&call(id, 1, 1)), Admission::Run);
+        assert_eq!(sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX), Admission::Run);
         sessions.store_outcome(id, 1, &returned(7));
-        assert_eq!(sessions.admit(&call(id, 1, 1)), Admission::Reply(returned(7)));
+        assert_eq!(
+            sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX),
+            Admission::Reply(returned(7))
+        );
     }
 
     #[test]
@@ -578,10 +579,13 @@ mod tests {
         let id = sessions.open(0, Origin::default()).unwrap();
         // All earlier calls were reads, which bypass the log.
         let number = 10 * SESSION_CALLS_MAX;
-        assert!(sessions.cancel_if_new(id, number));
+        assert!(sessions.cancel_if_new(id, number, SESSION_CALLS_MAX));
         let cancelled = Admission::Reply(Outcome::Refused(Refusal::Cancelled));
-        assert_eq!(sessions.admit(&call(id, number, number - 5)), cancelled);
-        assert_eq!(sessions.admit(&call(id, number - 1, number - 5)), Admission::Run);
+        assert_eq!(sessions.admit(&call(id, number, number - 5), SESSION_CALLS_MAX), cancelled);
+        assert_eq!(
+            sessions.admit(&call(id, number - 1, number - 5), SESSION_CALLS_MAX),
+            Admission::Run
+        );
     }
 
     #[test]
@@ -601,7 +605,7 @@ mod tests {
         let mut sessions = Sessions::default();
         let id = sessions.open(0, Origin::default()).unwrap();
         for sequence in [3, 1, 2] {
-            assert_eq!(sessions.admit(&call(id, sequence, 1)), Admission::Run);
+            assert_eq!(sessions.admit(&call(id, sequence, 1), SESSION_CALLS_MAX), Admission::Run);
             sessions.store_outcome(id, sequence, &returned(0));
         }
     }
@@ -610,11 +614,11 @@ mod tests {
     fn acknowledged_call_is_deleted_and_never_runs_again() {
         let mut sessions = Sessions::default();
         let id = sessions.open(0, Origin::default()).unwrap();
-        sessions.admit(&call(id, 1, 1));
+        sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX);
         sessions.store_outcome(id, 1, &returned(7));
-        assert_eq!(sessions.admit(&call(id, 2, 2)), Admission::Run);
+        assert_eq!(sessions.admit(&call(id, 2, 2), SESSION_CALLS_MAX), Admission::Run);
         assert_eq!(
-            sessions.admit(&call(id, 1, 1)),
+            sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX),
             Admission::Reply(Outcome::Refused(Refusal::Superseded))
         );
         assert_eq!(sessions.open[&id].reply_bytes, 0);
@@ -624,9 +628,9 @@ mod tests {
     fn copy_of_running_call_does_not_run() {
         let mut sessions = Sessions::default();
         let id = sessions.open(0, Origin::default()).unwrap();
-        assert_eq!(sessions.admit(&call(id, 1, 1)), Admission::Run);
+        assert_eq!(sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX), Admission::Run);
         sessions.start(id, 1);
-        assert_eq!(sessions.admit(&call(id, 1, 1)), Admission::Running);
+        assert_eq!(sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX), Admission::Running);
     }
 
     #[test]
@@ -635,7 +639,7 @@ mod tests {
         let id = sessions.open(0, Origin::default()).unwrap();
         assert!(sessions.close(id));
         assert_eq!(
-            sessions.admit(&call(id, 1, 1)),
+            sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX),
             Admission::Reply(Outcome::Refused(Refusal::SessionExpired))
         );
         assert_ne!(sessions.open(0, Origin::default()).unwrap(), id);
@@ -648,7 +652,8 @@ mod tests {
         let large = Outcome::Returned(Bytes::from(vec![0; SESSION_REPLY_BYTES_MAX / 2]));
         let run = |sessions: &mut Sessions, sequence, acked, received: &[u64]| {
             let received = received.to_vec();
-            let admission = sessions.admit(&Call { received, ..call(id, sequence, acked) });
+            let admission =
+                sessions.admit(&Call { received, ..call(id, sequence, acked) }, SESSION_CALLS_MAX);
             assert_eq!(admission, Admission::Run);
             sessions.start(id, sequence);
         };
@@ -675,16 +680,23 @@ mod tests {
         let id = sessions.open(0, Origin::default()).unwrap();
         let large = Outcome::Returned(Bytes::from(vec![0; RESULT_BYTES_MAX]));
         for sequence in 1..=SESSION_CALLS_MAX {
-            assert_eq!(sessions.admit(&call(id, sequence, 1)), Admission::Run);
+            assert_eq!(sessions.admit(&call(id, sequence, 1), SESSION_CALLS_MAX), Admission::Run);
             sessions.store_outcome(id, sequence, &large);
         }
         assert!(sessions.overfull().is_empty());
         let refused = Admission::Reply(Outcome::Refused(Refusal::TooManyCalls));
-        assert_eq!(sessions.admit(&call(id, SESSION_CALLS_MAX + 2, 1)), refused);
+        assert_eq!(sessions.admit(&call(id, SESSION_CALLS_MAX + 2, 1), SESSION_CALLS_MAX), refused);
         sessions.acknowledge(id, SESSION_CALLS_MAX + 1, &[]);
         assert_eq!(sessions.reply_bytes(id), 0);
         let superseded = Admission::Reply(Outcome::Refused(Refusal::Superseded));
-        assert_eq!(sessions.admit(&call(id, 1, 1)), superseded, "a late copy does not run");
-        assert_eq!(sessions.admit(&call(id, SESSION_CALLS_MAX + 2, 1)), Admission::Run);
+        assert_eq!(
+            sessions.admit(&call(id, 1, 1), SESSION_CALLS_MAX),
+            superseded,
+            "a late copy does not run"
+        );
+        assert_eq!(
+            sessions.admit(&call(id, SESSION_CALLS_MAX + 2, 1), SESSION_CALLS_MAX),
+            Admission::Run
+        );
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome};
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::limits::{SESSION_CALLS_MAX, SESSION_WINDOW};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, View};
 use serde::{Deserialize, Serialize};
@@ -97,7 +98,7 @@ impl State {
     }
 
     /// Returns the name in the token of a caller. Operators share the empty name.
-    pub(super) fn client_name(&self, call: &Call) -> &str {
+    pub(crate) fn client_name(&self, call: &Call) -> &str {
         let origin = self.sessions.origin(call.session);
         origin.and_then(|origin| origin.client_name.as_deref()).unwrap_or_default()
     }
@@ -194,6 +195,11 @@ impl State {
     /// Whether the cluster version has verdicts, blocks, turns of timers and refusals for overload.
     pub(crate) fn has_containment(&self) -> bool {
         self.view.version >= Version::V3
+    }
+
+    /// Returns how far the number of a call may be above the first unacknowledged one of its session.
+    pub(crate) fn window(&self) -> u64 {
+        if self.has_containment() { SESSION_WINDOW } else { SESSION_CALLS_MAX }
     }
 
     /// Returns how a step ended that the worker does not execute now.

@@ -105,6 +105,8 @@ pub enum Event {
     ClockAdvanced(Duration),
     /// A client has connected, from this host and program.
     Connected(ConnectionId, Origin),
+    /// That connection has this protocol version.
+    Negotiated(ConnectionId, Version),
     /// A request of a client.
     Request(ConnectionId, Request),
     /// The connection of a client has closed.

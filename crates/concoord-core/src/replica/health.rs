@@ -249,7 +249,12 @@ impl Health {
             Some(Role::Learner) => return Some(NotReady::CatchingUp),
             None => return Some(NotReady::NoMember),
         }
-        if let Some(problem) = self.problem(facts) {
+        // If all workers lag, no replica would serve better. Locks and leases must continue here.
+        let is_shared = |problem: &Problem| {
+            matches!(problem, Problem::SlowWorker(_))
+                && !has_healthier_voter(problem.kind(), &self.reported, facts)
+        };
+        if let Some(problem) = self.problem(facts).filter(|problem| !is_shared(problem)) {
             return Some(NotReady::Unhealthy(problem));
         }
         if let Some(witness) = witness::leader(facts) {

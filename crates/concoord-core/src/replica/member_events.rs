@@ -130,6 +130,7 @@ impl Replica {
     pub(super) fn peer_lost(&mut self, id: ReplicaId) {
         let base = &mut self.base;
         base.consensus.unreachable(id);
+        self.requests.take_back_reads(id);
         if base.consensus.leader() == Some(id) && base.phase().has_joined() {
             self.requests.leader_lost();
             base.consensus.leader_lost(&base.machine.state().view);

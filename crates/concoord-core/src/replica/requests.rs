@@ -3,7 +3,8 @@
 //! # The path of a call
 //!
 //! 1. A client sends the call to any replica with objects. The replica records which connection
-//!    waits for the reply (`pending`), and queues the call (`proposal_queue`).
+//!    waits for the reply (`pending`), and queues the call (`proposal_queue`). Under overload, a
+//!    hosted call first waits at the `gate`.
 //! 2. At the end of the turn, a leader proposes its queue in as few log entries as possible. Any
 //!    other replica forwards its queue to the leader, which queues these commands as its own
 //!    ([`PeerMessage::Forward`](crate::peer::PeerMessage::Forward)).
@@ -39,6 +40,11 @@
 
 mod admission;
 mod connections;
+mod costs;
+mod delegation;
+mod fair_queue;
+mod gate;
+mod hosted_reads;
 mod outcomes;
 mod pending;
 mod proposal_queue;
@@ -51,18 +57,23 @@ mod session_activity;
 mod timer_turns;
 mod waiting_readers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, SessionId};
-use concoord_protocol::limits::{RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
+use concoord_protocol::limits::{DEADLINE_NOTICE, RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
 use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
 
 use self::admission::{class_names, interface, refusal};
 use self::connections::{Connections, OverLimit};
+use self::costs::Costs;
+use self::delegation::Delegation;
+use self::gate::Gate;
+use self::hosted_reads::{Asker, HostedReads};
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
 pub(crate) use self::proposing::Capacity;
@@ -78,11 +89,18 @@ use crate::replica::base::{Actions, Facts};
 use crate::replica::events::Action;
 use crate::replica::readiness::NotReady;
 
+/// So many deadlines of one turn fit into a message. Clients repeat them.
+const NEW_DEADLINES_MAX: usize = 10_000;
+
 /// The open requests of the clients that are connected to this replica. This state is not
 /// replicated.
 #[derive(Default)]
 pub(crate) struct Requests {
     connections: Connections,
+    costs: Costs,
+    gate: Gate,
+    /// The calls whose clients have just said how long they still wait.
+    new_deadlines: Vec<(CallId, Duration)>,
     /// Commands to propose or to forward.
     queue: ProposalQueue,
     /// An upper bound of the queued commands whose connection has closed.
@@ -92,6 +110,13 @@ pub(crate) struct Requests {
     /// The connections that wait for parked calls.
     parked: BTreeMap<CallId, ConnectionId>,
     reads: Reads,
+    hosted_reads: HostedReads,
+    /// At a leader: the hosted reads for other members, and those that they have got.
+    to_delegate: Vec<(ConnectionId, Call)>,
+    delegation: Delegation,
+    /// At a member: such reads that wait for their index, and the last leader that has sent any.
+    delegated: VecDeque<(u64, Asker, Call)>,
+    delegating_leader: Option<ReplicaId>,
     readers: Readers,
     activity: SessionActivity,
     timers: TimerTurns,
@@ -104,6 +129,17 @@ pub(crate) struct Requests {
 impl Requests {
     pub(crate) fn connected(&mut self, connection: ConnectionId, origin: Origin) {
         self.connections.add(connection, origin.bounded());
+    }
+
+    pub(crate) fn negotiated(&mut self, connection: ConnectionId, version: Version) {
+        self.connections.set_version(connection, version);
+    }
+
+    /// The client of that call waits for so much longer.
+    pub(crate) fn set_deadline(&mut self, call: CallId, left: Duration, now: Duration) {
+        let at = now + left.min(DEADLINE_NOTICE);
+        self.gate.waiting.set_deadline(call, at);
+        self.hosted_reads.waiting.set_deadline(call, at);
     }
 
     /// Handles a request that needs the objects of this replica.
@@ -132,7 +168,23 @@ impl Requests {
                 Ok(())
             }
             Request::Close(session) => self.submit(connection, Command::Close(session)),
-            Request::Cancel(call) => self.submit(connection, Command::Cancel(call)),
+            Request::Cancel(call) => {
+                self.connections.cancelled(connection, call.sequence);
+                self.submit(connection, Command::Cancel(call))
+            }
+            Request::Deadline(call, left) => {
+                if facts.machine.state().has_containment()
+                    && self.new_deadlines.len() < NEW_DEADLINES_MAX
+                {
+                    self.set_deadline(call, left, facts.now());
+                    self.new_deadlines.push((call, left));
+                }
+                Ok(())
+            }
+            Request::Window => {
+                return actions.answer(connection, Answer::Window(facts.machine.state().window()));
+            }
+            Request::ReadAtFollowers => return self.connections.read_at_followers(connection),
             Request::Interface(class) => {
                 actions.answer(connection, interface(&class, facts.machine));
                 Ok(())
@@ -189,9 +241,20 @@ impl Requests {
             return Ok(());
         }
         self.renew_session(call.session, connection, facts);
-        self.connections.charge_call(connection, &call)?;
         // Acknowledgements of parked calls must reach the log, so a read with such uses it too.
-        if facts.machine.is_read_only(&call) && call.received.is_empty() {
+        let is_read = facts.machine.is_read_only(&call) && call.received.is_empty();
+        let would_wait = || !is_read && self.costs.time_of(&call, facts.machine).is_some();
+        if self.connections.is_busy(
+            connection,
+            call.sequence,
+            |it| self.gate.is_full_for(it),
+            would_wait,
+        ) {
+            actions.answer(connection, Answer::Busy { sequence: call.sequence });
+            return Ok(());
+        }
+        self.connections.charge_call(connection, &call)?;
+        if is_read {
             self.reads.push(connection, ReadKind::Call(call));
         } else {
             self.add_pending(connection, Command::Call(call));
@@ -229,7 +292,7 @@ impl Requests {
         {
             self.connections.discharge(before.connection, before.bytes());
         }
-        self.queue.push(command);
+        self.gate.add(command, None);
     }
 
     /// Renews a session whose client is active. Unknown sessions are ignored.
@@ -290,6 +353,8 @@ impl Requests {
             self.queue.push_first(call);
         }
         self.queue.extend(others);
+        self.gate.waiting.forget_deadlines(facts.now());
+        self.hosted_reads.waiting.forget_deadlines(facts.now());
         self.reads.requeue_overdue(facts.now());
         if facts.is_established_serving_leader() {
             self.activity.queue_expirations(&mut self.queue, facts, actions);
@@ -349,12 +414,13 @@ impl Requests {
     pub(crate) fn resubmit_all(&mut self) {
         self.clear_queue();
         self.activity.forget_expirations();
-        self.queue.extend(self.pending.resubmit());
+        self.pending.resubmit().for_each(|command| self.gate.add(command, None));
         self.reads.resubmit_all();
     }
 
     fn clear_queue(&mut self) {
         self.queue.clear();
+        self.gate.clear();
         self.timers.queue_cleared();
     }
 
@@ -364,6 +430,7 @@ impl Requests {
 
     /// The worker reports how long its units have taken.
     pub(crate) fn learn_costs(&mut self, report: &WorkerReport) {
+        self.costs.learn(report);
         self.timers.learn_cost(report.timers);
     }
 
@@ -373,11 +440,12 @@ impl Requests {
             self.parked.retain(|_, parked| *parked != connection);
         }
         self.reads.disconnected(connection);
+        self.hosted_reads.disconnected(connection);
         self.readers.disconnected(connection);
         self.activity.disconnected(connection);
         // While there is no quorum the queue stays, but clients may connect and disconnect all the
         // time.
-        if 2 * self.abandoned > self.queue.len() {
+        if 2 * self.abandoned > self.queue.len() + self.gate.waiting.len() {
             self.drop_abandoned();
         }
     }
@@ -388,13 +456,18 @@ impl Requests {
             self.disconnected(connection);
             actions.push(Action::Disconnect(connection));
         }
-        // The worker may still answer reads. No client waits for them.
-        self.reads = Reads::default();
+        self.drop_reads(actions);
     }
 
     /// Returns the number of commands that wait to be proposed, and that of parked calls.
     pub(crate) fn queued_and_parked(&self) -> (usize, usize) {
         (self.queue.len(), self.parked.len())
+    }
+
+    /// Returns the number of calls that wait because the worker is busy, and of those refused so far.
+    pub(crate) fn waiting_and_refused(&self) -> (usize, u64) {
+        let Self { gate, hosted_reads, .. } = self;
+        (gate.waiting.len() + hosted_reads.waiting.len(), gate.refused + hosted_reads.refused)
     }
 
     pub(crate) fn send_to_all(&self, answer: &Answer, actions: &mut Actions) {

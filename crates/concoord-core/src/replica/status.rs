@@ -168,10 +168,11 @@ impl Replica {
 
     /// Returns the name and the length of each queue, for metrics.
     #[must_use]
-    pub fn queue_lengths(&self) -> [(&'static str, u64); 5] {
+    pub fn queue_lengths(&self) -> [(&'static str, u64); 6] {
         let Base { consensus, machine, .. } = &self.base;
         let (proposals, parked) = self.requests.queued_and_parked();
         [
+            ("admission", self.requests.waiting_and_refused().0 as u64),
             ("proposals", proposals as u64),
             ("uncommitted", consensus.last_index().saturating_sub(consensus.commit_index())),
             ("unapplied", consensus.commit_index().saturating_sub(consensus.applied_index())),

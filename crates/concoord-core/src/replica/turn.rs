@@ -80,8 +80,13 @@ impl Replica {
             );
             let Self { base, actions, requests, .. } = self;
             // A backup is a read, too: it must contain all entries up to now.
-            for connection in requests.run_confirmed_reads(applied, &mut base.machine, actions) {
+            for connection in requests.run_confirmed_reads(applied, &base.machine, actions) {
                 self.snapshots.request_backup(connection, applied);
+            }
+            if requests.dispatch_reads(applied, base.now(), &mut base.machine, actions) {
+                // Those members wait for it.
+                base.consensus.broadcast_commit_index();
+                continue;
             }
             if self.requests.serve_readers(applied, self.base.facts(), &mut self.actions) {
                 continue;

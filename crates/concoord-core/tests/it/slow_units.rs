@@ -19,6 +19,34 @@ fn no_acknowledged_call_is_skipped_within_the_factor_while_one_is_silent() {
     for_seeds(name, &EXPECTED, silent_members);
 }
 
+#[test]
+fn no_refused_call_runs_although_leaders_change() {
+    for_seeds(
+        "no_refused_call_runs_although_leaders_change",
+        &["call refused", "failover"],
+        overload,
+    );
+}
+
+/// More clients call than the workers can serve within their timeout.
+pub(crate) fn overload(seed: u64) -> World {
+    let mut world = with_slow_units(seed, SECOND / 20..SECOND / 10, 1);
+    world.unit_times.percent = 100;
+    (0..40).for_each(|_| world.add_client(20));
+    for _ in 0..200 {
+        world.run_for(SECOND / 20);
+        world.check_timeouts(2 * SECOND);
+        let node = world.random.below(3) as usize;
+        match world.random.below(60) {
+            0 => restart(&mut world, node),
+            1 => world.pause(node, 3 * SECOND / 2),
+            2..6 => world.break_stream(node, (node + 1) % 3),
+            _ => {}
+        }
+    }
+    check(world)
+}
+
 /// A run either needs no verdict, or exceeds the limit. Replicas are killed, but return at once.
 pub(crate) fn any_speeds(seed: u64) -> World {
     let mut world = with_slow_units(seed, APPLY_TIMEOUT / 40..APPLY_TIMEOUT / 20, 60);

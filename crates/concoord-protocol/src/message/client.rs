@@ -1,6 +1,7 @@
 //! The messages between clients and replicas.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -66,6 +67,13 @@ pub enum Request {
     /// Return how much history the replica has. [`Answer::History`] follows. A replica of release 2.0
     /// closes the connection.
     History,
+    /// The caller waits for so much longer. If the worker has no time for the call until then, its reply
+    /// is [`Refusal::Cancelled`]. This and the following requests need version 3.
+    Deadline(CallId, Duration),
+    /// [`Answer::Window`] follows.
+    Window,
+    /// Let other members run the hosted reads of this connection. There is no answer.
+    ReadAtFollowers,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -200,6 +208,14 @@ pub enum Answer {
     Events(u64, Outcome),
     /// How much history the replica has.
     History(HistoryStatus),
+    /// The replica has no memory for this call, and has dropped it. The client must send it again later,
+    /// or cancel it.
+    Busy {
+        /// The sequence number of the call.
+        sequence: u64,
+    },
+    /// The number of a call may be so far above [`Call::acked`].
+    Window(u64),
 }
 
 /// The status of a replica and its cluster.

@@ -40,6 +40,7 @@ __all__ = [
     "NonDeterministicError",
     "ObjectCrashedError",
     "ObjectRemovedError",
+    "OverloadedError",
     "QuotaError",
     "RateLimitedError",
     "RefusedError",
@@ -68,6 +69,10 @@ class UnreachableError(ConcoordError, ConnectionError):
 
 class CallTimeoutError(ConcoordError, TimeoutError):
     """No reply arrived in time. The call may or may not have taken effect."""
+
+
+class OverloadedError(CallTimeoutError):
+    """The cluster had no time for the call within its timeout. It has not run, and never will."""
 
 
 class SessionExpiredError(ConcoordError, ConnectionError):

@@ -109,6 +109,8 @@ impl Authorizer {
             | Request::Interface(_)
             | Request::CancelEvents(_)
             | Request::ClassNames
+            | Request::Window
+            | Request::ReadAtFollowers
             | Request::History
             | Request::Status
             | Request::Quotas => Ok(()),
@@ -117,7 +119,7 @@ impl Authorizer {
                 self.check_session(call.session)?;
                 self.check_call(call)
             }
-            Request::Cancel(call) => self.check_session(call.session),
+            Request::Cancel(call) | Request::Deadline(call, _) => self.check_session(call.session),
             Request::KeepAlive(session)
             | Request::Acknowledge { session, .. }
             | Request::Close(session) => self.check_session(*session),

@@ -142,6 +142,9 @@ impl Clients {
         self.connections.borrow_mut().insert(id, Rc::clone(&client));
         usage.connections.update(|count| count + 1);
         self.inbox.post(Event::Connected(id, hello.origin));
+        if let Welcome::Client { version, .. } = welcome {
+            self.inbox.post(Event::Negotiated(id, version));
+        }
         // A session must not expire while its client sends a large call.
         let inbox = self.inbox.clone();
         reader.report_progress(move || inbox.post(Event::Receiving(id)));

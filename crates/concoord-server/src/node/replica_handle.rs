@@ -93,7 +93,7 @@ impl ReplicaHandle {
         self.replica.borrow().history_held_since_ms()
     }
 
-    pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 5] {
+    pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 6] {
         self.replica.borrow().queue_lengths()
     }
 

@@ -232,7 +232,7 @@ impl Client {
                 to: Arc::clone(to),
                 start: now,
                 timeout,
-                deadline: now.saturating_add(timeout),
+                deadline: now.saturating_add(crate::session::first_check(timeout)),
             };
             state.background.add(ticket, call);
             started.push(StartedCall { ticket, process });

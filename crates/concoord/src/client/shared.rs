@@ -175,6 +175,10 @@ impl Shared {
                 Ok(check_at) => check_at,
                 Err(error) => return (state, Err(error)),
             };
+            // The check may have added the deadline of the call.
+            if !state.session.output().is_empty() {
+                self.drive(&mut state, now);
+            }
             let mut was_signalled = false;
             if !state.reading && state.socket.is_some() {
                 (state, was_signalled) = read_next(self, state);

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{Outcome, Refusal};
-use concoord_protocol::message::{Answer, Welcome};
+use concoord_protocol::limits::SESSION_CALLS_MAX;
+use concoord_protocol::message::{Answer, Request, Welcome, write_frame};
 use concoord_protocol::version::Versions;
 
 use super::link::{Connection, Link};
@@ -45,7 +46,7 @@ impl Session {
                 if self.route.welcomed(&address, leader.as_ref(), members) {
                     self.disconnect(now);
                 } else {
-                    self.resume(now, address, replica, leader);
+                    self.resume(now, Connection::new(now, address, replica, leader, version));
                     self.resend_polls(now, version);
                 }
             }
@@ -67,15 +68,12 @@ impl Session {
     }
 
     /// The replica has accepted the client. Sends all queries and calls that have no answer.
-    fn resume(
-        &mut self,
-        now: Duration,
-        address: Address,
-        replica: Address,
-        leader: Option<Address>,
-    ) {
+    fn resume(&mut self, now: Duration, connection: Connection) {
         self.other_cluster = None;
-        self.link = Link::Up(Connection::new(now, address, replica, leader));
+        self.link = Link::Up(connection);
+        if self.route.bootstrap().reads_at_followers && self.has_version_3() {
+            write_frame(&Request::ReadAtFollowers, &mut self.output);
+        }
         self.answer_queries(Query::Ready, &Ok(Reply::Ready(self.default_class.clone())));
         for (_, query) in self.queries.clone() {
             self.send_query(now, query);
@@ -90,6 +88,7 @@ impl Session {
         self.flush(now);
     }
 
+    #[expect(clippy::too_many_lines, reason = "it has a short arm for each answer")]
     pub(super) fn answer(&mut self, now: Duration, answer: Answer) {
         let Link::Up(connection) = &mut self.link else { return };
         connection.answered();
@@ -118,6 +117,14 @@ impl Session {
                 let at = self.calls.sent_at(sequence);
                 self.calls.park(sequence);
                 self.call_answered(now, at);
+            }
+            Answer::Busy { sequence } => {
+                self.calls.set_busy(now, sequence);
+                self.not_confirmed(now);
+            }
+            Answer::Window(window) => {
+                self.calls.wide_window = Some(window).filter(|it| *it > SESSION_CALLS_MAX);
+                self.flush(now);
             }
             Answer::Alive(id) if self.id == Some(id) => {
                 let at = connection.take_keep_alive();
@@ -167,6 +174,15 @@ impl Session {
     fn reply(&mut self, now: Duration, sequence: u64, outcome: Outcome) {
         let at = self.calls.sent_at(sequence);
         let is_local = matches!(&outcome, Outcome::Refused(refusal) if refusal.may_be_local());
+        // The cluster cancels a call by itself only if it has no time for it.
+        if matches!(outcome, Outcome::Refused(Refusal::Cancelled))
+            && let Some(ticket) = self.calls.awaited(sequence)
+            && let Some(timeout) = self.deadlines.get(&ticket).map(|it| it.timeout)
+        {
+            self.ledger().abandon(ticket);
+            self.calls.abandon(ticket, true);
+            self.done.push_back((ticket, Err(Error::overloaded(timeout))));
+        }
         if let Some(outcome) = self.calls.check_denial(sequence, outcome)
             && let Some((ticket, releasable)) = self.calls.finish(sequence, &outcome)
         {

@@ -20,7 +20,7 @@
 //! Each call carries the number `acked`: all replies to earlier calls have arrived. Parked calls
 //! count neither for `acked` nor for the window of open calls ([`SESSION_CALLS_MAX`]), since they
 //! would block both. The replies to parked calls are acknowledged one by one, in `received` of a
-//! later call.
+//! later call. From version 3 on, many more calls may overtake a slow one that is not parked.
 //!
 //! # Callers that stop waiting
 //!
@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_protocol::builtin::Declarations;
+use concoord_protocol::builtin::{self, Declarations};
 use concoord_protocol::call::{
     Call, CallId, Guard, IdempotencyKey, ObjectName, Outcome, Refusal, SessionId,
 };
@@ -62,6 +62,12 @@ const LARGE_REPLY_BYTES: usize = SESSION_IDLE_REPLY_BYTES / SESSION_CALLS_MAX as
 /// Maximum number of parked calls that are sent again or cancelled at the same time after a
 /// reconnect. The other calls need the connection as well.
 const RESENT_MAX: usize = 128;
+
+/// The cluster keeps the replies of the calls that overtake a slow one, up to about this size.
+const OVERTAKING_BYTES_MAX: usize = 64 << 20;
+
+/// The pause before a call is sent again for which the replica had no memory.
+const BUSY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A call that was not sent yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,6 +120,13 @@ pub(super) struct Calls {
     sequences: HashMap<Ticket, u64>,
     /// Whether there was a reply of at least [`LARGE_REPLY_BYTES`].
     has_large_replies: bool,
+    /// The window of the cluster, if that is known to exceed [`SESSION_CALLS_MAX`].
+    pub(super) wide_window: Option<u64>,
+    /// Bytes of the replies since the calls last fitted into the narrow window.
+    overtaking_bytes: usize,
+    /// The calls in `sent` for which the replica had no memory, and when to send them again.
+    busy: BTreeSet<u64>,
+    busy_until: Duration,
 }
 
 #[derive(Debug)]
@@ -187,6 +200,82 @@ impl Calls {
         self.sequences.get(&ticket).is_some_and(|number| self.parked.contains_key(number))
     }
 
+    /// Returns the ticket of a call that is neither parked nor cancelled.
+    pub(super) fn awaited(&self, number: u64) -> Option<Ticket> {
+        self.sent.get(&number).filter(|sent| !sent.cancelled)?.ticket
+    }
+
+    /// Returns the number of a call that the cluster may refuse for overload.
+    pub(super) fn refusable(&self, ticket: Ticket) -> Option<u64> {
+        let number = self.sequences.get(&ticket)?;
+        self.sent.get(number).filter(|sent| !sent.runs_if_abandoned).map(|_| *number)
+    }
+
+    /// Whether a call waits for room, and no replica has a copy. It never runs if it is abandoned now.
+    pub(super) fn lacks_room(&self, ticket: Ticket) -> bool {
+        if self.was_sent(ticket) {
+            let busy = self.refusable(ticket).filter(|number| self.busy.contains(number));
+            return busy
+                .and_then(|number| self.sent.get(&number))
+                .is_some_and(|sent| !sent.repeated);
+        }
+        let queued = self.queued.iter().find(|(queued, _)| *queued == Some(ticket));
+        !self.sent.is_empty() && queued.is_some_and(|(_, call)| !call.runs_if_abandoned)
+    }
+
+    /// The replica has dropped a call, since it has no memory for it.
+    pub(super) fn set_busy(&mut self, now: Duration, number: u64) {
+        self.busy.insert(number);
+        self.busy_until = now + BUSY_PAUSE;
+    }
+
+    /// Sends such calls again after a pause, or cancels them if their callers have given up.
+    pub(super) fn resend_busy(&mut self, now: Duration, to: &mut BytesMut) {
+        while now >= self.busy_until
+            && let Some(number) = self.busy.pop_first()
+        {
+            let acked = self.acked();
+            let Some(sent) = self.sent.get_mut(&number) else { continue };
+            sent.cancelled |=
+                sent.ticket.is_none() && !sent.runs_if_abandoned && sent.creation.is_none();
+            if let Request::Call(call) = &sent.request
+                && sent.cancelled
+            {
+                write_frame(&Request::Cancel(call.id()), to);
+            } else {
+                sent.write(now, acked, to);
+            }
+        }
+    }
+
+    /// Whether only the narrow window keeps the next call back.
+    pub(super) fn need_wider_window(&self, default_class: &str) -> bool {
+        self.wide_window.is_none()
+            && self.span() >= SESSION_CALLS_MAX
+            && self.queued.front().is_some_and(|(_, call)| self.has_room_for(call, default_class))
+    }
+
+    /// Returns how far the number of the next call is above `acked`.
+    fn span(&self) -> u64 {
+        self.sequence + 1 - self.acked()
+    }
+
+    /// Calls of built-in objects have more room, so that they need not wait for a slow worker.
+    fn has_room_for(&self, call: &NewCall, default_class: &str) -> bool {
+        let (open, bytes) = (self.sent.len() as u64, self.open_bytes());
+        let class = if call.object.class.is_empty() { default_class } else { &call.object.class };
+        let is_hosted = |sent: &SentCall| {
+            let Request::Call(Call { object, .. }) = &sent.request else { return false };
+            builtin::interface(if object.class.is_empty() { default_class } else { &object.class })
+                .is_none()
+        };
+        open < SESSION_CALLS_MAX && bytes < OPEN_BYTES_MAX && self.busy.is_empty()
+            || open < SESSION_CALLS_MAX * 9 / 8
+                && bytes < OPEN_BYTES_MAX * 3 / 2
+                && builtin::interface(class).is_some()
+                && self.sent.values().next().is_some_and(is_hosted)
+    }
+
     /// Whether a call that was not sent yet runs even if its caller stops waiting.
     pub(super) fn runs_without_caller(&self, ticket: Ticket, has_session: bool) -> bool {
         has_session
@@ -201,11 +290,11 @@ impl Calls {
         let Some(number) = self.sequences.remove(&ticket) else {
             return self.abandon_queued(ticket, has_session);
         };
-        let is_parked = self.parked.contains_key(&number);
+        let (is_parked, is_busy) = (self.parked.contains_key(&number), self.busy.contains(&number));
         let sent = self.parked.get_mut(&number).or_else(|| self.sent.get_mut(&number));
         if let Some(sent) = sent {
             sent.ticket = None;
-            if is_parked || sent.release_on_cancel.is_some() {
+            if is_parked || sent.release_on_cancel.is_some() || is_busy && !sent.runs_if_abandoned {
                 sent.cancelled = true;
                 self.to_resend.push_back(number);
             }
@@ -247,17 +336,16 @@ impl Calls {
         tickets
     }
 
-    /// Writes the next call or cancellation to `to`. Returns false if there is none, or no room.
+    /// Writes the next call or cancellation to `to`. Returns its number; `None` if there is none, or no room.
     pub(super) fn send_next(
         &mut self,
         now: Duration,
         id: SessionId,
         default_class: &str,
         to: &mut BytesMut,
-    ) -> bool {
+    ) -> Option<u64> {
         // Repeated calls and cancellations go before new calls.
-        let next = self.next_to_resend().or_else(|| self.next_queued(id, default_class));
-        let Some(number) = next else { return false };
+        let number = self.next_to_resend().or_else(|| self.next_queued(id, default_class))?;
         let acked = self.acked();
         let sent = self
             .sent
@@ -271,7 +359,7 @@ impl Calls {
         } else {
             sent.write(now, acked, to);
         }
-        true
+        Some(number)
     }
 
     /// Returns the next call to send again or to cancel, if there is room.
@@ -292,13 +380,12 @@ impl Calls {
     /// Numbers the next queued call, and moves it to `sent`, if there is room.
     fn next_queued(&mut self, id: SessionId, default_class: &str) -> Option<u64> {
         // The cluster accepts a limited window of open calls, and of bytes in them.
-        if self.sequence + 1 - self.acked() >= SESSION_CALLS_MAX
-            || self.open_bytes() >= OPEN_BYTES_MAX
-        {
-            return None;
-        }
+        let window = self.wide_window.filter(|_| self.overtaking_bytes < OVERTAKING_BYTES_MAX);
         let (_, new_call) = self.queued.front()?;
-        if self.awaits_release(new_call) {
+        if self.span() >= window.unwrap_or(SESSION_CALLS_MAX)
+            || !self.has_room_for(new_call, default_class)
+            || self.awaits_release(new_call)
+        {
             return None;
         }
         // The object may have to be created first. Until the reply to that, all queued calls wait.
@@ -454,6 +541,7 @@ impl Calls {
     /// cancellations follow as soon as there is room.
     pub(super) fn resend_all(&mut self, now: Duration, to: &mut BytesMut) {
         self.resent.clear();
+        self.busy.clear();
         self.to_resend = self.parked.keys().copied().collect();
         let acked = self.acked();
         for (number, sent) in &mut self.sent {
@@ -546,6 +634,10 @@ impl Calls {
         outcome: &Outcome,
     ) -> Option<(Ticket, Option<Box<ReleasableCall>>)> {
         self.resent.remove(&number);
+        let is_overtaking = self.span() > SESSION_CALLS_MAX;
+        self.overtaking_bytes =
+            if is_overtaking { self.overtaking_bytes + outcome.size() } else { 0 };
+        self.busy.remove(&number);
         self.has_large_replies |= outcome.size() >= LARGE_REPLY_BYTES;
         let sent = if let Some(sent) = self.sent.remove(&number) {
             self.sent_bytes -= sent.bytes();

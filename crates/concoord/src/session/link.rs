@@ -9,6 +9,7 @@ use concoord_auth::Channel;
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
 use concoord_protocol::message::{Request, read_message, take_frame, write_frame};
+use concoord_protocol::version::Version;
 
 use super::{Query, Session};
 
@@ -69,6 +70,9 @@ pub(super) struct Connection {
     pub(super) replica: Address,
     /// The leader that the replica reported, if that is another replica.
     pub(super) leader: Option<Address>,
+    version: Version,
+    /// Whether the session has asked for the window since its last keep-alive.
+    has_asked_window: bool,
     /// When the replica accepted the client.
     connected_at: Duration,
     /// When `Open` was sent, if it has no answer yet.
@@ -97,11 +101,14 @@ impl Connection {
         address: Address,
         replica: Address,
         leader: Option<Address>,
+        version: Version,
     ) -> Self {
         Self {
             address,
             replica,
             leader,
+            version,
+            has_asked_window: false,
             connected_at: now,
             opening_since: None,
             keep_alive_sent_at: None,
@@ -177,6 +184,10 @@ impl Session {
     /// Whether there is a connection, with or without a welcome from the replica.
     pub(crate) const fn is_connected(&self) -> bool {
         matches!(self.link, Link::Handshake { .. } | Link::Up(_))
+    }
+
+    pub(super) fn has_version_3(&self) -> bool {
+        matches!(&self.link, Link::Up(connection) if connection.version >= Version::V3)
     }
 
     /// Whether the replica owes an answer.
@@ -390,6 +401,7 @@ impl Session {
         connection.last_sent_at = now;
         connection.expect_answer(now);
         connection.keep_alive_sent_at.get_or_insert(now);
+        connection.has_asked_window = false;
         if let Some(acknowledge) = self.calls.acknowledge(id) {
             write_frame(&acknowledge, &mut self.output);
         }
@@ -422,6 +434,7 @@ impl Session {
     /// Sends queued calls, as far as possible.
     pub(super) fn flush(&mut self, now: Duration) {
         let Link::Up(connection) = &mut self.link else { return };
+        self.calls.resend_busy(now, &mut self.output);
         if !self.calls.have_queued() || connection.awaits_session() {
             return;
         }
@@ -443,9 +456,22 @@ impl Session {
             return;
         }
         while self.output.len() < OUTPUT_BYTES_MAX
-            && self.calls.send_next(now, id, &self.default_class, &mut self.output)
+            && let Some(number) =
+                self.calls.send_next(now, id, &self.default_class, &mut self.output)
         {
             self.calls_sent(now);
+            if !self.deadlines.is_empty()
+                && let Some(ticket) = self.calls.awaited(number)
+            {
+                self.send_deadline(now, ticket);
+            }
+        }
+        if self.calls.need_wider_window(&self.default_class)
+            && self.has_version_3()
+            && let Link::Up(connection) = &mut self.link
+            && !std::mem::replace(&mut connection.has_asked_window, true)
+        {
+            write_frame(&Request::Window, &mut self.output);
         }
     }
 

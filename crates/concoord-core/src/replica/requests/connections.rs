@@ -7,6 +7,7 @@ use concoord_protocol::limits::{
     CLIENT_CALL_BYTES_MAX, CLIENT_READERS_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX,
     CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX, SESSION_PARKED_MAX,
 };
+use concoord_protocol::version::Version;
 
 use super::replies::Replies;
 
@@ -37,6 +38,11 @@ struct ClientConnection {
     /// Sessions that the client has requested so far.
     sessions: usize,
     replies: Replies,
+    reads_at_followers: bool,
+    /// Whether the client knows [`Answer::Busy`](concoord_protocol::message::Answer::Busy).
+    takes_busy: bool,
+    /// The first call that has got that answer, and has not come again. Later ones must not overtake it.
+    first_busy: Option<u64>,
 }
 
 impl ClientConnection {
@@ -85,6 +91,42 @@ impl Connections {
     /// Returns the replies of a connection that is still open.
     pub(super) fn replies(&mut self, id: ConnectionId) -> Option<&mut Replies> {
         self.open.get_mut(&id).map(|connection| &mut connection.replies)
+    }
+
+    pub(super) fn set_version(&mut self, id: ConnectionId, version: Version) {
+        self.open.entry(id).or_default().takes_busy = version >= Version::V3;
+    }
+
+    pub(super) fn read_at_followers(&mut self, id: ConnectionId) {
+        self.open.entry(id).or_default().reads_at_followers = true;
+    }
+
+    pub(super) fn reads_at_followers(&self, id: ConnectionId) -> bool {
+        self.open.get(&id).is_some_and(|connection| connection.reads_at_followers)
+    }
+
+    /// Returns whether the client must send the call with that number again later.
+    pub(super) fn is_busy(
+        &mut self,
+        id: ConnectionId,
+        sequence: u64,
+        is_full_for: impl FnOnce(&str) -> bool,
+        would_wait: impl FnOnce() -> bool,
+    ) -> bool {
+        let Some(connection) = self.open.get_mut(&id).filter(|it| it.takes_busy) else {
+            return false;
+        };
+        connection.first_busy.take_if(|first| sequence == *first);
+        let is_behind = connection.first_busy.is_some_and(|first| first < sequence);
+        let is_busy = (is_behind || is_full_for(connection.client_name())) && would_wait();
+        if is_busy && !is_behind {
+            connection.first_busy = Some(sequence);
+        }
+        is_busy
+    }
+
+    pub(super) fn cancelled(&mut self, id: ConnectionId, sequence: u64) {
+        self.open.entry(id).or_default().first_busy.take_if(|first| sequence == *first);
     }
 
     /// Counts a call.

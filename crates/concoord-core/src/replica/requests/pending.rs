@@ -34,6 +34,7 @@ impl RequestKey {
         match command {
             Command::Open(_, connection, _) => Some(Self::Open(*connection)),
             Command::Call(call) => Some(Self::Call(call.id())),
+            Command::Refuse(call) => Some(Self::Call(*call)),
             Command::Cancel(call) => Some(Self::Cancel(*call)),
             Command::Close(session) => Some(Self::Close(*session)),
             Command::Expire(_)

@@ -20,11 +20,11 @@ pub(super) struct ProposalQueue {
     expirations: usize,
 }
 
-struct Queued {
+pub(super) struct Queued {
     /// `PendingRequests` shares the commands of clients.
-    command: Arc<Command>,
+    pub(super) command: Arc<Command>,
     /// The replica that has forwarded the command; `None` for commands of this replica.
-    from: Option<ReplicaId>,
+    pub(super) from: Option<ReplicaId>,
 }
 
 impl ProposalQueue {
@@ -60,13 +60,14 @@ impl ProposalQueue {
         }
     }
 
-    /// Adds a forwarded command. Drops it if that replica already has too many here: it forwards
-    /// the command again.
-    pub(super) fn push_forwarded(&mut self, from: ReplicaId, command: Command) {
+    /// Adds the command of a client. Drops a forwarded one if its replica already has too many here:
+    /// that forwards the command again.
+    pub(super) fn push_queued(&mut self, Queued { command, from }: Queued) {
+        let Some(from) = from else { return self.push(command) };
         let bytes = self.received.get(&from).copied().unwrap_or_default();
         if bytes < FORWARDED_WAITING_BYTES_MAX && self.register(&command) {
             self.received.insert(from, bytes + command.size());
-            self.waiting.push_back(Queued { command: command.into(), from: Some(from) });
+            self.waiting.push_back(Queued { command, from: Some(from) });
         }
     }
 

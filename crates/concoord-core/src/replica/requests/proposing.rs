@@ -7,6 +7,7 @@ use concoord_protocol::limits::FORWARDED_BYTES_MAX;
 use concoord_protocol::view::ReplicaId;
 
 use super::Requests;
+use super::gate::Passing;
 use super::pending::RequestKey;
 use crate::format::entry::{Command, Times, in_parts, pack};
 use crate::peer::PeerMessage;
@@ -29,12 +30,14 @@ pub(crate) enum Capacity {
 impl Requests {
     /// Proposes the queued commands, or forwards them to the leader.
     pub(crate) fn propose(&mut self, capacity: Capacity, parts: &mut Proposing<'_>) {
+        self.pass_gate(parts);
         match parts.leader {
             Leader::ThisReplica => self.propose_entries(capacity, parts),
             Leader::Other(leader) => {
                 for commands in in_parts(self.take_to_forward(parts.clock.now())) {
                     parts.actions.send(leader, PeerMessage::Forward(commands));
                 }
+                self.gate.queue_taken(None);
             }
             Leader::Unknown => {
                 // All open requests stay in `pending`, and are submitted again when there is a leader.
@@ -42,6 +45,25 @@ impl Requests {
                 self.leader = None;
             }
         }
+    }
+
+    /// Queues the commands of clients that need not wait, and passes new deadlines to the replicas at
+    /// which their calls may be.
+    fn pass_gate(&mut self, parts: &mut Proposing<'_>) {
+        let leader = if let Leader::Other(id) = parts.leader { Some(id) } else { None };
+        if !self.new_deadlines.is_empty() {
+            let message = PeerMessage::Deadlines(std::mem::take(&mut self.new_deadlines));
+            parts.actions.send_to_each(self.delegation.busy_members().chain(leader), &message);
+        }
+        let passing = Passing {
+            machine: parts.machine,
+            costs: &self.costs,
+            queue: &mut self.queue,
+            now: parts.clock.now(),
+            reads: self.hosted_reads.cost.time,
+            forwarded: leader.map(|_| self.pending.sent_bytes()),
+        };
+        self.gate.pass(parts.consensus.applied_index(), passing);
     }
 
     /// Proposes the queue as few entries.
@@ -97,6 +119,9 @@ impl Requests {
             self.proposed_at = parts.clock.now();
         }
         let index = parts.consensus.last_index();
+        if proposed == self.queue.len() || proposed > 0 && capacity == Capacity::Any {
+            self.gate.queue_taken(Some(index));
+        }
         let Self { queue, activity, timers, .. } = self;
         queue.take(proposed, |command| {
             if let Command::Expire(session) = *command {
@@ -128,11 +153,13 @@ impl Requests {
     /// ends of sessions stay.
     pub(super) fn drop_abandoned(&mut self) {
         if std::mem::take(&mut self.abandoned) > 0 {
-            let Self { queue, pending, .. } = self;
-            queue.retain_own(|command| match RequestKey::of(command) {
+            let Self { queue, gate, pending, .. } = self;
+            let stays = |command: &Command| match RequestKey::of(command) {
                 Some(key @ (RequestKey::Open(_) | RequestKey::Call(_))) => pending.contains(key),
                 Some(RequestKey::Cancel(_) | RequestKey::Close(_)) | None => true,
-            });
+            };
+            queue.retain_own(stays);
+            gate.retain_own(stays);
         }
     }
 
@@ -160,7 +187,7 @@ impl Requests {
                 // The client was active at that replica.
                 self.activity.renew(call.session, now);
             }
-            self.queue.push_forwarded(from, command);
+            self.gate.add(command.into(), Some(from));
         }
     }
 }

@@ -1,15 +1,24 @@
 //! Runs the reads of clients once the leader has confirmed them. `reads` explains the protocol.
 
-use concoord_protocol::call::{Call, ConnectionId, Outcome};
+use std::time::Duration;
+
+use concoord_protocol::call::{Call, CallId, ConnectionId, Outcome, Refusal};
 use concoord_protocol::message::Answer;
+use concoord_protocol::view::ReplicaId;
 
 use super::Requests;
+use super::hosted_reads::{Asker, OpenRead};
 use super::reads::{Read, ReadKind};
 use super::replies::Replies;
 use super::waiting_readers::ReaderId;
 use crate::machine::Machine;
-use crate::replica::base::{Actions, Leader, Proposing};
+use crate::peer::PeerMessage;
+use crate::replica::base::{Actions, Facts, Leader, Proposing};
 use crate::replica::events::{Action, WorkerAction};
+use crate::replica::readiness::ReportedProblems;
+
+/// A member that lacks more entries gets no reads.
+const LAG_ENTRIES_MAX: u64 = 1000;
 
 impl Requests {
     /// Requests one read index for all new reads.
@@ -48,12 +57,11 @@ impl Requests {
         self.reads.confirm(confirmed);
     }
 
-    /// Runs the reads whose index is applied. Returns the connections whose backup may start now. The
-    /// machine changes only in that it numbers the reads for the worker.
+    /// Runs the reads whose index is applied. Returns the connections whose backup may start now.
     pub(crate) fn run_confirmed_reads(
         &mut self,
         applied: u64,
-        machine: &mut Machine,
+        machine: &Machine,
         actions: &mut Actions,
     ) -> Vec<ConnectionId> {
         let mut backups = Vec::new();
@@ -75,12 +83,110 @@ impl Requests {
                 }
             }
         }
-        let calls = self.reads.take_hosted(machine);
+        while let Some((_, asker, call)) = self.delegated.pop_front_if(|it| it.0 <= applied) {
+            match machine.read(&call) {
+                Some(outcome) => {
+                    self.end_read(OpenRead::new(asker, &call), outcome, machine, actions);
+                }
+                None => self.hosted_reads.add(asker, call),
+            }
+        }
+        backups
+    }
+
+    /// Passes the hosted reads to other members, or to the worker. Returns whether any has gone to a member.
+    /// The machine changes only in that it numbers the reads.
+    pub(crate) fn dispatch_reads(
+        &mut self,
+        applied: u64,
+        now: Duration,
+        machine: &mut Machine,
+        actions: &mut Actions,
+    ) -> bool {
+        let mut has_delegated = false;
+        for (connection, call) in self.to_delegate.drain(..) {
+            let assigned = self.delegation.assign(connection, &call, now);
+            has_delegated |= assigned.is_some();
+            match assigned {
+                Some((to, number)) => actions.send(to, PeerMessage::Read(number, applied, call)),
+                None => self.hosted_reads.add(Asker::Client(connection), call),
+            }
+        }
+        let (calls, refused) =
+            self.hosted_reads.take(machine, &self.costs, now, self.gate.logged.time);
+        for read in refused {
+            self.end_read(read, Outcome::Refused(Refusal::Cancelled), machine, actions);
+        }
         if !calls.is_empty() {
             let (time_ms, version) = (machine.state().time_ms, machine.state().view.version);
             actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls }));
         }
-        backups
+        has_delegated
+    }
+
+    /// The leader has delegated a read, which needs the entries up to that index.
+    pub(crate) fn handle_delegated(
+        &mut self,
+        from: ReplicaId,
+        number: u64,
+        index: u64,
+        call: Call,
+    ) {
+        self.delegating_leader = Some(from);
+        self.delegated.push_back((index, Asker::Leader(from, number), call));
+    }
+
+    /// A member has run the read that it got under that number.
+    pub(crate) fn handle_read_result(
+        &mut self,
+        (from, number, id): (ReplicaId, u64, CallId),
+        outcome: Outcome,
+        machine: &Machine,
+        actions: &mut Actions,
+    ) {
+        if let Some((connection, call)) = self.delegation.end(from, number, id) {
+            self.end_read(
+                OpenRead::new(Asker::Client(connection), &call),
+                outcome,
+                machine,
+                actions,
+            );
+        }
+    }
+
+    /// Chooses the members that get reads. Call it at each tick.
+    pub(crate) fn choose_read_members(&mut self, problems: &ReportedProblems, facts: Facts<'_>) {
+        let delegates = facts.is_serving_leader() && facts.machine.state().has_containment();
+        let is_able = |id: &ReplicaId| {
+            let (matched, applied) =
+                (facts.consensus.matched(*id), facts.consensus.applied_index());
+            let keeps_up = matched > 0 && applied <= matched + LAG_ENTRIES_MAX;
+            *id != facts.id()
+                && keeps_up
+                && facts.is_reachable(*id)
+                && problems.of(*id, facts.now()).is_none()
+        };
+        let members = facts.view().members.iter().filter(|(it, _)| delegates && !it.witness);
+        let able: Vec<_> = members.map(|(member, _)| member.id).filter(is_able).collect();
+        for id in self.delegation.follow(&able, facts.now(), facts.config.worker_timeout / 3) {
+            self.take_back_reads(id);
+        }
+    }
+
+    /// That member may never answer its reads, so this replica runs them.
+    pub(crate) fn take_back_reads(&mut self, id: ReplicaId) {
+        for (connection, call) in self.delegation.remove(id) {
+            self.hosted_reads.add(Asker::Client(connection), call);
+        }
+    }
+
+    /// Forgets all reads. No client waits for them, and a leader runs its own again.
+    pub(super) fn drop_reads(&mut self, actions: &mut Actions) {
+        if let Some(leader) = self.delegating_leader.take() {
+            actions.send(leader, PeerMessage::ReadsDropped);
+        }
+        (self.reads, self.delegation, self.to_delegate, self.delegated) = Default::default();
+        self.hosted_reads.clear();
     }
 
     /// Runs a read on the present state, or passes it to the worker.
@@ -97,7 +203,11 @@ impl Requests {
             replies.send(connection, (call.sequence, outcome), actions);
             self.connections.discharge(connection, call.arguments.len());
         } else if let Some(call) = replies.admit_to_worker(call) {
-            self.reads.host(connection, call);
+            if self.connections.reads_at_followers(connection) {
+                self.to_delegate.push((connection, call));
+            } else {
+                self.hosted_reads.add(Asker::Client(connection), call);
+            }
         }
     }
 
@@ -109,13 +219,30 @@ impl Requests {
         machine: &Machine,
         actions: &mut Actions,
     ) {
-        let Some(read) = self.reads.hosted_ended(number) else { return };
-        let Some(replies) = self.connections.replies(read.connection) else { return };
-        replies.hosted_ended();
+        let Some(read) = self.hosted_reads.end(number) else { return };
         let outcome = if read.is_description { machine.name_parties(outcome) } else { outcome };
-        replies.send(read.connection, (read.sequence, outcome), actions);
-        self.connections.discharge(read.connection, read.bytes);
-        self.run_waiting_reads(read.connection, machine, actions);
+        self.end_read(read, outcome, machine, actions);
+    }
+
+    fn end_read(
+        &mut self,
+        read: OpenRead,
+        outcome: Outcome,
+        machine: &Machine,
+        actions: &mut Actions,
+    ) {
+        match read.asker {
+            Asker::Leader(id, number) => {
+                actions.send(id, PeerMessage::ReadResult(number, read.id, outcome));
+            }
+            Asker::Client(connection) => {
+                let Some(replies) = self.connections.replies(connection) else { return };
+                replies.hosted_ended();
+                replies.send(connection, (read.id.sequence, outcome), actions);
+                self.connections.discharge(connection, read.bytes);
+                self.run_waiting_reads(connection, machine, actions);
+            }
+        }
     }
 
     /// That connection has taken everything that was sent.
@@ -146,6 +273,6 @@ impl Requests {
 
     /// Returns the number of the first read that the worker has not answered.
     pub(crate) fn oldest_hosted_read(&self) -> Option<u64> {
-        self.reads.oldest_hosted()
+        self.hosted_reads.oldest()
     }
 }

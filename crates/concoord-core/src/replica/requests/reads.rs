@@ -23,21 +23,13 @@
 //! - `read_index.txt`: a read at a follower
 //! - `read_partitioned_leader.txt`: a read at a leader that is cut off
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use concoord_protocol::call::{Call, ConnectionId, SessionId};
-use concoord_protocol::limits::HOSTED_READS_BYTES_MAX;
-use concoord_protocol::message::HostedCall;
-use concoord_protocol::operation::Operation;
-
-use crate::machine::Machine;
 
 /// Time after which a replica requests a read index again. It checks this every `CHECK_TICKS`.
 const INDEX_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// Approximate memory of a read besides its arguments.
-const READ_BYTES: usize = 256;
 
 /// The reads that have not been answered.
 #[derive(Default)]
@@ -50,11 +42,6 @@ pub(super) struct Reads {
     unconfirmed: BTreeMap<u64, (Duration, Vec<Read>)>,
     /// Reads that run once this index is applied.
     confirmed: BTreeMap<u64, Vec<Read>>,
-    /// Reads that wait until the worker has capacity.
-    waiting: VecDeque<(ConnectionId, Call)>,
-    /// Reads in the worker, by their number there. They stay if their client disconnects.
-    hosted: BTreeMap<u64, HostedRead>,
-    hosted_bytes: usize,
 }
 
 pub(super) struct Read {
@@ -80,16 +67,6 @@ impl ReadKind {
             Self::Backup | Self::Events(_) => None,
         }
     }
-}
-
-/// A read in the worker.
-pub(super) struct HostedRead {
-    pub(super) connection: ConnectionId,
-    pub(super) sequence: u64,
-    /// Bytes of the arguments.
-    pub(super) bytes: usize,
-    /// Whether the result lists sessions, whose origins the worker does not know.
-    pub(super) is_description: bool,
 }
 
 impl Reads {
@@ -145,50 +122,10 @@ impl Reads {
         Some(due.remove())
     }
 
-    /// The worker must run this read.
-    pub(super) fn host(&mut self, connection: ConnectionId, call: Call) {
-        self.waiting.push_back((connection, call));
-    }
-
-    /// Takes the reads that the worker must run now, up to its limit.
-    pub(super) fn take_hosted(&mut self, machine: &mut Machine) -> Vec<HostedCall> {
-        let mut calls = Vec::new();
-        // Reads wait during the pause of an upgrade, since they must see the effects of the deferred calls.
-        while !machine.state().is_paused()
-            && self.hosted_bytes < HOSTED_READS_BYTES_MAX
-            && let Some((connection, call)) = self.waiting.pop_front()
-        {
-            let (sequence, bytes) = (call.sequence, call.arguments.len());
-            let is_description = matches!(
-                Operation::of(&call.method),
-                Some(Operation::Describe | Operation::ListHeldHosted)
-            );
-            let read = machine.hosted_read(call);
-            self.hosted_bytes += bytes + READ_BYTES;
-            self.hosted
-                .insert(read.number, HostedRead { connection, sequence, bytes, is_description });
-            calls.push(read);
-        }
-        calls
-    }
-
-    /// The worker has run the read with that number. Returns `None` if no read has this number.
-    pub(super) fn hosted_ended(&mut self, number: u64) -> Option<HostedRead> {
-        let read = self.hosted.remove(&number)?;
-        self.hosted_bytes -= read.bytes + READ_BYTES;
-        Some(read)
-    }
-
-    /// Returns the first read that the worker has not answered.
-    pub(super) fn oldest_hosted(&self) -> Option<u64> {
-        self.hosted.first_key_value().map(|(number, _)| *number)
-    }
-
     pub(super) fn disconnected(&mut self, connection: ConnectionId) {
         let unconfirmed = self.unconfirmed.values_mut().map(|(_, reads)| reads);
         for reads in unconfirmed.chain(self.confirmed.values_mut()).chain([&mut self.queued]) {
             reads.retain(|read| read.connection != connection);
         }
-        self.waiting.retain(|(waiting, _)| *waiting != connection);
     }
 }

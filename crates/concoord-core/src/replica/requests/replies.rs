@@ -25,8 +25,8 @@
 //! ```
 //!
 //! A read that needs no worker runs after `admit`. Two more queues belong to the replica as a
-//! whole: [`Reads`](super::reads::Reads) holds reads until this replica is up to date, and reads
-//! whose arguments exceed what the worker may have at once.
+//! whole: [`Reads`](super::reads::Reads) holds reads until this replica is up to date, and
+//! `hosted_reads` until the worker has room for them.
 
 use std::collections::VecDeque;
 

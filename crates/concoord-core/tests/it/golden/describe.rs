@@ -92,6 +92,10 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         },
         PeerMessage::ViewPersisted(..)
         | PeerMessage::ReplicatedIndex(_)
+        | PeerMessage::Deadlines(_)
+        | PeerMessage::Read(..)
+        | PeerMessage::ReadResult(..)
+        | PeerMessage::ReadsDropped
         | PeerMessage::WorkerProgress(_) => return None,
     })
 }

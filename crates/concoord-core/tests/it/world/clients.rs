@@ -143,7 +143,11 @@ impl World {
     }
 
     pub(super) fn client_of(&mut self, workload: Workload) -> ClientId {
-        let mut session = Session::new(CLUSTER_NAME.parse().unwrap(), None);
+        let mut bootstrap: concoord::Bootstrap = CLUSTER_NAME.parse().unwrap();
+        if self.clients.len() % 2 == 1 {
+            bootstrap = bootstrap.with_reads_at_followers();
+        }
+        let mut session = Session::new(bootstrap, None);
         session.set_origin(Origin::default());
         // If all clients moved to the leader, followers would rarely forward a call.
         if self.random.chance(60) {
@@ -169,6 +173,18 @@ impl World {
         let ticket = Ticket(self.clients[client.0].tickets);
         self.with_session(client, |session, now| session.call(now, ticket, call));
         ticket
+    }
+
+    /// Checks the timeout of the client's latest call, which began at `start`.
+    pub(super) fn check_timeout(&mut self, client: ClientId, start: Time, timeout: Time) {
+        let (ticket, mut checked) = (Ticket(self.clients[client.0].tickets), Ok(Duration::ZERO));
+        let [start, timeout] = [start, timeout].map(Duration::from_micros);
+        self.with_session(client, |it, now| {
+            checked = it.check_timeout(now, ticket, start, timeout)
+        });
+        if let Err(error) = checked {
+            self.deliver_result(client, ticket, Err(error));
+        }
     }
 
     /// The caller stops waiting for the latest call of the client.

@@ -38,6 +38,16 @@ impl World {
         self.list_clients.iter().all(|client| client.open.is_none())
     }
 
+    /// Lets the open calls time out, or tell their deadlines.
+    pub(crate) fn check_timeouts(&mut self, timeout: u64) {
+        for number in 0..self.list_clients.len() {
+            let ListClient { client, open, .. } = self.list_clients[number];
+            if let Some(position) = open {
+                self.check_timeout(client, self.history[position].invoked, timeout);
+            }
+        }
+    }
+
     fn next_list_call(&mut self, number: usize) {
         let this = &mut self.list_clients[number];
         if this.left == 0 {
@@ -88,8 +98,13 @@ impl World {
             (Kind::Upgrade(_), Ok(_)) => Some(1),
             (Kind::Upgrade(_), Err(Error::Raised(_))) => Some(0),
             (_, Ok(Value::Int(int))) => Some(int),
+            (Kind::Append(item), Err(error)) if error.is_overloaded() => {
+                self.record("call refused");
+                self.refused.push(item);
+                None
+            }
             // The call may have run or not.
-            (_, Err(Error::SessionExpired)) => None,
+            (_, Err(Error::SessionExpired | Error::TimedOut { .. })) => None,
             (kind, Err(Error::Refusal(Refusal::ObjectCrashed))) if self.hosted => {
                 self.record("call skipped");
                 if let Kind::Append(item) = kind {

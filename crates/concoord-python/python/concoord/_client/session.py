@@ -8,7 +8,7 @@ import threading
 import time
 import warnings
 import weakref
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from concoord._argument_types import check_callable, check_type, wrong_type
 from concoord._client.history_records import History
@@ -38,9 +38,26 @@ class Session:
 
     __slots__ = ("_client",)
 
-    def __init__(self, bootstrap: str, timeout: Duration = 60) -> None:
-        """Connect to the replicas at `bootstrap`, as `Proxy` does."""
-        self._client = Client(*connection_arguments(bootstrap, timeout), None)
+    def __init__(
+        self,
+        bootstrap: str,
+        timeout: Duration = 60,
+        *,
+        reads: Literal["leader", "followers"] = "leader",
+    ) -> None:
+        """Connect to the replicas at `bootstrap`, as `Proxy` does.
+
+        With `reads="followers"`, followers and learners run the read-only calls of hosted objects.
+        These still see all earlier changes, and a slow one does not delay writes.
+        """
+        bootstrap, seconds = connection_arguments(bootstrap, timeout)
+        if reads == "followers":
+            addresses, _, options = bootstrap.partition("?")
+            bootstrap = f"{addresses}?reads=followers" + (options and f"&{options}")
+        elif reads != "leader":
+            message = f"reads must be 'leader' or 'followers', not {reads!r}"
+            raise ValueError(message)
+        self._client = Client(bootstrap, seconds, None)
 
     @classmethod
     def _of(cls, client: Client) -> Self:

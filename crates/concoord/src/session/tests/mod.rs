@@ -62,23 +62,8 @@ fn returned(sequence: u64) -> Answer {
 
 /// Returns `(sequence, acked)` of the calls among these requests.
 fn calls(requests: &[Request]) -> Vec<(u64, u64)> {
-    let call = |request: &Request| match request {
-        Request::Call(call) => Some((call.sequence, call.acked)),
-        Request::Open
-        | Request::ClassNames
-        | Request::Quotas
-        | Request::History
-        | Request::Events(..)
-        | Request::CancelEvents(_)
-        | Request::Keys(_)
-        | Request::KeepAlive(_)
-        | Request::Acknowledge { .. }
-        | Request::Close(_)
-        | Request::Backup
-        | Request::Cancel(_)
-        | Request::Interface(_)
-        | Request::Status
-        | Request::Admin(_) => None,
+    let call = |request: &Request| {
+        if let Request::Call(call) = request { Some((call.sequence, call.acked)) } else { None }
     };
     requests.iter().filter_map(call).collect()
 }

@@ -1,0 +1,100 @@
+//! Estimates how long the worker takes for calls. No result depends on that.
+
+use std::collections::BTreeMap;
+use std::ops::{AddAssign, SubAssign};
+use std::time::Duration;
+
+use concoord_protocol::activity::WorkerReport;
+use concoord_protocol::call::Call;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::transaction;
+use concoord_protocol::unit::MethodName;
+
+use crate::machine::Machine;
+
+/// The worker gets logged calls for so long at once, and as many reads. Others wait where they can still
+/// be refused.
+pub(super) const BUDGET: Duration = Duration::from_millis(100);
+
+/// The estimate for a method that has not run yet.
+const UNKNOWN: Duration = Duration::from_millis(5);
+
+/// An estimate rises at once, and falls by this fraction of the difference for each call.
+const FALL_DIVISOR: u64 = 4;
+
+/// Approximate memory of a call besides its own size.
+const CALL_BYTES: usize = 256;
+
+/// A class may make up the names of its timers' methods.
+const METHODS_MAX: usize = 1000;
+
+/// What some calls take.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cost {
+    pub(super) time: Duration,
+    /// Their share of the budget. One slow call leaves room for others.
+    pub(super) share: Duration,
+    pub(super) bytes: usize,
+}
+
+impl Cost {
+    pub(super) fn of(call: &Call, time: Duration) -> Self {
+        Self { time, share: time.min(BUDGET / 2), bytes: call.size() + CALL_BYTES }
+    }
+}
+
+impl AddAssign for Cost {
+    fn add_assign(&mut self, other: Self) {
+        self.time += other.time;
+        self.share += other.share;
+        self.bytes += other.bytes;
+    }
+}
+
+impl SubAssign for Cost {
+    fn sub_assign(&mut self, other: Self) {
+        self.time -= other.time;
+        self.share -= other.share;
+        self.bytes -= other.bytes;
+    }
+}
+
+/// The times of calls by class and method.
+#[derive(Default)]
+pub(super) struct Costs(BTreeMap<String, BTreeMap<String, Duration>>);
+
+impl Costs {
+    pub(super) fn learn(&mut self, report: &WorkerReport) {
+        for (MethodName { class, method }, time) in &report.methods {
+            let (methods, mean) =
+                (self.0.entry(class.clone()).or_default(), time.mean().unwrap_or_default());
+            if methods.len() > METHODS_MAX {
+                methods.clear();
+            }
+            let estimate = methods.entry(method.clone()).or_insert(mean);
+            let kept = FALL_DIVISOR.saturating_sub(time.count) as u32;
+            *estimate = mean + estimate.saturating_sub(mean) * kept / FALL_DIVISOR as u32;
+        }
+    }
+
+    /// Returns the time of a call; `None` if it runs no hosted method, or the cluster version refuses none.
+    pub(super) fn time_of(&self, call: &Call, machine: &Machine) -> Option<Duration> {
+        let state = machine.state();
+        if !machine.has_worker() || !state.has_containment() {
+            return None;
+        }
+        match Operation::of(&call.method) {
+            None | Some(Operation::Create | Operation::Remove) => {}
+            Some(Operation::Transaction) => {
+                let calls = transaction::calls(call).ok()?;
+                return calls.iter().map(|inner| self.time_of(inner, machine)).sum();
+            }
+            Some(_) => return None,
+        }
+        let class = machine.class(&call.object.class).filter(|class| class.is_hosted())?.name();
+        let is_blocked =
+            state.containment.restrictions.is_blocked(class, &call.object.name, &call.method);
+        let known = self.0.get(class).and_then(|methods| methods.get(&call.method));
+        (!is_blocked).then_some(known.copied().unwrap_or(UNKNOWN))
+    }
+}

@@ -1,0 +1,206 @@
+//! Holds back hosted calls before the log while the worker has enough to do.
+//!
+//! # Problem
+//!
+//! A call in the log must run. If more arrive than the worker can run, each one waits until its client has
+//! given up, and runs for nobody. The backlog also fills the memory, and then stops the log for locks.
+//!
+//! # Steps
+//!
+//! 1. The leader logs hosted calls up to a [budget](BUDGET) of unfinished work. The others wait in a
+//!    [`FairQueue`]. So do those of a follower that has forwarded many bytes.
+//! 2. A client whose call nears its timeout sends the deadline. Clients before version 3 only wait.
+//! 3. A call that would end after its deadline is replaced by [`Command::Refuse`].
+//!
+//! # Invariants
+//!
+//! - A refused call never runs. The session table decides that, so a copy at another leader is harmless.
+//! - The calls of a session are logged or refused in their order. Only for that does a call of a built-in
+//!   object wait here.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use concoord_protocol::call::{Call, CallId, SessionId};
+use concoord_protocol::limits::{
+    CLIENT_WAITING_BYTES_MAX, FORWARDED_BYTES_MAX, UNFINISHED_BYTES_MAX, WAITING_BYTES_MAX,
+};
+use concoord_protocol::view::ReplicaId;
+
+use super::costs::{BUDGET, Cost, Costs};
+use super::fair_queue::{FairQueue, Turn};
+use super::proposal_queue::{ProposalQueue, Queued};
+use crate::format::entry::Command;
+use crate::machine::Machine;
+
+#[derive(Default)]
+pub(super) struct Gate {
+    /// The commands of clients since the last turn.
+    arrived: VecDeque<Queued>,
+    pub(super) waiting: FairQueue<Queued>,
+    /// Sessions whose first waiting call may have changed.
+    changed: Vec<SessionId>,
+    /// The calls that have passed, and are not proposed or forwarded yet.
+    queued: Cost,
+    /// The proposed calls that the worker has not finished: by their last entry, and together.
+    entries: VecDeque<(u64, Cost)>,
+    pub(super) logged: Cost,
+    pub(super) refused: u64,
+}
+
+/// What the gate needs in a turn.
+pub(super) struct Passing<'a> {
+    pub(super) machine: &'a Machine,
+    pub(super) costs: &'a Costs,
+    pub(super) queue: &'a mut ProposalQueue,
+    pub(super) now: Duration,
+    /// The time of the reads in the worker.
+    pub(super) reads: Duration,
+    /// The bytes on their way to the leader; `None` if this replica leads.
+    pub(super) forwarded: Option<usize>,
+}
+
+impl Passing<'_> {
+    fn time_of(&self, queued: &Queued) -> Option<Duration> {
+        self.costs.time_of(call_of(queued)?, self.machine)
+    }
+}
+
+impl Gate {
+    pub(super) fn add(&mut self, command: Arc<Command>, from: Option<ReplicaId>) {
+        self.arrived.push_back(Queued { command, from });
+    }
+
+    /// Whether the calls that wait take so much memory that this client must keep further ones.
+    pub(super) fn is_full_for(&self, client: &str) -> bool {
+        let own = self.waiting.bytes_of(client);
+        own > CLIENT_WAITING_BYTES_MAX || own > 0 && self.waiting.bytes() > WAITING_BYTES_MAX
+    }
+
+    /// Moves all that need not wait to the queue of proposals.
+    pub(super) fn pass(&mut self, applied: u64, mut parts: Passing<'_>) {
+        let (finished, parts) = (parts.machine.steps().finished(applied), &mut parts);
+        while let Some((_, cost)) = self.entries.pop_front_if(|(index, _)| *index <= finished) {
+            self.logged -= cost;
+        }
+        while let Some(queued) = self.arrived.pop_front() {
+            self.sort(queued, parts);
+        }
+        while let Some(id) = self.waiting.next_overdue(parts.now) {
+            if self.waiting.get(id).is_some_and(|it| parts.time_of(it).is_some()) {
+                self.refuse(id, parts);
+            }
+        }
+        loop {
+            self.pass_built_in(parts);
+            let start = parts.now + parts.reads + self.logged.time + self.queued.time;
+            let time_of = |it: &Queued| parts.time_of(it).unwrap_or_default();
+            match self.is_open(parts).then(|| self.waiting.pop(start, time_of)).flatten() {
+                None => return,
+                Some((id, _, Turn::Refuse)) => self.refuse(id, parts),
+                Some((id, queued, Turn::Run(time))) => {
+                    self.release(queued, Some(time), parts);
+                    self.changed.push(id.session);
+                }
+            }
+        }
+    }
+
+    fn is_open(&self, parts: &Passing<'_>) -> bool {
+        let Self { queued, logged, .. } = self;
+        match parts.forwarded {
+            // Together with the largest call, this leaves room for the other commands.
+            Some(bytes) => bytes + queued.bytes < FORWARDED_BYTES_MAX / 4,
+            // With half of the budget in each entry, the worker runs one while the next is committed.
+            None => {
+                let bytes = queued.bytes + logged.bytes.max(parts.machine.steps().bytes());
+                queued.share < BUDGET / 2
+                    && queued.share + logged.share < BUDGET
+                    && bytes < UNFINISHED_BYTES_MAX / 2
+            }
+        }
+    }
+
+    /// Lets a new command pass, or makes it wait.
+    fn sort(&mut self, queued: Queued, parts: &mut Passing<'_>) {
+        let time = parts.time_of(&queued);
+        if let Some(call) = call_of(&queued) {
+            let lacks_room = time.is_some() && (self.waiting.len() > 0 || !self.is_open(parts));
+            if lacks_room || self.waiting.first_of(call.session).is_some() {
+                let (id, bytes) = (call.id(), Cost::of(call, Duration::ZERO).bytes);
+                let client = parts.machine.state().client_name(call);
+                self.changed.extend(time.is_none().then_some(id.session));
+                return drop(self.waiting.push(id, client, queued, bytes));
+            }
+        } else if let Command::Cancel(id) = *queued.command {
+            self.remove(id);
+        } else if let Command::Close(session) = *queued.command {
+            // A client need not await its calls before it closes. Its locks must not wait for them.
+            while let Some(id) = self.waiting.first_of(session) {
+                match self.waiting.remove(id).filter(|_| !self.waiting.has_deadline(id)) {
+                    Some(call) => self.release(call, None, parts),
+                    None => self.refuse(id, parts),
+                }
+            }
+        }
+        self.release(queued, time, parts);
+    }
+
+    /// Releases the calls that have waited only for earlier ones of their sessions.
+    fn pass_built_in(&mut self, parts: &mut Passing<'_>) {
+        while let Some(session) = self.changed.pop() {
+            while let Some(id) = self.waiting.first_of(session)
+                && self.waiting.get(id).is_some_and(|it| parts.time_of(it).is_none())
+                && let Some(queued) = self.waiting.remove(id)
+            {
+                self.release(queued, None, parts);
+            }
+        }
+    }
+
+    fn release(&mut self, queued: Queued, time: Option<Duration>, parts: &mut Passing<'_>) {
+        if let Some((call, time)) = call_of(&queued).zip(time) {
+            self.queued += Cost::of(call, time);
+        }
+        parts.queue.push_queued(queued);
+    }
+
+    fn refuse(&mut self, id: CallId, parts: &mut Passing<'_>) {
+        self.remove(id);
+        self.refused += 1;
+        parts.queue.push(Command::Refuse(id));
+    }
+
+    fn remove(&mut self, id: CallId) {
+        self.waiting.remove(id);
+        self.changed.push(id.session);
+    }
+
+    /// The calls that have passed are in the log up to this index, or else are forwarded.
+    pub(super) fn queue_taken(&mut self, index: Option<u64>) {
+        let cost = std::mem::take(&mut self.queued);
+        if let Some(index) = index.filter(|_| cost.bytes > 0) {
+            self.logged += cost;
+            self.entries.push_back((index, cost));
+        }
+    }
+
+    /// Removes commands of this replica, unless `stays` returns true.
+    pub(super) fn retain_own(&mut self, stays: impl Fn(&Command) -> bool) {
+        let stays = |it: &Queued| it.from.is_some() || stays(&it.command);
+        self.arrived.retain(stays);
+        self.waiting.find(|it| !stays(it)).into_iter().for_each(|id| self.remove(id));
+    }
+
+    /// Drops all commands. Their replicas submit them again to the next leader.
+    pub(super) fn clear(&mut self) {
+        self.waiting.clear();
+        let (waiting, refused) = (std::mem::take(&mut self.waiting), self.refused);
+        *self = Self { waiting, refused, ..Self::default() };
+    }
+}
+
+fn call_of(queued: &Queued) -> Option<&Call> {
+    if let Command::Call(call) = &*queued.command { Some(call) } else { None }
+}
