@@ -50,3 +50,25 @@ groups:
         for: 5m
         annotations:
           summary: "The Python objects of {{ $labels.instance }} can't keep up with the calls"
+      - alert: ConcoordMethodHangs
+        expr: max(concoord_running_unit_seconds) > 10 or max(increase(concoord_interrupted_units_total[10m])) > 0
+        annotations:
+          summary: "A method hangs or crashes the workers: `concoord status` and the log name it"
+      - alert: ConcoordMethodBlocked
+        expr: max(concoord_blocked_methods) > 0
+        for: 1m
+        annotations:
+          summary: "Calls of a method are refused: see `concoord calls list`"
+      - alert: ConcoordFailedTimers
+        expr: max(concoord_objects_with_failed_timers) > 0
+        annotations:
+          summary: "Timers have failed, and wait for a retry: see `concoord timers list`"
+      - alert: ConcoordWorkerBusy
+        expr: rate(concoord_worker_busy_seconds_total[5m]) > 0.8
+        for: 10m
+        annotations:
+          summary: "The worker of {{ $labels.instance }} is near its capacity: see `concoord top`"
+      - alert: ConcoordOverloaded
+        expr: sum(increase(concoord_overload_refusals_total[5m])) > 0
+        annotations:
+          summary: "The cluster refuses calls for overload: see `concoord top`"

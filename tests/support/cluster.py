@@ -164,9 +164,9 @@ class Cluster(contextlib.ExitStack):
         assert line, f"{process.args} has ended with {process.wait()}\n{self.logs()}"
         return line.strip()
 
-    def gateway(self) -> str:
+    def gateway(self, *options: str) -> str:
         """Start a gateway, and return its address."""
-        words = "gateway", "-b", self.bootstrap, "--listen", "127.0.0.1:0"
+        words = "gateway", "-b", self.bootstrap, "--listen", "127.0.0.1:0", *options
         return self.line_of(self.spawn("gateway", *self.program, *words)).rpartition("//")[2]
 
     # What the replicas report.

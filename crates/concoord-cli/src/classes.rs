@@ -39,7 +39,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let timeout = options.timeout;
     let client_options = ClientOptions { timeout, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
-    let list = cluster_classes::list(&client)?.map_or_else(|| count(&client), Ok)?;
+    let list = cluster_classes::list(&client, true)?.map_or_else(|| count(&client), Ok)?;
     let code = match cluster_classes::code(&client) {
         // A token may list the classes, but not read their code.
         Err(Failure { exit: Exit::Refused, message }) if options.write.is_none() => {

@@ -40,6 +40,11 @@ pub(crate) fn dotted(
     Ok(resolved.into())
 }
 
+/// Returns the dotted name of a class that the cluster has.
+pub(crate) fn own(name: &str, client: &Client) -> Result<String, Failure> {
+    Ok(interfaces(client)?.find(unpadded(name), Prefer::Nothing)?.class.clone())
+}
+
 /// Returns the interfaces and the former names. Every token may read them.
 pub(crate) fn interfaces(client: &Client) -> Result<Interfaces, Failure> {
     read(client, Operation::GetInterfaces, Interfaces::from_value)
@@ -50,11 +55,13 @@ pub(crate) fn code(client: &Client) -> Result<Code, Failure> {
 }
 
 /// Returns the list of the classes; `None` if the cluster has version 1, which has no such list.
-pub(crate) fn list(client: &Client) -> Result<Option<ClassList>, Failure> {
+/// Only `with_counts` of hosted objects does it wait for the worker.
+pub(crate) fn list(client: &Client, with_counts: bool) -> Result<Option<ClassList>, Failure> {
     if client.status()?.view.is_none_or(|view| view.version < Version::V2) {
         return Ok(None);
     }
-    read(client, Operation::ListClasses, ClassList::from_value).map(Some)
+    let list = client.call(Operation::ListClasses.method(), &[with_counts.into()].into())?;
+    ClassList::from_value(&list).map(Some).ok_or_else(unexpected_answer)
 }
 
 fn read<T>(

@@ -7,6 +7,7 @@ mod address_options;
 mod admin;
 mod bench;
 mod call;
+mod calls_command;
 mod check;
 mod classes;
 mod client_errors;
@@ -61,6 +62,8 @@ mod state_text;
 mod status;
 mod supervise;
 mod time_text;
+mod timers_command;
+mod top;
 mod upgrade;
 mod worker;
 
@@ -118,6 +121,12 @@ enum Command {
     Members(members::Options),
     /// Show how much a cluster holds and may hold, or change its quotas
     Quota(quota::Options),
+    /// Show which methods take the time of the worker, and the largest objects
+    Top(top::Options),
+    /// Block or unblock the calls of a method
+    Calls(calls_command::Options),
+    /// List, retry or delete the timers that have failed
+    Timers(timers_command::Options),
     /// Continue a cluster with one replica if the others will never return
     ForceSolo(force_solo::Options),
     /// Serve a cluster over HTTP and JSON, with a console for the browser
@@ -268,6 +277,9 @@ fn run(
         Some(Command::Replica(options)) => replica::run(&options, python, None),
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Members(options)) => members::run(&options),
+        Some(Command::Top(options)) => top::run(&options),
+        Some(Command::Calls(options)) => calls_command::run(&options),
+        Some(Command::Timers(options)) => timers_command::run(&options),
         Some(Command::Quota(options)) => quota::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
         Some(Command::Export(options)) => export::run(&options),

@@ -162,7 +162,7 @@ fn list(
 ) -> Result<(), Failure> {
     if compat == Compat::V2_0 {
         // Release 2.0 refuses a token that would get only a part of the list, as this call does.
-        cluster_classes::list(client)?;
+        cluster_classes::list(client, true)?;
     }
     let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     let class = match selection.class.as_deref() {

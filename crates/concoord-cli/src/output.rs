@@ -86,6 +86,12 @@ pub(crate) fn fields(json: &Value) -> String {
     table(&rows)
 }
 
+/// Formats a table with these titles.
+pub(crate) fn titled(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let head = titles.iter().map(|title| (*title).into()).collect();
+    table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
+}
+
 /// Formats a table. The first row is the header. Columns of numbers are aligned to the right.
 pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<String>> =

@@ -85,7 +85,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let client_options = ClientOptions { timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
     let code = cluster_classes::code(&client)?;
-    let list = cluster_classes::list(&client)?;
+    let list = cluster_classes::list(&client, !options.remove.is_empty())?;
     let is_version_1 = list.is_none();
     let names = cluster_classes::interfaces(&client)?;
     let cluster = Cluster { code, names, list: list.unwrap_or_default() };

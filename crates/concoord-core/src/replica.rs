@@ -267,6 +267,7 @@ impl Replica {
             | Request::CancelEvents(_)
             | Request::Keys(_)
             | Request::History
+            | Request::Activity
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }

@@ -12,6 +12,7 @@ import { followQuotas } from "./quotas.js";
 import { searchPage } from "./search.js";
 import { takeTokenFromAddress, token, tokenEvents } from "./token.js";
 import { empty, pageHeading } from "./widgets.js";
+import { workerPage } from "./worker.js";
 
 /** A page takes the parameters of its address, and a signal for its end. It returns its elements. */
 const PAGES = new Map([
@@ -19,6 +20,7 @@ const PAGES = new Map([
   ["objects", searchPage],
   ["object", objectPage],
   ["history", historyPage],
+  ["worker", workerPage],
   ["jobs", jobsPage],
   ["job", jobPage],
 ]);

@@ -23,7 +23,9 @@ export function followMembers(signal) {
     const voters = members.filter((member) => member.role !== "learner");
     const serves = ready > 0 && 2 * voters.filter((member) => member.status).length > voters.length;
     const health = [`${ready} of ${members.length} `, element("span.optional", {}, "members "), "ready"];
-    if (serves) showHealth(ready === members.length ? "good" : "warn", ["Serving: ", health]);
+    const hasWarning = members.some(({ status }) => status?.ready && status.reason);
+    if (serves && hasWarning) showHealth("warn", ["Warning: ", health]);
+    else if (serves) showHealth(ready === members.length ? "good" : "warn", ["Serving: ", health]);
     else showHealth("bad", ["Calls wait: ", health], "Too few members are ready.");
     show($("#cluster-id"), `cluster ${status.cluster}`);
     show(
@@ -78,5 +80,6 @@ function describe({ id, status }, committed) {
   lastAnswers.set(id, { applied: status.applied, at: performance.now() });
   const details = `at log entry ${number(status.applied)} · running for ${duration(status.uptime_ms / 1000)}`;
   if (!status.ready) return ["warn", `Not ready: ${status.reason}`, details];
+  if (status.reason) return ["warn", `Warning: ${status.reason}`, details];
   return status.lag >= LAG_MIN ? ["warn", lags(status.lag), details] : ["good", "Up to date", details];
 }

@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = files![
     "tree.js",
     "values.js",
     "widgets.js",
+    "worker.js",
 ];
 
 /// Returns the file at the path of a request.

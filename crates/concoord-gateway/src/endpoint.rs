@@ -36,6 +36,8 @@ pub(crate) enum JsonEndpoint<'a> {
     Status,
     Classes,
     Quotas,
+    Worker,
+    FailedTimers,
     Fault(&'a str, ReplicaFault),
 }
 
@@ -80,6 +82,8 @@ impl<'a> Endpoint<'a> {
             ("GET", ["locks", "hosted"]) => Self::Json(Json::HostedLocks),
             ("GET", ["status"]) => Self::Json(Json::Status),
             ("GET", ["classes"]) => Self::Json(Json::Classes),
+            ("GET", ["worker"]) => Self::Json(Json::Worker),
+            ("GET", ["timers", "failed"]) => Self::Json(Json::FailedTimers),
             ("GET", ["quotas"]) => Self::Json(Json::Quotas),
             ("POST", ["members", at, "kill"]) => Self::Json(Json::Fault(at, ReplicaFault::Kill)),
             ("POST", ["members", at, "pause"]) => Self::Json(Json::Fault(at, ReplicaFault::Pause)),

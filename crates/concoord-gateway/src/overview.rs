@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use concoord::tokio::status_of;
 use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Refusal, Status, Value};
-use concoord_json::to_json;
+use concoord_json::{FailedTimer, activity_to_json, to_json};
 use concoord_protocol::builtin;
 use concoord_protocol::operation::Operation;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role};
 use serde_json::{Value as Json, json};
 use tokio::task::spawn_local;
@@ -97,6 +98,26 @@ pub(crate) async fn held_hosted(
         Err(Error::Refusal(Refusal::NoSuchMethod { .. })) => Ok(json!([])),
         page => Ok(to_json(&page?)),
     }
+}
+
+/// Returns what `concoord top --json` prints.
+pub(crate) async fn worker(TokenClient { client, .. }: &TokenClient) -> Result<Json, Problem> {
+    if client.status().await?.view.is_none_or(|view| view.version < Version::V3) {
+        return Err(ProblemKind::NotFound.with("this needs release 2.2 on all replicas"));
+    }
+    Ok(activity_to_json(&client.activity().await?))
+}
+
+/// Returns the failed timers of one page of objects.
+pub(crate) async fn failed_timers(
+    token_client: &TokenClient,
+    after: [Option<String>; 2],
+) -> Result<Json, Problem> {
+    let after = after.map(|it| Value::Str(it.unwrap_or_default())).into();
+    let page =
+        read(token_client, ObjectName::default(), Operation::ListFailedTimers.method(), after)
+            .await?;
+    Ok(FailedTimer::of_page(&page).iter().flatten().map(FailedTimer::to_json).collect())
 }
 
 /// Describes an object, with its holders, its waiters and its state.

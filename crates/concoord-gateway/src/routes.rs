@@ -178,6 +178,11 @@ impl Gateway {
             JsonEndpoint::Status => {
                 overview::status(token_client, self.faults(token_client).is_some()).await
             }
+            JsonEndpoint::Worker => overview::worker(token_client).await,
+            JsonEndpoint::FailedTimers => {
+                let after = parameters(head, ["after_class", "after_name"])?;
+                overview::failed_timers(token_client, after).await
+            }
             JsonEndpoint::Classes => inventory::classes(token_client).await,
             JsonEndpoint::Quotas => inventory::quotas(token_client).await,
             JsonEndpoint::Fault(address, fault) => self.inject(token_client, address, fault),

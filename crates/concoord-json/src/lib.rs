@@ -7,6 +7,7 @@
 //! A value that Python would refuse is an error. Any other keeps its spelling, since a cluster may
 //! have stored it so, and the client expects it back so. The replicas decide which are equal.
 
+mod activity_json;
 mod complete;
 mod history_json;
 mod integers;
@@ -27,6 +28,7 @@ use num_bigint::BigInt;
 use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Map, Value as Json};
 
+pub use self::activity_json::{FailedTimer, activity_to_json, restrictions_to_json};
 pub use self::complete::{fields, to_complete_json};
 pub use self::history_json::{record_to_json, time_to_json};
 pub use self::integers::Integers;

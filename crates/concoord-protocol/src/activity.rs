@@ -1,11 +1,13 @@
 //! What takes the time of a worker.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::unit::{MethodName, Unit};
+use crate::call::{ObjectName, Origin};
+use crate::unit::{MethodName, Restrictions, Unit};
 
 /// The execution time of some units, without the time for which they have waited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,4 +54,55 @@ pub struct WorkerReport {
     pub slow: Vec<(Unit, Duration)>,
     /// How many objects have failed timers now.
     pub failed_timers: u64,
+}
+
+/// What the workers of a replica do, and have done since its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Activity {
+    /// The address of the replica.
+    pub replica: String,
+    /// For how long it has run.
+    pub uptime: Duration,
+    /// For how long its workers had work.
+    pub busy: Duration,
+    /// The unit that runs now.
+    pub running: Option<Running>,
+    /// The time of each method.
+    pub methods: BTreeMap<MethodName, RunTime>,
+    /// How many calls wait for room in the worker.
+    pub waiting: u64,
+    /// How many were refused for overload.
+    pub refused: u64,
+    /// How many workers have ended in a unit.
+    pub interrupted: u64,
+    /// How many objects have failed timers.
+    pub failed_timers: u64,
+    /// The penalties and blocks.
+    pub restrictions: Restrictions,
+    /// The log time of the last entry.
+    pub clock_ms: u64,
+    /// The stored bytes of each hosted class, at the last checkpoint.
+    pub class_bytes: BTreeMap<String, u64>,
+    /// The largest stored objects with their bytes; `None` until the first search has ended.
+    pub largest: Option<Vec<(ObjectName, u64)>>,
+}
+
+/// A unit that has not ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Running {
+    /// The unit.
+    pub unit: Unit,
+    /// The client of a call or read, if its session is open.
+    pub caller: Option<Origin>,
+    /// For how long it has run.
+    pub age: Duration,
+}
+
+impl fmt::Display for Running {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} has run for {:.1} s", self.unit, self.age.as_secs_f64())?;
+        let Some(Origin { program, host, client_name, .. }) = &self.caller else { return Ok(()) };
+        write!(f, ", called by {} on {}", program.escape_debug(), host.escape_debug())?;
+        client_name.iter().try_for_each(|name| write!(f, " with the token {name}"))
+    }
 }

@@ -30,6 +30,7 @@ pub enum Operation {
     /// Lists one page of the hosted objects that have holders, after a class and a name.
     ListHeldHosted,
     /// Returns a [`ClassList`](crate::classes::ClassList). A cluster of version 1 may refuse it.
+    /// With the argument False, it needs no worker, and lacks the numbers of hosted objects.
     ListClasses,
     /// Returns the cluster's [`Code`](crate::code::Code::to_value).
     GetCode,

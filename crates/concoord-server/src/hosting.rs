@@ -1,6 +1,7 @@
 //! The worker, which hosts the objects of Python classes.
 
 mod crash_file;
+mod largest_objects;
 pub mod local_code;
 mod migration;
 pub(crate) mod monitor;

@@ -4,3 +4,4 @@ pub mod escape;
 pub mod http_endpoints;
 pub mod logging;
 pub(crate) mod metrics;
+pub(crate) mod worker_view;

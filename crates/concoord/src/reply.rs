@@ -66,6 +66,11 @@ pub(crate) fn quotas(reply: Reply) -> Result<Option<QuotaStatus>, Error> {
     if let Reply::Quotas(status) = reply { Ok(status.map(|it| *it)) } else { Err(mixed_up()) }
 }
 
+#[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only that client asks for it"))]
+pub(crate) fn activity(reply: Reply) -> Result<concoord_protocol::activity::Activity, Error> {
+    if let Reply::Activity(activity) = reply { Ok(*activity) } else { Err(mixed_up()) }
+}
+
 pub(crate) fn history(reply: Reply) -> Result<HistoryStatus, Error> {
     if let Reply::History(status) = reply { Ok(*status) } else { Err(mixed_up()) }
 }

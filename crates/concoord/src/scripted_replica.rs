@@ -179,6 +179,7 @@ impl ClientConnection {
                 | Request::ClassNames
                 | Request::Quotas
                 | Request::History
+                | Request::Activity
                 | Request::Deadline(..)
                 | Request::Window
                 | Request::ReadAtFollowers

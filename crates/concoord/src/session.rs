@@ -77,6 +77,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Origin, Outcome, SessionId, SessionPassword};
 use concoord_protocol::history_query::HistoryStatus;
 use concoord_protocol::interface::Interface;
@@ -120,6 +121,7 @@ pub(crate) enum Query {
     Status,
     Quotas,
     History,
+    Activity,
 }
 
 /// The successful result of a call or query.
@@ -137,6 +139,8 @@ pub enum Reply {
     Quotas(Option<Box<QuotaStatus>>),
     /// How much history the replica has.
     History(Box<HistoryStatus>),
+    /// What the worker of the replica does.
+    Activity(Box<Activity>),
 }
 
 /// The health of a client's session.

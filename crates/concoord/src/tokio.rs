@@ -198,6 +198,15 @@ impl Client {
         reply::quotas(self.query(Query::Quotas).await?)
     }
 
+    /// Returns what the worker of the replica does. All replicas must run release 2.2 or a later one.
+    ///
+    /// # Errors
+    /// If no replica answers in time, or the token may not read all objects.
+    #[doc(hidden)]
+    pub async fn activity(&self) -> Result<concoord_protocol::activity::Activity, Error> {
+        reply::activity(self.query(Query::Activity).await?)
+    }
+
     /// Returns the health of the session; `None` once the client is closed.
     pub async fn health(&self) -> Option<SessionHealth> {
         let (health_tx, health_rx) = oneshot::channel();

@@ -163,6 +163,9 @@ pub(super) fn read(
             objects.read(state, class.name(), &unmarked(state, call), limit)
         }
         Ok(Target::Operation(operation, class)) => match Arguments::decode(&call.arguments) {
+            Ok(it) if operation == Operation::ListClasses && it.positional == [false.into()] => {
+                outcome_of(Ok(queries::classes(state, objects).to_value()))
+            }
             Ok(_) if needs_worker(state, operation, class) => return None,
             Ok(arguments) => {
                 let result = query(state, objects, (operation, class), &call.object, &arguments);

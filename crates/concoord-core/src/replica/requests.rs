@@ -122,6 +122,8 @@ pub(crate) struct Requests {
     timers: TimerTurns,
     /// The last leader that the requests were submitted to, and its term.
     leader: Option<(ReplicaId, u64)>,
+    /// The number of refusals for overload at the last tick, and when that has last grown.
+    refusals: (u64, Option<Duration>),
     /// When calls were last proposed.
     proposed_at: Duration,
 }
@@ -205,6 +207,7 @@ impl Requests {
             Request::Status
             | Request::Quotas
             | Request::History
+            | Request::Activity
             | Request::Admin(_)
             | Request::Keys(_) => Ok(()),
         };
@@ -353,6 +356,10 @@ impl Requests {
             self.queue.push_first(call);
         }
         self.queue.extend(others);
+        let (_, refused) = self.waiting_and_refused();
+        if refused > self.refusals.0 {
+            self.refusals = (refused, Some(facts.now()));
+        }
         self.gate.waiting.forget_deadlines(facts.now());
         self.hosted_reads.waiting.forget_deadlines(facts.now());
         self.reads.requeue_overdue(facts.now());
@@ -468,6 +475,10 @@ impl Requests {
     pub(crate) fn waiting_and_refused(&self) -> (usize, u64) {
         let Self { gate, hosted_reads, .. } = self;
         (gate.waiting.len() + hosted_reads.waiting.len(), gate.refused + hosted_reads.refused)
+    }
+
+    pub(crate) const fn last_refusal(&self) -> Option<Duration> {
+        self.refusals.1
     }
 
     pub(crate) fn send_to_all(&self, answer: &Answer, actions: &mut Actions) {

@@ -274,6 +274,11 @@ impl Snapshots {
         }
     }
 
+    /// Returns the bytes of a table at the last stored checkpoint.
+    pub(crate) fn stored_bytes(&self, table: &str) -> u64 {
+        self.summaries.0.get(table).map_or(0, |summary| summary.bytes)
+    }
+
     /// The worker has ended its part of the checkpoint with that number.
     pub(crate) fn handle_changes(
         &mut self,

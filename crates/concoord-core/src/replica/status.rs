@@ -1,8 +1,10 @@
 //! What the server asks a replica: its status, and what it needs for access rights and metrics.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use concoord_protocol::call::{Access, Call, Outcome};
+use concoord_protocol::activity::Activity;
+use concoord_protocol::call::{Access, Call, Origin, Outcome, SessionId};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
@@ -179,6 +181,38 @@ impl Replica {
             ("worker", machine.steps().count() as u64),
             ("parked", parked as u64),
         ]
+    }
+
+    /// Returns the activity, as far as the core knows it.
+    #[must_use]
+    pub fn activity(&self) -> Activity {
+        let (state, (waiting, refused)) =
+            (self.base.machine.state(), self.requests.waiting_and_refused());
+        let sized = |it: &Interface| (it.class.clone(), self.snapshots.stored_bytes(&it.class));
+        Activity {
+            replica: self.base.config().member.address.to_string(),
+            uptime: Duration::from_millis(self.base.clock.uptime_ms()),
+            waiting: waiting as u64,
+            refused,
+            restrictions: state.containment.restrictions.clone(),
+            clock_ms: state.clock_ms,
+            class_bytes: self.code().interfaces.iter().map(sized).collect(),
+            ..Activity::default()
+        }
+    }
+
+    /// Whether this replica has refused a call for overload in the last ten seconds.
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        self.requests
+            .last_refusal()
+            .is_some_and(|at| self.base.now() < at + Duration::from_secs(10))
+    }
+
+    /// Returns the client of an open session.
+    #[must_use]
+    pub fn origin_of(&self, session: SessionId) -> Option<&Origin> {
+        self.base.machine.state().sessions.origin(session)
     }
 
     /// Returns how many readers of events wait for an answer of this replica.

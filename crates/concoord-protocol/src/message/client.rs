@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::activity::Activity;
 use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
 use crate::history_query::HistoryStatus;
@@ -74,6 +75,8 @@ pub enum Request {
     Window,
     /// Let other members run the hosted reads of this connection. There is no answer.
     ReadAtFollowers,
+    /// Return what the worker does. That needs no worker. [`Answer::Activity`] follows.
+    Activity,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -216,6 +219,8 @@ pub enum Answer {
     },
     /// The number of a call may be so far above [`Call::acked`].
     Window(u64),
+    /// What the worker does, if the client may read all objects.
+    Activity(Result<Box<Activity>, Refusal>),
 }
 
 /// The status of a replica and its cluster.
@@ -255,8 +260,8 @@ pub struct Status {
     /// Whether calls are answered now: the replica has contact with a leader that has a quorum. For
     /// a witness: whether it votes and follows a leader.
     pub ready: bool,
-    /// The reason why it is not ready, for operators. If it is ready, this is empty, or says why
-    /// its state can't be saved.
+    /// The reason why it is not ready, for operators. If it is ready, this is empty, or has warnings:
+    /// that its state can't be saved, or that a method is slow or blocked.
     pub reason: String,
     /// Milliseconds since the replica started.
     pub uptime_ms: u64,

@@ -114,6 +114,7 @@ impl Authorizer {
             | Request::History
             | Request::Status
             | Request::Quotas => Ok(()),
+            Request::Activity => Ok(self.identity.check_all(Right::Read)?),
             Request::Events(_, poll) => self.check_right(Right::Read, &poll.object, EVENTS),
             Request::Call(call) => {
                 self.check_session(call.session)?;
@@ -215,6 +216,7 @@ impl Denial {
                 let outcome = Outcome::Refused(refusal(text));
                 Some(Answer::Reply { sequence: call.sequence, outcome })
             }
+            (_, Request::Activity) => Some(Answer::Activity(Err(refusal(text)))),
             (_, Request::Events(number, _)) => {
                 Some(Answer::Events(*number, Outcome::Refused(refusal(text))))
             }

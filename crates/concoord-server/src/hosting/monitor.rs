@@ -16,6 +16,7 @@ use concoord_protocol::unit::Mark;
 use concoord_protocol::view::ReplicaId;
 
 use super::crash_file::CrashFile;
+use super::largest_objects::LargestObjects;
 use super::statistics::Statistics;
 
 /// How long a replica that stops waits to learn whether its worker is dying. The kernel frees the
@@ -29,6 +30,7 @@ pub(crate) struct Monitor {
     page: SharedPage,
     pub(super) record: Rc<RefCell<CrashRecord>>,
     pub(crate) statistics: RefCell<Statistics>,
+    pub(crate) largest: RefCell<LargestObjects>,
 }
 
 impl Monitor {
@@ -55,8 +57,9 @@ impl Monitor {
     }
 
     fn with_page_in(file: File) -> io::Result<Self> {
-        let (page, (record, statistics)) = (SharedPage::at_end_of(&file)?, Default::default());
-        Ok(Self { file, page, record, statistics })
+        let (page, (record, statistics, largest)) =
+            (SharedPage::at_end_of(&file)?, Default::default());
+        Ok(Self { file, page, record, statistics, largest })
     }
 
     /// Returns the file that a worker must map.
@@ -71,6 +74,13 @@ impl Monitor {
     /// No worker may be running.
     pub(super) fn clear_mark(&self) {
         self.page.write(&[]);
+    }
+
+    /// The worker is replaced by one with other tables, or by none.
+    pub(super) fn forget_worker(&self) {
+        let mut statistics = self.statistics.borrow_mut();
+        (statistics.running, statistics.failed_timers) = (None, 0);
+        self.largest.take();
     }
 
     /// The replica is about to reveal all steps up to this one.

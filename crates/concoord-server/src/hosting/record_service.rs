@@ -52,6 +52,10 @@ impl WorkerTables {
         self.lock().0.clone()
     }
 
+    pub(crate) fn all(&self) -> Tables {
+        self.lock().1.clone()
+    }
+
     /// Replaces the store and the tables. No process may have read them.
     pub(crate) fn replace(&self, store: SharedStore, tables: Tables) {
         *self.lock() = (store, tables);

@@ -1,5 +1,6 @@
 //! Adds up the reports of all workers of a replica, and logs their slow units.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,9 @@ const LINES_INTERVAL: Duration = Duration::from_mins(1);
 #[derive(Default)]
 pub(crate) struct Statistics {
     pub(crate) methods: BTreeMap<MethodName, RunTime>,
-    pub(crate) busy: Duration,
+    busy: Duration,
+    /// The last result of [`Statistics::busy_so_far`].
+    shown_busy: Cell<Duration>,
     pub(crate) failed_timers: u64,
     /// How many workers have ended in a unit.
     pub(crate) interrupted: u64,
@@ -31,7 +34,16 @@ impl Statistics {
         report.methods.iter().for_each(|(method, time)| self.add_time(method, *time));
         report.slow.iter().for_each(|(unit, time)| self.log(unit, *time));
         self.busy += report.busy;
+        self.running = None;
         self.failed_timers = report.failed_timers;
+    }
+
+    /// Returns for how long workers had work, with the running unit. It never decreases, although the report
+    /// on a unit may come some time after its end.
+    pub(crate) fn busy_so_far(&self) -> Duration {
+        let running = self.running.as_ref().map_or(Duration::ZERO, |(_, age)| *age);
+        self.shown_busy.update(|shown| shown.max(self.busy + running));
+        self.shown_busy.get()
     }
 
     /// The worker has ended, and so can't report its last unit. Returns that.

@@ -211,6 +211,7 @@ impl WorkerSwitch {
     }
 
     fn replace(&mut self, worker: Option<Worker>) {
+        self.monitor.forget_worker();
         if let Some(worker) = &worker {
             worker.set_monitor(&self.monitor);
             // The core does not repeat reads, so the new worker takes over the unanswered ones.

@@ -235,23 +235,7 @@ impl Clients {
             self.inbox.wake();
             return Ok(());
         }
-        if matches!(
-            request,
-            Request::Interface(_)
-                | Request::ClassNames
-                | Request::Status
-                | Request::Quotas
-                | Request::History
-        ) && identity.client_name().is_some()
-        {
-            let queries = &self.usage_of(identity).queries;
-            queries.update(|count| count + 1);
-            if queries.get() > CLIENT_QUERIES_MAX {
-                let reason = "too many requests for an interface or the status";
-                self.audit.refusal("request_refused", Some(identity), *source, reason);
-                return Err(FrameError::Malformed(reason.into()));
-            }
-        }
+        self.count_query(&request, identity, *source)?;
         match &request {
             Request::Keys(change) => {
                 self.change_keys(Rc::clone(client), change.clone());
@@ -261,9 +245,19 @@ impl Clients {
                 connection.send(&Answer::History(self.history.status()));
                 return Ok(());
             }
+            Request::Activity => {
+                connection.send(&Answer::Activity(Ok(self
+                    .metrics
+                    .worker
+                    .activity_with_largest()
+                    .into())));
+                return Ok(());
+            }
             // Only operators get the digest: computing it delays all other clients.
             Request::Status if identity.client_name().is_some() => {
-                connection.send(&Answer::Status(Box::new(self.status())));
+                let mut status = self.status();
+                self.add_warnings(&mut status, authorizer);
+                connection.send(&Answer::Status(status.into()));
                 return Ok(());
             }
             Request::Admin(admin) => {
@@ -289,6 +283,34 @@ impl Clients {
             _ => {}
         }
         self.inbox.post(Event::Request(id, authorizer.forward(request)));
+        Ok(())
+    }
+
+    /// Enforces [`CLIENT_QUERIES_MAX`].
+    fn count_query(
+        &self,
+        request: &Request,
+        identity: &Identity,
+        source: Source,
+    ) -> Result<(), FrameError> {
+        if matches!(
+            request,
+            Request::Interface(_)
+                | Request::ClassNames
+                | Request::Status
+                | Request::Quotas
+                | Request::History
+                | Request::Activity
+        ) && identity.client_name().is_some()
+        {
+            let queries = &self.usage_of(identity).queries;
+            queries.update(|count| count + 1);
+            if queries.get() > CLIENT_QUERIES_MAX {
+                let reason = "too many requests for an interface or the status";
+                self.audit.refusal("request_refused", Some(identity), source, reason);
+                return Err(FrameError::Malformed(reason.into()));
+            }
+        }
         Ok(())
     }
 
@@ -411,6 +433,7 @@ impl Clients {
         // The core knows neither the sockets nor the publishers.
         if let Answer::Status(status) = &mut answer {
             self.complete(status);
+            self.add_warnings(status, &client.authorizer);
         }
         if let Answer::Opened(session) = answer
             && let Some(password) = client.authorizer.open_session(session)
@@ -466,6 +489,12 @@ impl Clients {
         let mut status = self.replica.status_without_digest();
         self.complete(&mut status);
         status
+    }
+
+    fn add_warnings(&self, status: &mut Status, authorizer: &Authorizer) {
+        let warnings = self.metrics.worker.warnings(authorizer.check(&Request::Activity).is_ok());
+        let reason = Some(std::mem::take(&mut status.reason)).filter(|it| !it.is_empty());
+        status.reason = reason.into_iter().chain(warnings).collect::<Vec<_>>().join("; ");
     }
 
     /// Adds the fields that the core does not know: connections, DNS status and latencies.

@@ -7,7 +7,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use concoord_core::replica::Replica;
-use concoord_protocol::call::{Access, Call, Outcome};
+use concoord_protocol::activity::Activity;
+use concoord_protocol::call::{Access, Call, Origin, Outcome, SessionId};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
@@ -95,6 +96,18 @@ impl ReplicaHandle {
 
     pub(crate) fn queue_lengths(&self) -> [(&'static str, u64); 6] {
         self.replica.borrow().queue_lengths()
+    }
+
+    pub(crate) fn activity(&self) -> Activity {
+        self.replica.borrow().activity()
+    }
+
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.replica.borrow().is_overloaded()
+    }
+
+    pub(crate) fn origin_of(&self, session: SessionId) -> Option<Origin> {
+        self.replica.borrow().origin_of(session).cloned()
     }
 
     pub(crate) fn reader_count(&self) -> usize {

@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use concoord_core::replica::{Action, Event, WorkerAction};
+use concoord_protocol::activity::{Activity, RunTime};
 use concoord_protocol::call::Call;
 use concoord_protocol::history_query::HistoryUsage;
 use concoord_protocol::limits::CONNECTION_CALLS_MAX;
@@ -23,8 +24,10 @@ use rustix::time::{ClockId, clock_gettime};
 
 use self::exposition::Exposition;
 use self::histogram::{BOUNDS_US, Histogram, Stopwatch};
+use super::worker_view::WorkerView;
 use crate::date::is_recent;
 use crate::history::History;
+use crate::hosting::monitor::Monitor;
 use crate::node::replica_handle::ReplicaHandle;
 
 /// Maximum number of methods with a histogram of their own. All further ones share one.
@@ -35,6 +38,7 @@ const OTHER: &str = "other";
 
 pub(crate) struct Metrics {
     replica: ReplicaHandle,
+    pub(crate) worker: WorkerView,
     history: Option<Rc<History>>,
     /// The latencies of calls, by class and method.
     calls: RefCell<BTreeMap<String, BTreeMap<String, Rc<Histogram>>>>,
@@ -56,8 +60,13 @@ struct TurnMetrics {
 pub(crate) struct OpenCalls(RefCell<VecDeque<(u64, Instant, Rc<Histogram>)>>);
 
 impl Metrics {
-    pub(crate) fn new(replica: ReplicaHandle, history: Option<Rc<History>>) -> Self {
-        Self { replica, history, calls: RefCell::default(), turns: RefCell::default() }
+    pub(crate) fn new(
+        replica: ReplicaHandle,
+        history: Option<Rc<History>>,
+        monitor: Rc<Monitor>,
+    ) -> Self {
+        let worker = WorkerView { replica: replica.clone(), monitor };
+        Self { replica, worker, history, calls: RefCell::default(), turns: RefCell::default() }
     }
 
     pub(crate) fn call_received(&self, call: &Call, open: &OpenCalls) {
@@ -203,6 +212,7 @@ impl Metrics {
             to.header("histogram", name, help);
             to.histogram(name, &[], histogram);
         }
+        add_activity(&self.worker.activity(), &mut to);
         add_process(&mut to);
         to.into_text()
     }
@@ -257,6 +267,40 @@ fn add_status(status: &Status, to: &mut Exposition) {
         "Calls that the cluster has applied since it was created.",
         status.calls,
     );
+}
+
+fn add_activity(activity: &Activity, to: &mut Exposition) {
+    let help = "Time for which the worker had work.";
+    to.counter("concoord_worker_busy_seconds_total", help, activity.busy.as_secs_f64());
+    let help = "The age of the call, timer or hook that the worker is running.";
+    let age = activity.running.as_ref().map_or(0.0, |it| it.age.as_secs_f64());
+    to.gauge("concoord_running_unit_seconds", help, age);
+    let help = "Workers that have hung or crashed in a call, timer or hook.";
+    to.counter("concoord_interrupted_units_total", help, activity.interrupted);
+    let help = "Calls that this replica has refused for overload.";
+    to.counter("concoord_overload_refusals_total", help, activity.refused);
+    let help = "Blocks of methods, by operators or after repeated failures.";
+    to.gauge("concoord_blocked_methods", help, activity.restrictions.all_blocks().len());
+    let help = "Objects that have failed timers.";
+    to.gauge("concoord_objects_with_failed_timers", help, activity.failed_timers);
+    to.header(
+        "gauge",
+        "concoord_class_bytes",
+        "The records of a hosted class at the last checkpoint.",
+    );
+    for (class, bytes) in &activity.class_bytes {
+        to.sample("concoord_class_bytes", &[("class", class)], bytes);
+    }
+    let mut by_method = |name, help, value: fn(&RunTime) -> f64| {
+        to.header("counter", name, help);
+        for (it, time) in &activity.methods {
+            to.sample(name, &[("class", &it.class), ("method", &it.method)], value(time));
+        }
+    };
+    let help = "Execution time of a hosted method, without the time that its calls have waited.";
+    by_method("concoord_method_seconds_total", help, |time| time.total.as_secs_f64());
+    let help = "How often a hosted method has run as a call, timer or hook.";
+    by_method("concoord_method_runs_total", help, |time| time.count as f64);
 }
 
 fn add_history(usage: &HistoryUsage, to: &mut Exposition) {

@@ -146,6 +146,9 @@ impl Session {
             Answer::History(status) => {
                 self.answer_queries(Query::History, &Ok(Reply::History(Box::new(status))));
             }
+            Answer::Activity(it) => {
+                self.answer_queries(Query::Activity, &it.map(Reply::Activity).map_err(Error::Refusal));
+            }
             Answer::Events(number, outcome) => self.poll_answered(now, Ticket(number), outcome),
             Answer::Waiting(why) => self.replica_waits(now, why),
             Answer::Members(members) => self.route.set_members(members),

@@ -489,6 +489,7 @@ impl Session {
             Query::Interface => Request::Interface(self.class.clone().unwrap_or_default()),
             Query::Status => Request::Status,
             Query::Quotas => Request::Quotas,
+            Query::Activity => Request::Activity,
             Query::History => Request::History,
         };
         if let Link::Up(connection) = &mut self.link {

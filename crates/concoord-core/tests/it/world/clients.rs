@@ -180,7 +180,7 @@ impl World {
         let (ticket, mut checked) = (Ticket(self.clients[client.0].tickets), Ok(Duration::ZERO));
         let [start, timeout] = [start, timeout].map(Duration::from_micros);
         self.with_session(client, |it, now| {
-            checked = it.check_timeout(now, ticket, start, timeout)
+            checked = it.check_timeout(now, ticket, start, timeout);
         });
         if let Err(error) = checked {
             self.deliver_result(client, ticket, Err(error));

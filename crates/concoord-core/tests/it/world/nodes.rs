@@ -67,8 +67,9 @@ impl World {
         } else {
             slot.disk.thread = StoreThread::default();
         }
-        if recovered.is_some() {
-            self.record("recovered");
+        match recovered {
+            Some(_) => self.record("recovered"),
+            None => slot.crash_file = Default::default(),
         }
         if tail > 0 {
             self.record("torn tail truncated");
@@ -94,9 +95,6 @@ impl World {
             let list = Arc::clone(&slot.list);
             crate::list::embedded(move || List(Arc::clone(&list)))
         };
-        if recovered.is_none() {
-            slot.crash_file = Default::default();
-        }
         slot.worker = Worker::new(slot.disk.thread.store.clone(), slot.crash_file.open());
         let config = self.config(member, bootstrap, seed);
         let slot = &mut self.nodes[node];

@@ -81,7 +81,7 @@ impl Driver {
         let spec = config.object.worker.clone();
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
-        let metrics = Rc::new(Metrics::new(handle.clone(), history.clone()));
+        let metrics = Rc::new(Metrics::new(handle.clone(), history.clone(), Rc::clone(&monitor)));
         let readers =
             HistoryReaders::new(history.clone(), handle.clone(), config.advertise.to_string());
         let (clients, peers, network_tasks) =
