@@ -19,6 +19,7 @@ JOBS = "--rounds 1 --jobs 10 --concurrency 4"
 LOADS = {
     "calls": ("--seconds 0.3 --without-disk --json", "calls_per_second"),
     "compare": (f"{BRIEF} --clients 1 4 --round-trips 1 --objects 10 20 --output .", "| 20 |"),
+    "containment": ("--scenes crash 2x --seconds 20", "| 2x |"),
     "etcd": (BRIEF, "All clients use gRPC"),
     "events": (f"{BRIEF} --readers 40 --rates 0 --old-program {PROGRAM}", "| watches, old |"),
     "export": ("--accounts 10 20", "| 20 |"),
@@ -26,6 +27,7 @@ LOADS = {
     "history": (f"{BRIEF} --least 0", "| 64 clients, hosted, durable |"),
     "jobs": (f"{JOBS} --patience 1", "| DBOS | not within 1 s"),
     "locks": ("--seconds 0.5", "ZooKeeper"),
+    "objects": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --objects 100", "| Order |"),
     "revisions": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --least 0", "calls/s before"),
     "sleeping-jobs": (f"{JOBS} --sleepers 10 20", "| with sleeping jobs |"),
     "snapshots": ("--sizes '1 KB' --seconds 0.3 --backups 2", "| 1 KB | backups |"),

@@ -1,0 +1,95 @@
+"""A class whose code hangs, crashes or is slow on request, and a sound one."""
+
+import os
+import select
+
+import concoord
+
+
+def act(how):
+    """Fail in that way, or take so many seconds. No wait needs a processor."""
+    if how == "hang":
+        act(3600)
+    elif how == "crash":
+        os._exit(1)  # concoord: ignore
+    elif how == "raise":
+        raise ValueError("<b>no paper</b>")
+    elif how == "allocate":
+        pages = []
+        while True:
+            pages.append(bytes(1 << 24))
+    elif how:
+        select.select([], [], [], how)  # concoord: ignore
+
+
+class Chart:
+    def __init__(self, how):
+        self.how = how
+
+    def __getstate__(self):
+        act(self.how)
+        return vars(self)
+
+    def __setstate__(self, state):
+        act("crash" if os.access("no memory", os.F_OK) else None)
+        vars(self).update(state)
+
+
+class Report:
+    def __init__(self):
+        self.done = []
+        self.is_mended = False
+        if concoord.object_name().startswith("constructor "):
+            act(concoord.object_name().split()[1])
+
+    def render(self, how=None, label=None):
+        self.done.append(label)
+        act(how)
+        return len(self.done)
+
+    @concoord.readonly
+    def look(self, how=None):
+        act(how)
+        return self.done
+
+    @concoord.atomic
+    def search(self):
+        while not concoord.exists(concoord.get(Report, "missing")):
+            pass
+
+    def draw(self, how):
+        self.chart = Chart(how)
+
+    def plan(self, when, hows):
+        for number, how in enumerate(hows):
+            concoord.call_at(when, "fire", how, number)
+
+    def fire(self, how, number):
+        act(None if self.is_mended else how)
+        self.done.append(number)
+
+    def __concoord_guards__(self, token):
+        act("hang")
+
+    def cancel(self, number):
+        return concoord.cancel_later(number)
+
+    def mend(self, _note=None):
+        self.is_mended = True
+
+
+class Till:
+    def __init__(self):
+        self.sales = 0
+
+    def sell_soon(self):
+        concoord.call_later(0, "sell")
+
+    @concoord.readonly
+    def count(self):
+        return self.sales
+
+    def sell(self, seconds=0):
+        act(seconds)
+        self.sales += 1
+        return self.sales
