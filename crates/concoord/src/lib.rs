@@ -80,6 +80,7 @@
 //! | --- | --- |
 //! | [`Error::Raised`], [`Error::Decode`] | yes |
 //! | [`Error::TimedOut`], [`Error::SessionExpired`], [`Error::Interrupted`] | unknown |
+//! | a timeout for which [`Error::is_overloaded`] is true | no |
 //! | [`Error::Unreachable`], [`Error::Refusal`], [`Error::Closed`] | no |
 //! | [`Error::Denied`], [`Error::Encode`], [`Error::TooLarge`] | no |
 //!

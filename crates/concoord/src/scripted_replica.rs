@@ -141,13 +141,16 @@ impl ClientConnection {
         self.send(&Answer::Reply { sequence: call.sequence, outcome });
     }
 
-    /// Returns the next request; `None` if the client has closed the connection.
+    /// Returns the next request other than a deadline; `None` if the client has closed the connection.
     pub(crate) fn receive(&mut self) -> Option<Request> {
         if self.received.is_empty() {
             let frame = self.frame()?;
             self.received.push_back(read_message(&frame).unwrap());
         }
-        self.received.pop_front()
+        match self.received.pop_front() {
+            Some(Request::Deadline(..)) => self.receive(),
+            request => request,
+        }
     }
 
     /// Returns the next call. Answers keep-alives before it.

@@ -190,7 +190,7 @@ pub struct Session {
     /// silence of the session from a later time.
     confirmed_at: Duration,
     calls: Calls,
-    /// Those of the slow calls.
+    /// The deadlines of the calls that are slow.
     deadlines: BTreeMap<Ticket, Deadline>,
     /// How many sessions have ended.
     losses: u64,
@@ -301,7 +301,7 @@ impl Session {
     /// still run, once.
     pub fn abandon(&mut self, now: Duration, ticket: Ticket) {
         self.queries.retain(|(asked, _)| *asked != ticket);
-        self.deadlines.remove(&ticket);
+        self.end_deadline(ticket);
         self.abandon_poll(ticket);
         self.ledger().abandon(ticket);
         self.calls.abandon(ticket, self.id.is_some());

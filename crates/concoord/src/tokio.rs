@@ -164,7 +164,8 @@ impl Client {
         };
         while outcome == REPEATED && start.elapsed() < timeout {
             outcome = self.send(read.clone(), timeout).await;
-            if outcome == REPEATED {
+            if outcome == REPEATED || outcome.as_ref().is_err_and(Error::is_overloaded) {
+                outcome = REPEATED;
                 sleep(OUTCOME_INTERVAL).await;
             }
         }

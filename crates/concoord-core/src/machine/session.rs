@@ -667,7 +667,7 @@ mod tests {
         assert_eq!(sessions.overfull().len(), 0);
         run(&mut sessions, 4, 3, &[1]);
         assert_eq!(sessions.open[&id].reply_bytes, 0);
-        for sequence in 5..=2 * SESSION_PARKED_MAX as u64 + 300 {
+        for sequence in 5..=2 * SESSION_PARKED_MAX as u64 + SESSION_WINDOW + 44 {
             run(&mut sessions, sequence, sequence, &[]);
             sessions.park_hosted(id, sequence);
         }

@@ -246,13 +246,10 @@ impl Requests {
         self.renew_session(call.session, connection, facts);
         // Acknowledgements of parked calls must reach the log, so a read with such uses it too.
         let is_read = facts.machine.is_read_only(&call) && call.received.is_empty();
-        let would_wait = || !is_read && self.costs.time_of(&call, facts.machine).is_some();
-        if self.connections.is_busy(
-            connection,
-            call.sequence,
-            |it| self.gate.is_full_for(it),
-            would_wait,
-        ) {
+        let lacks_room = |client: &str| {
+            self.gate.is_full_for(client) && self.costs.time_of(&call, facts.machine).is_some()
+        };
+        if !is_read && self.connections.is_busy(connection, &call, lacks_room) {
             actions.answer(connection, Answer::Busy { sequence: call.sequence });
             return Ok(());
         }

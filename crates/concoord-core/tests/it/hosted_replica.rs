@@ -25,10 +25,11 @@ use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, Vie
 use concoord_store::{NamedChanges, Tables};
 
 use crate::list::LIST;
-use crate::world::OLD;
+use crate::world::{OLD, PREVIOUS};
 
 const TICK: Duration = Duration::from_millis(10);
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
+const HOUR: Duration = Duration::from_secs(3600);
 const MIB: usize = 1 << 20;
 
 /// A replica and the actions that a test has not looked at yet.
@@ -67,6 +68,15 @@ impl Harness {
     /// The same with another session timeout.
     fn with_timeout(sessions: u64, session_timeout: Duration) -> Self {
         let config = Config { session_timeout, ..config(false) };
+        let mut harness = Self::wrap(Replica::new(config, hosting()));
+        harness.serve(sessions);
+        harness
+    }
+
+    /// The same in a cluster of version 2, which has no gate: only bytes limit what the worker gets.
+    fn without_gate(sessions: u64, session_timeout: Duration) -> Self {
+        let mut config = Config { session_timeout, ..config(false) };
+        config.member.versions = PREVIOUS;
         let mut harness = Self::wrap(Replica::new(config, hosting()));
         harness.serve(sessions);
         harness
@@ -198,7 +208,7 @@ impl Harness {
             self.call(call % sessions, (call % sessions) as u64 + 1, "append", MIB);
         }
         let given = self.open_bytes();
-        assert!((UNFINISHED_BYTES_MAX..=UNFINISHED_BYTES_MAX + MIB).contains(&given), "{given}");
+        assert!((MIB..=UNFINISHED_BYTES_MAX + MIB).contains(&given), "{given}");
         calls
     }
 
@@ -327,8 +337,17 @@ fn lagging_worker_receives_a_bounded_number_of_bytes() {
 }
 
 #[test]
-fn queued_calls_of_disconnected_clients_are_dropped() {
+fn calls_of_disconnected_clients_leave_the_gate() {
     let mut harness = Harness::new(5);
+    let calls = harness.fill(4);
+    harness.call(4, 10, "append", MIB);
+    harness.step(Event::Disconnected(ConnectionId(10)));
+    assert_eq!(harness.finish_work(), calls);
+}
+
+#[test]
+fn queued_calls_of_disconnected_clients_are_dropped() {
+    let mut harness = Harness::without_gate(5, HOUR);
     let calls = harness.fill(4);
     for connection in 10..20 {
         for _ in 0..30 {
@@ -346,7 +365,7 @@ fn queued_calls_of_disconnected_clients_are_dropped() {
 
 #[test]
 fn forwarded_calls_wait_in_bounded_memory() {
-    let mut harness = Harness::new(5);
+    let mut harness = Harness::without_gate(5, HOUR);
     let calls = harness.fill(4);
     for _ in 0..100 {
         let call = harness.next_call(4, "append", MIB);
@@ -363,7 +382,7 @@ fn forwarded_calls_wait_in_bounded_memory() {
 
 #[test]
 fn repeated_forwarded_requests_open_one_session() {
-    let mut harness = Harness::new(4);
+    let mut harness = Harness::without_gate(4, HOUR);
     harness.fill(4);
     for _ in 0..10 {
         harness.forward(Command::Open(ReplicaId(2), ConnectionId(1), Origin::default()));
@@ -389,7 +408,7 @@ fn forwarded_call_survives_the_end_of_its_earlier_connection() {
 /// Skipping the call makes room for others.
 #[test]
 fn call_that_crashes_a_lagging_worker_is_skipped() {
-    let mut harness = Harness::new(4);
+    let mut harness = Harness::without_gate(4, HOUR);
     let calls = harness.fill(4);
     let deadly = harness.open_calls.remove(0).number;
     harness.step(Event::CallCrashed(deadly));
@@ -403,7 +422,7 @@ fn call_that_crashes_a_lagging_worker_is_skipped() {
 #[test]
 fn replica_is_not_ready_while_its_worker_lags() {
     for method in ["append", "length"] {
-        let mut harness = Harness::new(1);
+        let mut harness = Harness::without_gate(1, HOUR);
         // The number of calls does not matter as long as each one ends in time.
         for _ in 0..10 {
             harness.call(0, 1, method, 0);
@@ -476,7 +495,7 @@ fn session_that_acknowledges_no_replies_expires() {
 /// Even if the log has no room for it for a long time.
 #[test]
 fn expiry_of_a_session_is_proposed_once() {
-    let mut harness = Harness::new(5);
+    let mut harness = Harness::without_gate(5, HOUR);
     exceed_reply_limit(&mut harness);
     // The other sessions move to the first four connections.
     harness.sessions.rotate_left(1);
@@ -490,7 +509,7 @@ fn expiry_of_a_session_is_proposed_once() {
 #[test]
 fn session_that_returns_before_its_expiry_is_logged_stays_alive() {
     let timeout = Duration::from_secs(3);
-    let mut harness = Harness::with_timeout(3, timeout);
+    let mut harness = Harness::without_gate(3, timeout);
     harness.fill(2);
     harness.advance(timeout / 2);
     let alive = |harness: &mut Harness, at: usize| {
@@ -622,7 +641,7 @@ fn large_replies_are_sent_as_the_connection_takes_them() {
 #[test]
 fn unread_replies_limit_concurrent_reads() {
     const ASKED: usize = 3 * CONNECTION_HOSTED_READS_MAX;
-    let mut harness = Harness::new(2);
+    let mut harness = Harness::without_gate(2, HOUR);
     harness.answers.clear();
     for _ in 0..ASKED {
         harness.call(0, 1, "length", 0);

@@ -186,7 +186,10 @@ fn rules_of_version_1_are_in_their_own_modules() {
         let mut sources = sources_of(package);
         sources.retain(|(path, code)| {
             let is_version1 = path.with_extension("").iter().any(|part| part == "version1");
-            !is_version1 && ["Version::V", "has_store()"].iter().any(|text| code.contains(text))
+            !is_version1
+                && ["Version::V1", "Version::V2", "has_store()"]
+                    .iter()
+                    .any(|text| code.contains(text))
         });
         let mut found: Vec<_> = sources.iter().map(|(path, _)| path.as_path()).collect();
         found.sort();
@@ -251,7 +254,9 @@ fn decisions_are_not_texts() {
         // Without white space, a type is found even if it takes several lines.
         let dense = code.split_whitespace().collect::<String>().replace(",>", ">");
         for text in ["String", "&'staticstr"] {
-            let rest = dense.replace(&format!("Map<String,{text}>"), "");
+            let rest = dense
+                .replace(&format!("Map<String,{text}>"), "")
+                .replace("Map<SessionId,String>", "");
             assert!(!rest.contains(&format!(",{text}>")), "{}: use an error type", path.display());
         }
         // These functions return the text of a date or a number, which is data.

@@ -124,7 +124,7 @@ pub(super) struct Calls {
     pub(super) wide_window: Option<u64>,
     /// Bytes of the replies since the calls last fitted into the narrow window.
     overtaking_bytes: usize,
-    /// The calls in `sent` for which the replica had no memory, and when to send them again.
+    /// The calls for which the replica had no memory, and when to send them again.
     busy: BTreeSet<u64>,
     busy_until: Duration,
 }
@@ -235,7 +235,10 @@ impl Calls {
             && let Some(number) = self.busy.pop_first()
         {
             let acked = self.acked();
-            let Some(sent) = self.sent.get_mut(&number) else { continue };
+            let Some(sent) = self.sent.get_mut(&number).or_else(|| self.parked.get_mut(&number))
+            else {
+                continue;
+            };
             sent.cancelled |=
                 sent.ticket.is_none() && !sent.runs_if_abandoned && sent.creation.is_none();
             if let Request::Call(call) = &sent.request
@@ -269,7 +272,7 @@ impl Calls {
             builtin::interface(if object.class.is_empty() { default_class } else { &object.class })
                 .is_none()
         };
-        open < SESSION_CALLS_MAX && bytes < OPEN_BYTES_MAX && self.busy.is_empty()
+        open < SESSION_CALLS_MAX && bytes < OPEN_BYTES_MAX
             || open < SESSION_CALLS_MAX * 9 / 8
                 && bytes < OPEN_BYTES_MAX * 3 / 2
                 && builtin::interface(class).is_some()
@@ -384,6 +387,7 @@ impl Calls {
         let (_, new_call) = self.queued.front()?;
         if self.span() >= window.unwrap_or(SESSION_CALLS_MAX)
             || !self.has_room_for(new_call, default_class)
+            || !self.busy.is_empty()
             || self.awaits_release(new_call)
         {
             return None;
@@ -561,7 +565,8 @@ impl Calls {
     /// parked, and acquire something later that no caller would release.
     pub(super) fn cancel_abandoned(&mut self) {
         for sent in self.sent.values_mut() {
-            if sent.ticket.is_some() || sent.runs_if_abandoned || sent.cancelled {
+            let may_release = sent.cancelled && sent.release_on_cancel.is_some();
+            if sent.ticket.is_some() || sent.runs_if_abandoned || may_release {
                 continue;
             }
             sent.cancelled = true;

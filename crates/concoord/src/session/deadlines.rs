@@ -49,10 +49,21 @@ impl Session {
 
     /// Sends the deadline of a call that was sent, if that is slow.
     pub(super) fn send_deadline(&mut self, now: Duration, ticket: Ticket) {
-        if let Some(deadline) = self.deadlines.get(&ticket).filter(|_| self.has_version_3())
+        if let Some(deadline) = self.deadlines.get(&ticket) {
+            self.send_time_left(ticket, deadline.at.saturating_sub(now));
+        }
+    }
+
+    /// The caller has stopped waiting, so the call need not wait for the worker either.
+    pub(super) fn end_deadline(&mut self, ticket: Ticket) {
+        self.deadlines.remove(&ticket);
+        self.send_time_left(ticket, Duration::ZERO);
+    }
+
+    fn send_time_left(&mut self, ticket: Ticket, left: Duration) {
+        if self.has_version_3()
             && let Some((session, sequence)) = self.id.zip(self.calls.refusable(ticket))
         {
-            let left = deadline.at.saturating_sub(now);
             write_frame(&Request::Deadline(CallId { session, sequence }, left), &mut self.output);
         }
     }

@@ -105,20 +105,20 @@ impl Connections {
         self.open.get(&id).is_some_and(|connection| connection.reads_at_followers)
     }
 
-    /// Returns whether the client must send the call with that number again later.
+    /// Returns whether the client must send this write again later.
     pub(super) fn is_busy(
         &mut self,
         id: ConnectionId,
-        sequence: u64,
-        is_full_for: impl FnOnce(&str) -> bool,
-        would_wait: impl FnOnce() -> bool,
+        &Call { sequence, acked, .. }: &Call,
+        lacks_room: impl FnOnce(&str) -> bool,
     ) -> bool {
         let Some(connection) = self.open.get_mut(&id).filter(|it| it.takes_busy) else {
             return false;
         };
-        connection.first_busy.take_if(|first| sequence == *first);
+        // That call may also have been refused before it came here.
+        connection.first_busy.take_if(|first| sequence == *first || acked > *first);
         let is_behind = connection.first_busy.is_some_and(|first| first < sequence);
-        let is_busy = (is_behind || is_full_for(connection.client_name())) && would_wait();
+        let is_busy = is_behind || lacks_room(connection.client_name());
         if is_busy && !is_behind {
             connection.first_busy = Some(sequence);
         }

@@ -77,6 +77,12 @@ impl Costs {
         }
     }
 
+    /// Returns the time of a read in the worker, which may also be a search.
+    pub(super) fn time_of_read(&self, call: &Call, machine: &Machine) -> Duration {
+        let search = machine.state().has_containment().then_some(UNKNOWN);
+        self.time_of(call, machine).or(search).unwrap_or_default()
+    }
+
     /// Returns the time of a call; `None` if it runs no hosted method, or the cluster version refuses none.
     pub(super) fn time_of(&self, call: &Call, machine: &Machine) -> Option<Duration> {
         let state = machine.state();

@@ -78,9 +78,9 @@ impl<T> FairQueue<T> {
         self.calls.iter().filter(|(_, (call, _))| is_wanted(call)).map(|(id, _)| *id).collect()
     }
 
-    /// Returns the copy of the call that this one replaces.
-    pub(super) fn push(&mut self, id: CallId, client: &str, call: T, bytes: usize) -> Option<T> {
-        let replaced = self.remove(id);
+    /// Replaces any earlier copy of the call.
+    pub(super) fn push(&mut self, id: CallId, client: &str, call: T, bytes: usize) {
+        self.remove(id);
         if let Entry::Vacant(session) = self.sessions.entry(id.session) {
             // Time without calls is no credit.
             let served = self.clients.values().map(|it| it.served).min().unwrap_or_default();
@@ -92,7 +92,6 @@ impl<T> FairQueue<T> {
         self.bytes += bytes;
         self.calls.insert(id, (call, bytes));
         self.by_deadline.extend(self.deadlines.get(&id).map(|at| (*at, id)));
-        replaced
     }
 
     pub(super) fn remove(&mut self, id: CallId) -> Option<T> {
@@ -140,7 +139,8 @@ impl<T> FairQueue<T> {
     }
 
     pub(super) fn set_deadline(&mut self, id: CallId, at: Duration) {
-        if self.deadlines.len() < DEADLINES_MAX && !self.has_deadline(id) {
+        let has_room = self.deadlines.len() < DEADLINES_MAX || self.calls.contains_key(&id);
+        if has_room && !self.has_deadline(id) {
             self.deadlines.insert(id, at);
             self.by_deadline.extend(self.calls.contains_key(&id).then_some((at, id)));
         }

@@ -15,8 +15,8 @@
 //! # Invariants
 //!
 //! - A refused call never runs. The session table decides that, so a copy at another leader is harmless.
-//! - The calls of a session are logged or refused in their order. Only for that does a call of a built-in
-//!   object wait here.
+//! - The calls of a session are logged or refused in their order. A call of a built-in object waits here
+//!   only behind an earlier call of its session.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -131,7 +131,7 @@ impl Gate {
                 let (id, bytes) = (call.id(), Cost::of(call, Duration::ZERO).bytes);
                 let client = parts.machine.state().client_name(call);
                 self.changed.extend(time.is_none().then_some(id.session));
-                return drop(self.waiting.push(id, client, queued, bytes));
+                return self.waiting.push(id, client, queued, bytes);
             }
         } else if let Command::Cancel(id) = *queued.command {
             self.remove(id);
@@ -139,7 +139,10 @@ impl Gate {
             // A client need not await its calls before it closes. Its locks must not wait for them.
             while let Some(id) = self.waiting.first_of(session) {
                 match self.waiting.remove(id).filter(|_| !self.waiting.has_deadline(id)) {
-                    Some(call) => self.release(call, None, parts),
+                    Some(call) => {
+                        let time = parts.time_of(&call);
+                        self.release(call, time, parts);
+                    }
                     None => self.refuse(id, parts),
                 }
             }

@@ -67,7 +67,7 @@ impl HostedReads {
         let (mut calls, mut late) = (Vec::new(), Vec::new());
         for (asker, call) in std::mem::take(&mut self.arrived) {
             if self.waiting.len() == 0 && self.has_room(machine) {
-                let time = costs.time_of(&call, machine).unwrap_or_default();
+                let time = costs.time_of_read(&call, machine);
                 calls.push(self.start((asker, call), time, machine));
             } else if self.waiting.get(call.id()).is_some() {
                 // Each copy needs its answer, so this one waits for the place of the first.
@@ -81,7 +81,7 @@ impl HostedReads {
             late.extend(self.waiting.remove(id));
         }
         while self.has_room(machine) {
-            let time_of = |(_, call): &_| costs.time_of(call, machine).unwrap_or_default();
+            let time_of = |(_, call): &_| costs.time_of_read(call, machine);
             match self.waiting.pop(now + logged + self.cost.time, time_of) {
                 None => break,
                 Some((_, read, Turn::Refuse)) => late.push(read),

@@ -83,7 +83,7 @@ impl Cluster {
                     if crashes(&call, node) {
                         let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
                         worker.queue.push_front(rest);
-return self.crash_in(node, &call, done);
+                        return self.crash_in(node, &call, done);
                     }
                     if call.step.call().is_some() {
                         worker.changed = Some(index);
@@ -133,15 +133,14 @@ return self.crash_in(node, &call, done);
     fn crash_in(&mut self, node: usize, call: &HostedCall, done: Vec<StepProgress>) {
         self.node(node).worker.crashing_call = Some(call.number);
         let CallId { session, sequence } = call.step.label().0;
-                        let text =
-                            format!("the worker of {node} crashes at call {session}.{sequence}");
-                        self.print(format_args!("{text}, twice"));
-                        if !done.is_empty() {
-                            self.step(node, Event::Done(done, None));
-                        }
-                        let attempt = Attempt { step: call.first_token, skips: 0 };
-                        let report = StepReport { attempt, culprit: Some(Culprit::default()) };
-                        self.step(node, Event::VerdictNeeded(call.number, report));
+        let text = format!("the worker of {node} crashes at call {session}.{sequence}");
+        self.print(format_args!("{text}, twice"));
+        if !done.is_empty() {
+            self.step(node, Event::Done(done, None));
+        }
+        let attempt = Attempt { step: call.first_token, skips: 0 };
+        let report = StepReport { attempt, culprit: Some(Culprit::default()) };
+        self.step(node, Event::VerdictNeeded(call.number, report));
     }
 
     fn open_counter(&mut self, node: usize, mut tables: Tables) -> Event {

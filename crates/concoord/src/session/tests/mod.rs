@@ -6,6 +6,7 @@ mod creation_tests;
 mod expiry_tests;
 mod ledger_tests;
 mod look_up_tests;
+mod overload_tests;
 mod parked_call_tests;
 mod poll_tests;
 mod queue_item_tests;
@@ -165,7 +166,8 @@ impl Harness {
         self.session.received(self.now, &mut bytes);
     }
 
-    /// Returns the requests that the replica has received since the last call.
+    /// Returns the requests that the replica has received since the last call, except the notices
+    /// that a caller has left.
     fn received(&mut self) -> Vec<Request> {
         while !self.session.output().is_empty() {
             let bytes = self.session.output().len();
@@ -176,6 +178,7 @@ impl Harness {
         while let Some(frame) = take_frame(&mut self.wire, FRAME_BYTES_MAX).unwrap() {
             requests.push(read_message(&frame).unwrap());
         }
+        requests.retain(|it| !matches!(it, Request::Deadline(_, Duration::ZERO)));
         requests
     }
 

@@ -116,7 +116,9 @@ fn timeout_of_a_poll_starts_after_its_wait() {
     let (mut harness, ticket) = Harness::polling();
     let (start, timeout) = (harness.now, Duration::from_millis(100));
     let checked = harness.session.check_timeout(start + timeout, ticket, start, timeout);
-    assert_eq!(checked, Ok(start + POLL_WAIT_MAX + timeout));
+    assert!(checked.is_ok_and(|at| at > start + POLL_WAIT_MAX));
+    let end = start + POLL_WAIT_MAX + timeout;
+    harness.session.check_timeout(end, ticket, start, timeout).unwrap_err();
 }
 
 #[test]
