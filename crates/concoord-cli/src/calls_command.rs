@@ -28,7 +28,7 @@ enum Command {
     List(Common),
     /// Refuse the calls of a method, and postpone its timers. A call that hangs in it is skipped
     Block(Target),
-    /// End a block. Without --name, this also ends the others of that method, and its short time limit
+    /// End a block. Without --name, end all blocks and penalties of the method
     Unblock(Target),
 }
 

@@ -342,6 +342,7 @@ impl Machine {
             Command::Usage(checkpoint, usage) => at.state.quotas.report(checkpoint, usage),
             // The timers of the other objects have fired in `begin`.
             Command::Wake => steps.send_internal(at, HostedStep::Wake),
+            // The entry is only for the timers of built-in objects.
             Command::Fire(0) => {}
             Command::Fire(count) => steps.send_internal(at, HostedStep::Fire(count)),
         }

@@ -421,7 +421,9 @@ impl<'a> Caller<'a> {
                 timeout,
                 ..Options::default()
             };
-            self.client.insert(Client::connect(&self.shared.bootstrap, options)?)
+            let reads = if self.nth.is_multiple_of(2) { "followers" } else { "leader" };
+            let bootstrap = format!("{}?reads={reads}", self.shared.bootstrap);
+            self.client.insert(Client::connect(&bootstrap, options)?)
         };
         let (method, mut positional) = request(self.shared.kind, call);
         if self.shared.kind != Kind::Counter {

@@ -24,13 +24,13 @@ const SUSPECTS_MAX: usize = 32;
 
 /// How a worker has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum WorkerEnd {
     Timeout,
     Crash,
     WithReplica,
 }
 
-impl Ending {
+impl WorkerEnd {
     /// So many ends in a row prove that the unit is their cause.
     const fn needed(self) -> u8 {
         match self {
@@ -105,7 +105,7 @@ impl CrashRecord {
         let mut this = Self { file: Some(file), evidence, revealed, ..Self::default() };
         if !std::mem::take(&mut this.evidence.has_stopped)
             && let Some(mark) = mark
-            && this.count_end(&mark, Ending::WithReplica, false)
+            && this.count_end(&mark, WorkerEnd::WithReplica, false)
         {
             tracing::warn!("this replica was killed three times in a row during {}", mark.unit);
         }
@@ -145,7 +145,7 @@ impl CrashRecord {
     }
 
     /// Counts the end of a worker in that unit. Returns whether the unit is proven to be the cause.
-    pub(super) fn count_end(&mut self, mark: &Mark, ending: Ending, was_slow: bool) -> bool {
+    pub(super) fn count_end(&mut self, mark: &Mark, ending: WorkerEnd, was_slow: bool) -> bool {
         let Mark { attempt, call, place, ref unit, .. } = *mark;
         let id = attempt.map_or(WorkId::Read(call), WorkId::Step);
         let is_same = |it: &mut Suspect| !it.is_barred && it.id == id && it.culprit.place == place;

@@ -5,7 +5,7 @@ use concoord_protocol::unit::{Mark, Place, SkippedUnit, UnitKind};
 use concoord_protocol::version::Version;
 
 use super::Journal;
-use super::crash_record::Ending;
+use super::crash_record::WorkerEnd;
 use super::progress::Awaited;
 use crate::replica::{Event, SavedChanges};
 
@@ -44,7 +44,7 @@ impl Journal {
             mark.attempt.is_none() || self.requests.attempt_at(mark.number)?.1 >= Version::V3;
         // Otherwise the replica may have to discard its state, so one timeout is not enough.
         let is_proof = self.has_timed_out() && has_verdicts && !is_settled;
-        let ending = if is_proof { Ending::Timeout } else { Ending::Crash };
+        let ending = if is_proof { WorkerEnd::Timeout } else { WorkerEnd::Crash };
         let was_slow = self.progress.age > self.short_limit();
         self.failed = self.record.borrow_mut().count_end(mark, ending, was_slow) && is_settled;
         self.failed.then_some(Event::WorkerStuck)
@@ -54,6 +54,7 @@ impl Journal {
         let work = StateWork::Checkpoint(mark.number);
         let request = self.requests.sent_state_request(SnapshotId::Core(mark.number))?;
         let can_skip_object = matches!(request, ToWorker::SaveChanges(_, it) if *it >= Version::V3);
+        self.last_saved = (mark.place != Place::Own).then(|| mark.unit.object.clone());
         if can_skip_object && mark.place != Place::Own && self.has_timed_out() {
             self.hung_object = Some(mark.place);
             return self.blame_work(work);
@@ -115,7 +116,10 @@ impl Journal {
             return None;
         }
         self.requests.remove_state(SnapshotId::Core(number));
-        let failed = SavedChanges::Failed("the worker crashes when it saves its objects".into());
+        let object = self.last_saved.take().map(|it| format!(", at {it}")).unwrap_or_default();
+        let failed = SavedChanges::Failed(
+            format!("the worker crashes when it saves its objects{object}").into(),
+        );
         (!self.checkpoints.is_reported(number)).then(|| self.checkpoints.report(number, failed))
     }
 }

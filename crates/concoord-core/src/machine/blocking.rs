@@ -2,6 +2,7 @@
 
 use concoord_protocol::call::{Call, Outcome, Refusal};
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
+use concoord_protocol::message::HostedStep;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::unit::{Block, MethodName};
 use concoord_protocol::value::{Arguments, Exception, Value};
@@ -40,7 +41,13 @@ pub(super) fn run(
     let method = MethodName { class: class.name().into(), method: method.clone() };
     let block = Block { method, name: name.cloned() };
     if operation == Operation::Unblock {
-        Ok(steps.restrict(at, |state, _| state.unblock(&block)).into())
+        let was_blocked = steps.restrict(at, |state, _| state.unblock(&block));
+        // In a backup, the worker may have a block of a verdict that came after the checkpoint.
+        if class.is_hosted() && !was_blocked {
+            let blocks = at.state.containment.restrictions.all_blocks();
+            steps.send_internal(at, HostedStep::SetBlocks(blocks));
+        }
+        Ok(was_blocked.into())
     } else if !class.is_hosted() {
         invalid(format!("{} is no hosted class", class.name()))
     } else if !may_exist {

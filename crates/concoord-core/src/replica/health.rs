@@ -5,7 +5,7 @@
 //! objects have diverged, installs the state of another replica.
 //!
 //! - `worker_lag` measures how far the worker is behind the log.
-//! - `verdicts` decides about units that hang or crash the worker, and `version2` did so before.
+//! - `verdicts` decides about units that hang or crash the worker. `version2` does so in versions 1 and 2.
 //! - `divergence_check` describes how replicas compare the answers of their hosted objects, and
 //!   `divergence` runs this protocol.
 

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use concoord_protocol::unit::UnitKind;
 use pyo3::prelude::*;
 
 use super::classes::Key;
@@ -26,6 +27,9 @@ const TIMERS_MAX: u32 = 8;
 
 /// The same if there are no turns. The others then wait for the next entry.
 const TIMERS_MAX_WITHOUT_TURNS: u32 = 500;
+
+/// Loading an object for its timer counts as this method. While that is blocked, its class fires no timers.
+const LOAD: &str = "__load__";
 
 /// The limits of a wait for the wall clock. That may stand still, or jump after an outage.
 const CHECK_MS_MIN: i64 = 10;
@@ -69,7 +73,8 @@ impl Timers {
     pub(super) fn take_turn(&self, py: Python<'_>, count: u32) -> PyResult<()> {
         let mut due = self.most_overdue(py)?;
         for _ in 0..count {
-            if !due.as_ref().map_or(Ok(false), |key| self.fire_first(py, key))? {
+            let Some(key) = &due else { break };
+            if !self.load(py, key)? || !self.fire_first(py, key)? {
                 break;
             }
             due = self.most_overdue(py)?;
@@ -77,6 +82,18 @@ impl Timers {
         *self.entry.lock() = Entry { has_overdue: due.is_some(), defers_sweep: false };
         self.runner.objects.headers.lock().first().has_overdue = due.is_some();
         Ok(())
+    }
+
+    /// Loads an object in a unit of its own, so that no call gets the blame. Returns false if that is skipped.
+    fn load(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
+        let objects = &self.runner.objects;
+        objects.units.lock().begin_next(UnitKind::Hook, key, LOAD);
+        let is_skipped = objects.follow_verdict();
+        if !is_skipped {
+            self.runner.change(py, key)?;
+        }
+        objects.units.lock().end();
+        Ok(!is_skipped)
     }
 
     /// Version 2 skips only whole steps. So if the first one is skipped, this blames the first timer.
@@ -154,6 +171,9 @@ impl Timers {
         let all =
             objects.classes.by_name.iter().flat_map(|it| [(it, Clock::Log), (it, Clock::Wall)]);
         all.filter_map(|(class, clock)| objects.indexes.first_timer(py, class, clock).transpose())
+            .filter(|it| {
+                !it.as_ref().is_ok_and(|it| objects.headers.lock().is_blocked(&it.1, LOAD))
+            })
             .collect()
     }
 

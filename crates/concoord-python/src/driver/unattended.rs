@@ -1,6 +1,6 @@
 //! Runs the units for which no client waits: timers, and the hooks for sessions.
 //!
-//! From version 3 on, none is lost. One that raises or is skipped stays with its object as a *failed
+//! From version 3 on, one that raises or is skipped stays with its object as a *failed
 //! timer*, and one whose method is blocked becomes a later timer.
 
 use std::sync::Arc;

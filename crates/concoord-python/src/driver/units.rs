@@ -5,14 +5,12 @@ use std::time::{Duration, Instant};
 
 use concoord_os::SharedPage;
 use concoord_protocol::activity::{RunTime, WorkerReport};
+use concoord_protocol::limits::NAME_BYTES_MAX;
 use concoord_protocol::message::{HostedCall, MethodCall};
 use concoord_protocol::unit::{Attempt, Mark, MethodName, Place, SkippedUnit, Unit, UnitKind};
 use foldhash::HashMap;
 
 use super::classes::Key;
-
-/// A mark has so many bytes of each name.
-const NAME_BYTES_MAX: usize = 200;
 
 /// A report names so many slow units.
 const SLOW_MAX: usize = 16;

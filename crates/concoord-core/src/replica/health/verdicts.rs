@@ -16,7 +16,7 @@
 //! 3. A member that has run the step says so, and the leader proposes [`Command::Keep`]. The others
 //!    then run the step with more time. One that still fails copies the state of another member.
 //! 4. If all members with objects have promised, the leader proposes [`Command::SkipUnit`]. It also does
-//!    so with a majority of such voters, if the rest is silent or can't get the step.
+//!    so with a majority of the voters with objects, if the rest is silent or can't get the step.
 //! 5. A step that took more than a tenth of the shortest time limit is not revealed at once. The
 //!    replica reports that it has run it, and waits for the verdict.
 //!

@@ -205,9 +205,10 @@ class ObjectWaits:
             self._due[timer.number] = timer.due
 
     def stop_timer(self, number: int) -> bool:
-        """Stop such a call. Return False if none is pending."""
+        """Stop such a call, or delete it if it has failed. Return False if none is pending."""
         due = self._due.pop(number, None)
         if due is None:
+            self._failed = [each for each in self._failed if each[0].number != number]
             return self._lost.pop(number, None) is not None
         del self.pending[bisect.bisect_left(self.pending, (due, number), key=lambda it: it[:2])]
         return True

@@ -63,7 +63,7 @@ pub(crate) struct Header {
     pub(crate) last_timer: u64,
     /// The blocked methods, each for one object or for all.
     pub(crate) blocks: Vec<(String, Option<String>)>,
-    /// Whether an entry has left due timers of any class. It is beside the strikes.
+    /// Whether an entry has left due timers of any class. Only the first header holds it.
     pub(crate) has_overdue: bool,
 }
 

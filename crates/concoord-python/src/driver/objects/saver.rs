@@ -73,7 +73,7 @@ pub(crate) struct Saver {
 }
 
 /// An object whose saving has hung. Others of its class probably have the same hook, so no checkpoint
-/// pickles any of them until this one is removed, or is changed and has rested.
+/// pickles any of them until this one is removed, or has changed and five minutes have passed.
 struct Hung {
     object: Arc<Object>,
     version: u64,
