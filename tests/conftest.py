@@ -13,6 +13,7 @@ from support import needs
 from support.cluster import Cluster
 from support.frames import WorkerProcess
 from support.ledger_site import Site
+from support.office import Office
 
 import concoord
 import concoord.proxy
@@ -124,3 +125,10 @@ def site(tmp_path: Path) -> Iterator[Site]:
     site = Site(tmp_path)
     with site.cluster:
         yield site
+
+
+@pytest.fixture
+def office(tmp_path: Path) -> Iterator[Office]:
+    """Replicas whose methods hang, crash or are slow on request. `open` starts them."""
+    with Office(tmp_path) as office:
+        yield office

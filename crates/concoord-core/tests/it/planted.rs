@@ -14,6 +14,7 @@ use crate::sim::{
     SECOND, cluster, durable_faults, durable_lock_faults, hosted_faults, lock_faults,
     members_change, recover_and_check, survive_faults,
 };
+use crate::slow_units::{any_speeds, overload, silent_members};
 use crate::store_faults::{damaged_store, names};
 use crate::upgrade_faults::upgrades;
 use crate::world::disk::End;
@@ -374,4 +375,24 @@ fn a_reader_that_starts_without_a_read_index_is_found() {
 #[test]
 fn a_cursor_that_passes_the_event_that_wakes_its_reader_is_found() {
     is_found("woken-reader-skips", &["Missing: item"], event_faults);
+}
+
+#[test]
+fn wrong_skip_on_one_report_is_found() {
+    is_found("skip-by-one", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], any_speeds);
+}
+
+#[test]
+fn wrong_skip_after_a_restart_is_found() {
+    is_found("revealed-forgotten", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], any_speeds);
+}
+
+#[test]
+fn wrong_skip_of_a_slow_step_is_found() {
+    is_found("slow-step-revealed", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], silent_members);
+}
+
+#[test]
+fn wrong_refusal_of_a_logged_call_is_found() {
+    is_found("refusal-unchecked", &["a refused call has run"], overload);
 }
