@@ -31,6 +31,16 @@ def test_refused_calls_never_run_although_the_leader_dies(office):
     assert all(done.count(label) == 1 for label, error in enumerate(errors) if not error)
 
 
+def test_burst_is_refused_although_its_method_was_quick(office):
+    office.open()
+    for _ in range(100):
+        office.report().render()
+    report = office.report("burst", office.new_session(timeout=3))
+    calls = [office.threads.submit(report.render, 0.25) for _ in range(90)]
+    assert any(isinstance(call.exception(), OverloadedError) for call in calls)
+    assert office.report("burst").render() < 45
+
+
 def test_flood_leaves_room_for_locks_and_other_tokens(office):
     office.open()
     light = office.bootstrap_of("light")

@@ -419,28 +419,14 @@ fn call_that_crashes_a_lagging_worker_is_skipped() {
     assert_eq!(harness.finish_work(), calls - 1);
 }
 
+/// No other replica would do better, and locks must go on.
 #[test]
-fn replica_is_not_ready_while_its_worker_lags() {
+fn only_replica_stays_ready_while_its_worker_lags() {
     for method in ["append", "length"] {
-        let mut harness = Harness::without_gate(1, HOUR);
-        // The number of calls does not matter as long as each one ends in time.
-        for _ in 0..10 {
-            harness.call(0, 1, method, 0);
-            harness.advance(WORKER_TIMEOUT / 2);
-            assert_eq!((harness.work(), harness.reason()), (1, None));
-        }
+        let mut harness = Harness::new(1);
         harness.call(0, 1, method, 0);
-        for _ in 0..3 {
-            harness.advance(WORKER_TIMEOUT / 4);
-            harness.call(0, 1, method, 0);
-            assert_eq!(harness.reason(), None);
-        }
-        harness.advance(WORKER_TIMEOUT / 4 + 2 * TICK);
-        let reason = harness.reason().unwrap();
-        assert!(reason.contains("the worker is 5 s behind"), "{reason}");
-        assert_eq!(harness.work(), 4);
-        harness.advance(TICK);
-        assert_eq!(harness.reason(), None);
+        harness.advance(2 * WORKER_TIMEOUT);
+        assert_eq!((harness.reason(), harness.work()), (None, 1));
     }
 }
 

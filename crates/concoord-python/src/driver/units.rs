@@ -12,6 +12,9 @@ use foldhash::HashMap;
 
 use super::classes::Key;
 
+/// The shortest time between two reports.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+
 /// A report names so many slow units.
 const SLOW_MAX: usize = 16;
 
@@ -36,6 +39,8 @@ pub(crate) struct Units {
     /// The times since the last report, by class and method.
     times: HashMap<String, HashMap<String, RunTime>>,
     report: WorkerReport,
+    /// Since when the worker has been busy, as far as the report lacks that.
+    busy_since: Option<Instant>,
 }
 
 impl Units {
@@ -112,8 +117,12 @@ impl Units {
         self.publish();
     }
 
-    pub(crate) fn end_request(&mut self, taken: Duration) {
-        self.report.busy += taken;
+    pub(crate) fn set_busy(&mut self) {
+        self.busy_since = Some(Instant::now());
+    }
+
+    pub(crate) fn set_idle(&mut self) {
+        self.report.busy += self.busy_since.take().map_or(Duration::ZERO, |it| it.elapsed());
         self.page.iter().for_each(|page| page.write(&[]));
     }
 
@@ -130,12 +139,24 @@ impl Units {
         self.page.is_some() && !self.report.busy.is_zero()
     }
 
-    pub(crate) fn take_report(&mut self) -> WorkerReport {
+    /// Returns a report in the middle of a request, if that takes long.
+    pub(crate) fn take_interim_report(&mut self) -> Option<WorkerReport> {
+        self.page.as_ref()?;
+        self.report.busy += self.busy_since.take_if(|it| it.elapsed() > REPORT_INTERVAL)?.elapsed();
+        self.set_busy();
+        Some(self.take_report(self.report.failed_timers))
+    }
+
+    pub(crate) fn take_report(&mut self, failed_timers: u64) -> WorkerReport {
         for (class, methods) in self.times.drain() {
             let named = |(method, time)| (MethodName { class: class.clone(), method }, time);
             self.report.methods.extend(methods.into_iter().map(named));
         }
-        std::mem::take(&mut self.report)
+        self.report.failed_timers = failed_timers;
+        std::mem::replace(
+            &mut self.report,
+            WorkerReport { failed_timers, ..WorkerReport::default() },
+        )
     }
 
     fn measure(&mut self, time: Duration) {

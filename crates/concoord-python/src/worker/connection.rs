@@ -114,6 +114,9 @@ impl Connection {
         for call in calls {
             if waited > FLUSH_AFTER {
                 send(self, &mut batch)?;
+                if let Some(report) = units.lock().take_interim_report() {
+                    self.send(&FromWorker::Report(report.into()));
+                }
                 self.flush(py)?;
             }
             units.lock().begin_step(call);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use concoord_os::SharedPage;
@@ -26,12 +26,9 @@ use crate::driver::exclusive::Exclusive;
 use crate::driver::objects::records::Records;
 use crate::driver::objects::saver::{Saver, Unsaved};
 use crate::driver::python::{Host, Rules};
-use crate::driver::units::Units;
+use crate::driver::units::{REPORT_INTERVAL, Units};
 use crate::driver::{Driver, Entry, migration};
 use crate::interface::{self, InterfaceTuple};
-
-/// The shortest time between two reports.
-const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The owner of the objects. The first request that needs them tells the cluster version.
 enum Holder {
@@ -88,9 +85,9 @@ impl<'py> Service<'py> {
             }
             self.finish_writers(|writer| writer.is_closed)?;
             while let Some(request) = self.connection.next()? {
-                let start = Instant::now();
+                self.units.lock().set_busy();
                 self.serve(request)?;
-                self.units.lock().end_request(start.elapsed());
+                self.units.lock().set_idle();
                 if self.connection.is_flush_due() {
                     self.send_report()?;
                     self.connection.flush(self.py)?;
@@ -103,12 +100,12 @@ impl<'py> Service<'py> {
     /// Tells the replica what the last requests have taken, if it is time for that.
     fn send_report(&mut self) -> PyResult<()> {
         if self.last_report.elapsed() >= REPORT_INTERVAL && self.units.lock().has_report() {
-            let mut report = self.units.lock().take_report();
+            let mut failed_timers = 0;
             if let Holder::Driver(driver) = &self.holder {
                 let objects = driver.objects();
-                report.failed_timers =
-                    objects.indexes.count_failed(self.py, &objects.classes.by_name)?;
+                failed_timers = objects.indexes.count_failed(self.py, &objects.classes.by_name)?;
             }
+            let report = self.units.lock().take_report(failed_timers);
             self.connection.send(&FromWorker::Report(report.into()));
             self.last_report = Instant::now();
         }

@@ -35,11 +35,12 @@ pub(super) struct Cost {
     /// Their share of the budget. One slow call leaves room for others.
     pub(super) share: Duration,
     pub(super) bytes: usize,
+    pub(super) calls: usize,
 }
 
 impl Cost {
     pub(super) fn of(call: &Call, time: Duration) -> Self {
-        Self { time, share: time.min(BUDGET / 2), bytes: call.size() + CALL_BYTES }
+        Self { time, share: time.min(BUDGET / 2), bytes: call.size() + CALL_BYTES, calls: 1 }
     }
 }
 
@@ -48,6 +49,7 @@ impl AddAssign for Cost {
         self.time += other.time;
         self.share += other.share;
         self.bytes += other.bytes;
+        self.calls += other.calls;
     }
 }
 
@@ -56,6 +58,7 @@ impl SubAssign for Cost {
         self.time -= other.time;
         self.share -= other.share;
         self.bytes -= other.bytes;
+        self.calls -= other.calls;
     }
 }
 

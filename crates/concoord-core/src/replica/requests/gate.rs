@@ -34,8 +34,17 @@ use super::proposal_queue::{ProposalQueue, Queued};
 use crate::format::entry::Command;
 use crate::machine::Machine;
 
+/// An estimate may be far too low. So a burst begins with this many unfinished calls, and their number
+/// doubles each time that some end, as in the slow start of TCP.
+const FIRST_WINDOW: usize = 20;
+
+/// A wider window closes if it is not used for this time.
+const WINDOW_TIME: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(super) struct Gate {
+    /// How many calls may be unfinished, and until when.
+    window: (usize, Duration),
     /// The commands of clients since the last turn.
     arrived: VecDeque<Queued>,
     pub(super) waiting: FairQueue<Queued>,
@@ -82,6 +91,9 @@ impl Gate {
     pub(super) fn pass(&mut self, applied: u64, mut parts: Passing<'_>) {
         let (finished, parts) = (parts.machine.steps().finished(applied), &mut parts);
         while let Some((_, cost)) = self.entries.pop_front_if(|(index, _)| *index <= finished) {
+            if 2 * self.logged.calls >= self.window(parts.now) {
+                self.window = (2 * self.logged.calls, parts.now + WINDOW_TIME);
+            }
             self.logged -= cost;
         }
         while let Some(queued) = self.arrived.pop_front() {
@@ -107,6 +119,10 @@ impl Gate {
         }
     }
 
+    fn window(&self, now: Duration) -> usize {
+        if now < self.window.1 { self.window.0 } else { FIRST_WINDOW }
+    }
+
     fn is_open(&self, parts: &Passing<'_>) -> bool {
         let Self { queued, logged, .. } = self;
         match parts.forwarded {
@@ -117,6 +133,7 @@ impl Gate {
                 let bytes = queued.bytes + logged.bytes.max(parts.machine.steps().bytes());
                 queued.share < BUDGET / 2
                     && queued.share + logged.share < BUDGET
+                    && queued.calls + logged.calls < self.window(parts.now)
                     && bytes < UNFINISHED_BYTES_MAX / 2
             }
         }

@@ -255,7 +255,10 @@ class ObjectWaits:
         elif len(self._failed) < FAILED_MAX and pickle_of(timer) is not None:
             self._failed.append((timer, error[:ERROR_LENGTH_MAX]))
         else:
-            sys.stderr.write(f"ERROR: the failed timer {timer.method} can't be kept for a retry\n")
+            sys.stderr.write(
+                f"ERROR: the following failure of {timer.method} can't be retried: its object has "
+                f"{FAILED_MAX} failed timers, or its arguments can't be pickled\n"
+            )
 
     def failed_timers(self) -> list[tuple[int, str, int, str]]:
         """Return the number, the method, the time and the error of each."""
