@@ -96,7 +96,7 @@ pub struct Journal {
     /// The place of the object whose saving has hung there.
     hung_object: Option<Place>,
     /// The object that the last worker was saving when it ended.
-    last_saved: Option<concoord_protocol::call::ObjectName>,
+    crashed_object: Option<concoord_protocol::call::ObjectName>,
     /// Whether a new worker would crash again. It is not started until the replica has decided what to
     /// do.
     failed: bool,

@@ -24,7 +24,7 @@ export function followMembers(signal) {
     const serves = ready > 0 && 2 * voters.filter((member) => member.status).length > voters.length;
     const health = [`${ready} of ${members.length} `, element("span.optional", {}, "members "), "ready"];
     const hasWarning = members.some(({ status }) => status?.ready && status.reason);
-    if (serves && hasWarning) showHealth("warn", ["Warning: ", health]);
+    if (serves && hasWarning) showHealth("warn", ["Serving with warnings"]);
     else if (serves) showHealth(ready === members.length ? "good" : "warn", ["Serving: ", health]);
     else showHealth("bad", ["Calls wait: ", health], "Too few members are ready.");
     show($("#cluster-id"), `cluster ${status.cluster}`);

@@ -36,7 +36,7 @@ const method = (it) => [classLink(it.class), `.${it.method}`];
 function now({ replica, running, waiting_calls, refused_calls }, rate) {
   const long = running?.seconds >= 1 && running;
   const caller = long?.caller;
-  return facts({
+  const all = facts({
     Replica: replica,
     Busy: percent(rate((it) => it.busy_seconds)),
     Running: long && [badge("warn", duration(long.seconds)), ` ${long.kind} ${long.method} `, long.class && fullObjectLink(long)],
@@ -44,6 +44,7 @@ function now({ replica, running, waiting_calls, refused_calls }, rate) {
     Waiting: count(waiting_calls, "call"),
     "Refused for overload": count(refused_calls, "call"),
   });
+  return element("div.padded", {}, all);
 }
 
 function methods(activity, rate) {

@@ -54,7 +54,7 @@ impl Journal {
         let work = StateWork::Checkpoint(mark.number);
         let request = self.requests.sent_state_request(SnapshotId::Core(mark.number))?;
         let can_skip_object = matches!(request, ToWorker::SaveChanges(_, it) if *it >= Version::V3);
-        self.last_saved = (mark.place != Place::Own).then(|| mark.unit.object.clone());
+        self.crashed_object = (mark.place != Place::Own).then(|| mark.unit.object.clone());
         if can_skip_object && mark.place != Place::Own && self.has_timed_out() {
             self.hung_object = Some(mark.place);
             return self.blame_work(work);
@@ -116,7 +116,7 @@ impl Journal {
             return None;
         }
         self.requests.remove_state(SnapshotId::Core(number));
-        let object = self.last_saved.take().map(|it| format!(", at {it}")).unwrap_or_default();
+        let object = self.crashed_object.take().map(|it| format!(", at {it}")).unwrap_or_default();
         let failed = SavedChanges::Failed(
             format!("the worker crashes when it saves its objects{object}").into(),
         );

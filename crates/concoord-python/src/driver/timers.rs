@@ -28,7 +28,8 @@ const TIMERS_MAX: u32 = 8;
 /// The same if there are no turns. The others then wait for the next entry.
 const TIMERS_MAX_WITHOUT_TURNS: u32 = 500;
 
-/// Loading an object for its timer counts as this method. While that is blocked, its class fires no timers.
+/// Loading an object for its timer counts as this method. While that is blocked, only calls fire the
+/// timers of its class.
 const LOAD: &str = "__load__";
 
 /// The limits of a wait for the wall clock. That may stand still, or jump after an outage.
@@ -128,7 +129,8 @@ impl Timers {
 
     /// Fires the timers of an object that the entry has left.
     pub(super) fn fire_overdue(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
-        let has_overdue = self.entry.lock().has_overdue;
+        let is_left_out = self.runner.objects.headers.lock().is_blocked(key, LOAD);
+        let has_overdue = is_left_out || self.entry.lock().has_overdue;
         while has_overdue && self.fire_first(py, key)? {}
         Ok(())
     }

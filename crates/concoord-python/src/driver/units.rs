@@ -39,7 +39,7 @@ pub(crate) struct Units {
     /// The times since the last report, by class and method.
     times: HashMap<String, HashMap<String, RunTime>>,
     report: WorkerReport,
-    /// Since when the worker has been busy, as far as the report lacks that.
+    /// The start of the busy time that is not reported yet.
     busy_since: Option<Instant>,
 }
 

@@ -1,11 +1,11 @@
 //! The connections of clients: who they are, their limits, and their replies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use concoord_protocol::call::{Call, ConnectionId, Origin};
 use concoord_protocol::limits::{
     CLIENT_CALL_BYTES_MAX, CLIENT_READERS_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX,
-    CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX, SESSION_PARKED_MAX,
+    CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
 };
 use concoord_protocol::version::Version;
 
@@ -41,8 +41,8 @@ struct ClientConnection {
     reads_at_followers: bool,
     /// Whether the client knows [`Answer::Busy`](concoord_protocol::message::Answer::Busy).
     takes_busy: bool,
-    /// The first call that has got that answer, and has not come again. Later ones must not overtake it.
-    first_busy: Option<u64>,
+    /// The calls that have got that answer, and have not come again. Later ones must not overtake them.
+    busy: BTreeSet<u64>,
 }
 
 impl ClientConnection {
@@ -115,18 +115,18 @@ impl Connections {
         let Some(connection) = self.open.get_mut(&id).filter(|it| it.takes_busy) else {
             return false;
         };
-        // That call may also have been refused before it came here.
-        connection.first_busy.take_if(|first| sequence == *first || acked > *first);
-        let is_behind = connection.first_busy.is_some_and(|first| first < sequence);
+        // An acknowledged call is parked, or was refused before it came here.
+        connection.busy.retain(|number| *number >= acked && *number != sequence);
+        let is_behind = connection.busy.first().is_some_and(|first| *first < sequence);
         let is_busy = is_behind || lacks_room(connection.client_name());
-        if is_busy && !is_behind {
-            connection.first_busy = Some(sequence);
+        if is_busy && (connection.busy.len() as u64) < 2 * SESSION_CALLS_MAX {
+            connection.busy.insert(sequence);
         }
         is_busy
     }
 
     pub(super) fn cancelled(&mut self, id: ConnectionId, sequence: u64) {
-        self.open.entry(id).or_default().first_busy.take_if(|first| sequence == *first);
+        self.open.entry(id).or_default().busy.remove(&sequence);
     }
 
     /// Counts a call.

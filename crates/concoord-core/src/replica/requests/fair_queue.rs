@@ -140,8 +140,10 @@ impl<T> FairQueue<T> {
 
     pub(super) fn set_deadline(&mut self, id: CallId, at: Duration) {
         let has_room = self.deadlines.len() < DEADLINES_MAX || self.calls.contains_key(&id);
-        if has_room && !self.has_deadline(id) {
-            self.deadlines.insert(id, at);
+        if has_room && self.deadlines.get(&id).is_none_or(|known| at < *known) {
+            if let Some(later) = self.deadlines.insert(id, at) {
+                self.by_deadline.remove(&(later, id));
+            }
             self.by_deadline.extend(self.calls.contains_key(&id).then_some((at, id)));
         }
     }

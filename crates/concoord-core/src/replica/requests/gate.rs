@@ -44,7 +44,8 @@ const WINDOW_TIME: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Gate {
     /// How many calls may be unfinished, and until when.
-    window: (usize, Duration),
+    wide_window: usize,
+    wide_until: Duration,
     /// The commands of clients since the last turn.
     arrived: VecDeque<Queued>,
     pub(super) waiting: FairQueue<Queued>,
@@ -91,8 +92,10 @@ impl Gate {
     pub(super) fn pass(&mut self, applied: u64, mut parts: Passing<'_>) {
         let (finished, parts) = (parts.machine.steps().finished(applied), &mut parts);
         while let Some((_, cost)) = self.entries.pop_front_if(|(index, _)| *index <= finished) {
-            if 2 * self.logged.calls >= self.window(parts.now) {
-                self.window = (2 * self.logged.calls, parts.now + WINDOW_TIME);
+            let window = self.window(parts.now);
+            if 2 * self.logged.calls >= window {
+                self.wide_window = 2 * self.logged.calls.min(window);
+                self.wide_until = parts.now + WINDOW_TIME;
             }
             self.logged -= cost;
         }
@@ -120,7 +123,7 @@ impl Gate {
     }
 
     fn window(&self, now: Duration) -> usize {
-        if now < self.window.1 { self.window.0 } else { FIRST_WINDOW }
+        if now < self.wide_until { self.wide_window } else { FIRST_WINDOW }
     }
 
     fn is_open(&self, parts: &Passing<'_>) -> bool {

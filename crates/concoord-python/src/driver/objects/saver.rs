@@ -35,8 +35,8 @@ use crate::driver::python::{Contents, Rules};
 const EARLY_WEIGHT_MAX: usize = 4096;
 
 /// If calls rarely return to an object, so many are saved at once, while the processor's cache has them.
-/// "Rarely" is less than once for so many objects. These are rules of the cluster version, too.
 const SCATTERED_MAX: usize = 32;
+/// "Rarely" is less than once for so many objects. Both numbers are rules of the cluster version.
 const OBJECTS_PER_REUSE: usize = 8;
 
 /// One that weighs more than this is not taken apart at all, to save memory.
