@@ -1,4 +1,4 @@
-"""What a bad method, a burst of timers and overload cost the other clients; 25 minutes.
+"""What a bad method, a burst of timers and overload cost the other clients; 30 minutes.
 
 Three durable replicas have default options. Another client holds a lock and a lease of etcd, and
 calls another class at half of the worker's capacity. Methods wait instead of computing, so the
