@@ -15,6 +15,9 @@ use crate::replica::readiness::{ReportedProblems, list};
 /// How fast a learner must catch up with the log to be promoted.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 
+/// A chosen leader may lack so many entries. Nothing is logged until it has them all.
+const CHOSEN_LAG_MAX: u64 = 1000;
+
 /// The longest time that a diverged replica waits before it is added again.
 const REJOIN_DELAY_MAX: Duration = Duration::from_secs(60);
 
@@ -376,6 +379,10 @@ impl Changes {
         };
         if id != facts.id() && !facts.is_reachable(id) {
             return Some(Objection::Silent(member.address.clone()));
+        }
+        let behind = facts.consensus.applied_index().saturating_sub(facts.consensus.matched(id));
+        if id != facts.id() && behind > CHOSEN_LAG_MAX {
+            return Some(Objection::Lagging { address: member.address.clone(), behind });
         }
         let is_unwell = self.is_leaving(id) || problems.of(id, facts.now()).is_some();
         is_unwell.then(|| Objection::Unwell(member.address.clone()))
