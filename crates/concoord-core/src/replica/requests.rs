@@ -438,6 +438,11 @@ impl Requests {
         self.timers.queue_cleared();
     }
 
+    /// Logs only a few hosted calls at a time, as at the start of a burst.
+    pub(crate) const fn slow_down(&mut self) {
+        self.gate.close_window();
+    }
+
     pub(crate) fn clock_advanced(&mut self) {
         self.timers.allow_full_turn();
     }

@@ -390,6 +390,11 @@ impl Snapshots {
         self.checkpoints.is_full()
     }
 
+    /// Whether calls have made more changes than the disk should get at once.
+    pub(crate) fn strains_disk(&self) -> bool {
+        self.checkpoints.strains_disk()
+    }
+
     /// Returns why the worker could not write its objects, if its last attempt has failed.
     pub(crate) fn failure(&self) -> Option<&ExternalError> {
         self.failure.as_ref().map(|failure| &failure.reason)

@@ -46,6 +46,9 @@ impl Replica {
     }
 
     fn advance(&mut self) {
+        if self.snapshots.strains_disk() {
+            self.requests.slow_down();
+        }
         // Repeat if readers of events have queued requests, or if there is a new leader: all requests
         // are then queued again.
         loop {

@@ -133,6 +133,10 @@ impl Gate {
         self.changed.clear();
     }
 
+    pub(super) const fn close_window(&mut self) {
+        self.calls_max_until = Duration::ZERO;
+    }
+
     fn window(&self, now: Duration) -> usize {
         if now < self.calls_max_until { self.calls_max } else { FIRST_WINDOW }
     }

@@ -18,7 +18,7 @@
 //!    that starts from it records them first. Their events are added to its records.
 //! 4. The worker encodes each changed object, and replaces it by what it loads from that record.
 //! 5. The store writes both parts and the index in one transaction, in its own thread. Checkpoints
-//!    that have waited for it are merged.
+//!    that have waited for it are merged, as far as the disk has space for such a transaction.
 //! 6. The worker is told, and may forget the records. The log before the checkpoint can go.
 //!
 //! # Invariants
@@ -38,7 +38,7 @@
 //!   loads all other objects again.
 //! - Workers crash at a checkpoint: `crashed_checkpoint` decides whether to continue without it.
 //! - The store is slow or its disk is full: changes collect, and beyond [`UNSTORED_BYTES_MAX`] the
-//!   replica takes no further calls.
+//!   replica takes no further calls. `disks` lowers that limit for a disk with little free space.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -69,8 +69,8 @@ pub(super) struct Checkpoints {
     carried: Changes,
     /// The index of the last incomplete one.
     abandoned: Option<u64>,
-    /// The complete ones that wait for the store, merged.
-    ready: Option<Complete>,
+    /// The complete ones that wait for the store, in order.
+    ready: VecDeque<Complete>,
     writing: Writing,
     /// The number of the write to the disk that puts the last snapshot into the store.
     installing: Option<u64>,
@@ -79,6 +79,8 @@ pub(super) struct Checkpoints {
     /// Whether a worker may wait for the store. The log may have removed the last one already.
     has_asked_worker: bool,
     schedule: Schedule,
+    /// How many bytes of log or of changes one should have at most, given the free space on the disk.
+    pub(super) bytes_max: Option<usize>,
 }
 
 /// What the store is doing.
@@ -103,6 +105,8 @@ struct Open {
     state: CapturedState,
     changes: Changes,
     has_worker: bool,
+    /// The log since the one before.
+    log_bytes: usize,
 }
 
 struct Complete {
@@ -111,6 +115,7 @@ struct Complete {
     checkpoint: Checkpoint,
     /// Approximate memory of the changes.
     bytes: usize,
+    log_bytes: usize,
 }
 
 /// When to propose the next one.
@@ -140,13 +145,6 @@ impl Checkpoints {
         self.schedule.is_wanted |= self.latest().is_none_or(|latest| latest < index);
     }
 
-    /// This replica needs one if its log has grown by so many bytes, and none is under way.
-    pub(super) fn want_after(&mut self, bytes: usize) {
-        let is_due =
-            self.schedule.disk_bytes >= bytes.max(self.schedule.largest_record.unwrap_or(0));
-        self.schedule.is_wanted |= is_due && self.open.is_empty();
-    }
-
     /// The worker has many changed objects. Ignored while a checkpoint is open: it may save them.
     pub(super) fn worker_is_due(&mut self, facts: Facts<'_>) {
         self.schedule.is_wanted |= self.open.is_empty() && facts.is_serving_leader();
@@ -161,8 +159,10 @@ impl Checkpoints {
         let is_due = schedule.calls / factor >= CHECKPOINT_CALLS
             || schedule.bytes / factor >= CHECKPOINT_ENTRY_BYTES
             || schedule.disk_bytes >= facts.config.snapshot_bytes.max(largest);
-        let is_needed =
-            schedule.is_wanted || is_due && self.open.is_empty() && facts.is_serving_leader();
+        // The leader may have more space than this replica.
+        let lacks_space = self.bytes_max.is_some_and(|max| schedule.disk_bytes >= max.max(largest));
+        let is_needed = schedule.is_wanted
+            || self.open.is_empty() && (lacks_space || is_due && facts.is_serving_leader());
         // The last proposal may still be committed.
         if !is_needed || schedule.proposed.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT) {
             return None;
@@ -176,11 +176,12 @@ impl Checkpoints {
 impl Checkpoints {
     /// Begins the checkpoint after the entry with that index and term.
     pub(super) fn begin(&mut self, (index, term): (u64, u64), parts: &mut Capturing<'_>) {
+        let log_bytes = self.schedule.disk_bytes;
         self.schedule =
             Schedule { largest_record: self.schedule.largest_record, ..Schedule::default() };
         let (number, has_worker) = (parts.machine.next_number(), parts.machine.has_worker());
         let (state, changes) = parts.machine.checkpoint(index);
-        self.open.push_back(Open { number, index, term, state, changes, has_worker });
+        self.open.push_back(Open { number, index, term, state, changes, has_worker, log_bytes });
         if has_worker {
             self.has_asked_worker = true;
             let save = WorkerAction::SaveChanges(number, parts.view().version);
@@ -238,15 +239,17 @@ impl Checkpoints {
         tables.insert(TABLE.into(), self.table.clone());
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
-        let mut bytes = changes.sizes().sum();
-        let Open { index, term, .. } = open;
+        let mut bytes: usize = changes.sizes().sum();
+        let Open { index, term, mut log_bytes, .. } = open;
         let mut checkpoint =
             Checkpoint { index, term, state: open.state.encode(), tables, changes };
-        if let Some(earlier) = self.ready.take() {
+        let fits = |it: &mut Complete| self.bytes_max.is_none_or(|max| it.bytes + bytes <= max);
+        if let Some(earlier) = self.ready.pop_back_if(fits) {
             checkpoint = earlier.checkpoint.then(checkpoint);
             bytes += earlier.bytes;
+            log_bytes += earlier.log_bytes;
         }
-        self.ready = Some(Complete { number: Some(number), checkpoint, bytes });
+        self.ready.push_back(Complete { number: Some(number), checkpoint, bytes, log_bytes });
     }
 
     /// Passes the complete checkpoints to the store, if that is idle.
@@ -260,7 +263,7 @@ impl Checkpoints {
         }
         if self.writing == Writing::Nothing
             && self.installing.is_none()
-            && let Some(Complete { number, checkpoint, bytes }) = self.ready.take()
+            && let Some(Complete { number, checkpoint, bytes, .. }) = self.ready.pop_front()
         {
             self.writing = Writing::Checkpoint { index: checkpoint.index, number, bytes };
             parts.actions.push(Action::Store(StoreAction::Commit(checkpoint)));
@@ -291,9 +294,9 @@ impl Checkpoints {
         if is_durable {
             self.stored = Some(snapshot.index);
         } else {
-            let checkpoint = snapshot.as_checkpoint();
-            self.ready =
-                checkpoint.map(|checkpoint| Complete { number: None, checkpoint, bytes: 0 });
+            let complete =
+                |checkpoint| Complete { number: None, checkpoint, bytes: 0, log_bytes: 0 };
+            self.ready.extend(snapshot.as_checkpoint().map(complete));
         }
     }
 
@@ -339,11 +342,18 @@ impl Checkpoints {
     /// Returns the bytes of the complete checkpoints that the store has yet to write.
     pub(super) fn unstored_bytes(&self) -> usize {
         let writing = if let Writing::Checkpoint { bytes, .. } = self.writing { bytes } else { 0 };
-        writing + self.ready.as_ref().map_or(0, |ready| ready.bytes)
+        writing + self.ready.iter().map(|ready| ready.bytes).sum::<usize>()
     }
 
     /// Whether so many changes wait for the store that the replica must take no further calls.
     pub(super) fn is_full(&self) -> bool {
-        self.ready.as_ref().is_some_and(|ready| ready.bytes > UNSTORED_BYTES_MAX)
+        let waiting = |bytes: fn(&Complete) -> usize| self.ready.iter().map(bytes).sum::<usize>();
+        waiting(|it| it.bytes) > UNSTORED_BYTES_MAX
+            || self.bytes_max.is_some_and(|max| waiting(|it| it.bytes.max(it.log_bytes)) > max)
+    }
+
+    /// Whether calls have made more changes than the disk should get at once.
+    pub(super) fn strains_disk(&self) -> bool {
+        self.bytes_max.is_some_and(|max| self.unstored_bytes() > max)
     }
 }

@@ -13,7 +13,8 @@
 //! 2. It tells the leader, as long as it or the cluster refuses anything.
 //! 3. The leader proposes [`Command::Disks`] with the mildest refusal that satisfies a quorum. Silent voters
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
-//! 4. A replica with little free space asks for checkpoints early. They keep its log short.
+//! 4. A replica with little free space asks for small checkpoints, and takes no entries while more than one
+//!    waits for its store. So the log and the changes that are under way fit into the margin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,8 +34,10 @@ use crate::replica::events::DiskSpace;
 /// The default margin. On a small disk, it is three eighths of it.
 const MARGIN_MAX: u64 = 256 << 20;
 
-/// With less free space than that, so many bytes of log make a checkpoint due.
-const SHORT_LOG_BYTES: usize = 4 << 20;
+/// A checkpoint should take at most this fraction of the free space. Three may be under way, each in the
+/// log, the WAL and the store, and pages may double their size.
+const CHECKPOINT_DIVISOR: u64 = 32;
+const CHECKPOINT_BYTES_MIN: u64 = 4 << 20;
 
 /// A migration of so many bytes fits into the margin. It may bring the method that deletes data.
 const SMALL_COPY_BYTES: u64 = 4 << 20;
@@ -81,9 +84,9 @@ impl Disks {
             return None;
         }
         let (now, present) = (facts.now(), facts.machine.state().quotas.disks);
-        if self.own.is_some_and(|space| space.free < default_margin(space)) {
-            checkpoints.want_after(SHORT_LOG_BYTES);
-        }
+        checkpoints.bytes_max = self.own.and_then(|space| {
+            CHECKPOINT_BYTES_MIN.max(space.free / CHECKPOINT_DIVISOR).try_into().ok()
+        });
         let own = self.status(summaries, checkpoints).map(|it| it.needs).unwrap_or_default();
         self.reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {
@@ -115,10 +118,6 @@ impl Disks {
     }
 }
 
-fn default_margin(space: DiskSpace) -> u64 {
-    MARGIN_MAX.min(space.size / 8 * 3)
-}
-
 fn status(space: DiskSpace, summaries: &Summaries, unstored: u64) -> DiskStatus {
     let stored: u64 = summaries.0.values().map(|table| table.bytes).sum();
     let pages_per_byte = (space.store as f64 / stored.max(1) as f64).max(1.0);
@@ -126,7 +125,7 @@ fn status(space: DiskSpace, summaries: &Summaries, unstored: u64) -> DiskStatus 
     let clearing = summaries.0.get(TABLE).map_or(0, |table| {
         ((table.bytes as f64 * pages_per_byte) as u64).min(table.records * PAGE_BYTES)
     });
-    let third = space.margin.unwrap_or_else(|| default_margin(space)) / 3;
+    let third = space.margin.unwrap_or_else(|| MARGIN_MAX.min(space.size / 8 * 3)) / 3;
     let left = space.left.saturating_sub(2 * unstored + clearing.saturating_sub(third));
     let copyable = (left.saturating_sub(2 * third) as f64 / pages_per_byte) as u64;
     DiskStatus {

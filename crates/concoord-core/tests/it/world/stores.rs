@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use concoord_core::replica::{Event, StoreAction};
+use concoord_core::replica::{DiskSpace, Event, StoreAction};
 use concoord_store::backend::{Backend, BackendView, Record, TableId};
 use concoord_store::{Checkpoint, Store, StoreError};
 
@@ -213,6 +213,13 @@ impl World {
         self.record(if is_damage { "store damage found" } else { "store failed" });
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::StoreFailed(error)));
+    }
+
+    /// Tells a replica that its disk of 1 GiB has so many bytes free.
+    pub(crate) fn measure_disk(&mut self, node: usize, free: u64) {
+        let space = DiskSpace { size: 1 << 30, free, store: 0, left: free, margin: None };
+        let incarnation = self.nodes[node].incarnation;
+        self.schedule(self.now, SimEvent::Input(node, incarnation, Event::DiskSpace(space)));
     }
 
     /// Whether the store of that node is at a checkpoint.
