@@ -20,6 +20,8 @@ use super::python::{Any, Host};
 /// So many characters or bytes weigh as much as one part.
 const CHARACTERS_PER_PART: usize = 64;
 
+const SAMPLE_PARTS: usize = 256;
+
 /// Keys that nest deeper don't count as plain.
 const KEY_DEPTH_MAX: usize = 4;
 
@@ -79,6 +81,8 @@ pub(crate) enum Wanted {
     Plain {
         weight_max: usize,
     },
+    /// Only the first [`SAMPLE_PARTS`] or so, of any state.
+    Sample,
 }
 
 /// The layouts by the addresses of their classes, and by whether the class itself is the value.
@@ -106,8 +110,11 @@ impl Layouts {
         roots: impl IntoIterator<Item = Py<PyAny>>,
         wanted: Wanted,
     ) -> PyResult<Option<Parts>> {
-        let weight_max =
-            if let Wanted::Plain { weight_max } = wanted { weight_max } else { usize::MAX };
+        let (is_plain_wanted, weight_max) = match wanted {
+            Wanted::Any => (false, usize::MAX),
+            Wanted::Plain { weight_max } => (true, weight_max),
+            Wanted::Sample => (false, SAMPLE_PARTS),
+        };
         let mut nodes = IndexMap::with_capacity_and_hasher(8, RandomState::default());
         let (mut all, mut next, mut characters) = (Vec::with_capacity(32), 0, 0);
         all.extend(roots);
@@ -118,18 +125,20 @@ impl Layouts {
             } else if !is_scalar(value) && !nodes.contains_key(&value.as_ptr().addr()) {
                 let (value, start) = (value.clone(), all.len());
                 let layout = self.of(host, &value)?;
-                if wanted != Wanted::Any && !layout.is_plain {
+                if is_plain_wanted && !layout.is_plain {
                     return Ok(None);
                 }
                 layout.read(&value, &mut all, weight_max)?;
                 let (value, parts) = (value.unbind(), start..all.len());
                 nodes.insert(value.as_ptr().addr(), Node { value, layout, parts });
             }
-            if all.len() + characters / CHARACTERS_PER_PART > weight_max {
+            if is_plain_wanted && all.len() + characters / CHARACTERS_PER_PART > weight_max {
                 return Ok(None);
+            } else if all.len() > weight_max {
+                break;
             }
         }
-        Ok(Some(Parts { nodes, all }).filter(|it| wanted == Wanted::Any || it.has_plain_keys()))
+        Ok(Some(Parts { nodes, all }).filter(|it| !is_plain_wanted || it.has_plain_keys()))
     }
 }
 
@@ -169,6 +178,14 @@ impl Parts {
     pub(crate) fn keys(&self, node: &Node) -> impl Iterator<Item = &Py<PyAny>> {
         let items = self.of(node).iter().skip(node.layout.attributes.len());
         node.layout.key_step.map(|step| items.step_by(step)).into_iter().flatten()
+    }
+
+    /// Returns the length of all long texts and bytes. A pickle has at least that size.
+    pub(crate) fn text_bytes(&self, py: Python<'_>) -> usize {
+        let texts = self.all.iter().map(|it| it.bind(py)).filter(|it| is_text(it));
+        let lengths = texts.map(|it| (it.as_ptr().addr(), it.len().unwrap_or(0)));
+        let long: HashMap<_, _> = lengths.filter(|it| it.1 > CHARACTERS_PER_PART).collect();
+        long.values().sum()
     }
 
     fn has_plain_keys(&self) -> bool {

@@ -297,7 +297,7 @@ impl<'py> Service<'py> {
             |it, to| driver.apply(py, &Wire(version), it, to),
             || driver.wake_at(py),
         )?;
-        if Saver::take_checkpoint_due(driver.objects(), self.rules, start.elapsed())
+        if Saver::take_checkpoint_due(py, driver.objects(), self.rules, start.elapsed())
             || self.growth.has_grown(self.connection.last_flush)
         {
             self.connection.send(&FromWorker::CheckpointDue);

@@ -37,6 +37,9 @@ const REPLAY_BYTES: usize = 1 << 20;
 /// Quotas see only the store, so commit after this much growth.
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
+/// The same for the estimated growth of the objects that are not saved yet.
+const ESTIMATED_BYTES_MAX: usize = 8 << 20;
+
 /// Checkpoints stay small for so long after an export: an upgrade migrates the last one in its pause.
 const UPGRADE_TIME: Duration = Duration::from_mins(1);
 
@@ -52,9 +55,10 @@ struct Counts {
     saved_bytes: usize,
     /// The sizes that these records had before.
     replaced_bytes: usize,
+    estimated_growth: usize,
     /// How long the steps have run.
     busy: Duration,
-    asked_at: Option<[usize; 4]>,
+    asked_at: Option<[usize; 5]>,
 }
 
 #[derive(Default)]
@@ -89,6 +93,10 @@ impl Backlog {
         counts.saved += 1;
         counts.saved_bytes += bytes;
         counts.replaced_bytes += old_bytes;
+    }
+
+    pub(super) const fn add_estimated_growth(&mut self, bytes: usize) {
+        self.counts.estimated_growth += bytes;
     }
 
     pub(super) fn add_time(&mut self, of_steps: Duration) {
@@ -127,6 +135,7 @@ impl Backlog {
             || unsaved.max(count_change) >= factor * CHANGED_MAX
             || counts.changed > CHANGED_MIN && counts.changed_size > cache_limit
             || counts.reloaded > RELOADED_MAX
+            || counts.estimated_growth >= factor * ESTIMATED_BYTES_MAX
             || counts.saved >= SAVED_MAX
             || counts.saved_bytes >= SAVED_BYTES_MAX
             || counts.saved_bytes.abs_diff(counts.replaced_bytes) >= factor * GROWTH_BYTES_MAX;
@@ -135,6 +144,7 @@ impl Backlog {
             (counts.changed + counts.saved) / CHANGED_MAX,
             counts.reloaded,
             replays,
+            counts.estimated_growth / ESTIMATED_BYTES_MAX,
             counts.changed_size / cache_limit.max(1),
         ];
         is_due && counts.asked_at.replace(level) != Some(level)

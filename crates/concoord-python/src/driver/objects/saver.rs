@@ -10,12 +10,14 @@
 //! them. That keeps each pause short, although a checkpoint commits many more. It needs no entry of
 //! its own: it depends only on the steps and on the contents of the objects, and runs no code of users.
 
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use concoord_protocol::unit::UnitKind;
 use foldhash::HashSet;
+use foldhash::quality::FixedState;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -38,6 +40,9 @@ const EARLY_WEIGHT_MAX: usize = 4096;
 const SCATTERED_MAX: usize = 32;
 /// "Rarely" is less than once for so many objects. Both numbers are rules of the cluster version.
 const OBJECTS_PER_REUSE: usize = 8;
+
+/// At most one of so many changed objects is measured before it is saved.
+const OBJECTS_PER_SAMPLE: usize = 8;
 
 /// One that weighs more than this is not taken apart at all, to save memory.
 const WEIGHT_MAX: usize = 1 << 18;
@@ -89,7 +94,17 @@ impl Saver {
     }
 
     /// Call it after each request with steps, with the time that these have `taken`.
-    pub(crate) fn take_checkpoint_due(objects: &Objects, rules: Rules, taken: Duration) -> bool {
+    pub(crate) fn take_checkpoint_due(
+        py: Python<'_>,
+        objects: &Objects,
+        rules: Rules,
+        taken: Duration,
+    ) -> bool {
+        if rules.saves_early
+            && let Some(bytes) = estimate_growth(py, objects)
+        {
+            objects.backlog.lock().add_estimated_growth(bytes);
+        }
         objects.backlog.lock().add_time(taken);
         let recent = if rules.saves_early { objects.changed.lock().recent.len() } else { 0 };
         let count_change = objects.headers.lock().count_change() as usize;
@@ -314,10 +329,31 @@ impl Saver {
     }
 }
 
+/// Estimates from one of the newly changed objects how much they all have grown. A method may make a
+/// large text so quickly that a thousand such objects would fill a disk before any is measured.
+fn estimate_growth(py: Python<'_>, objects: &Objects) -> Option<usize> {
+    let mut changed = objects.changed.lock();
+    let new =
+        changed.recent.get(changed.estimated..).filter(|it| it.len() >= OBJECTS_PER_SAMPLE)?;
+    let (count, random) = (new.len(), FixedState::default().hash_one(changed.entry) as usize);
+    let sample = Arc::clone(new.get(random % count)?);
+    changed.estimated += count;
+    drop(changed);
+    let parts = objects.layouts.take_apart(
+        py,
+        &objects.host,
+        sample.instance(py).map(Bound::unbind),
+        Wanted::Sample,
+    );
+    let (bytes, fields) = (parts.ok()??.text_bytes(py), sample.fields.lock());
+    // The size of a large object is not updated.
+    (!fields.is_large).then(|| count * bytes.saturating_sub(fields.size))
+}
+
 fn take_recent(objects: &Objects) -> Vec<Arc<Object>> {
     let mut changed = objects.changed.lock();
     changed.is_scattered = changed.reuses * OBJECTS_PER_REUSE < changed.recent.len();
-    (changed.saved_entry, changed.reuses) = (changed.entry, 0);
+    (changed.saved_entry, changed.reuses, changed.estimated) = (changed.entry, 0, 0);
     std::mem::take(&mut changed.recent)
 }
 

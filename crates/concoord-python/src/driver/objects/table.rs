@@ -37,6 +37,8 @@ pub(super) struct Changed {
     pub(super) all: IndexMap<Key, Arc<Object>, RandomState>,
     /// Those that steps have changed since objects were last saved. All replicas have the same ones.
     pub(super) recent: Vec<Arc<Object>>,
+    /// How many of those are in the estimate of the growth.
+    pub(super) estimated: usize,
     /// How often a further entry has changed one of those.
     pub(super) reuses: usize,
     /// Whether the last save was an early one, and its objects had few reuses.
