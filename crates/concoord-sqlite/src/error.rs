@@ -50,7 +50,8 @@ impl From<rusqlite::Error> for Error {
                 | ErrorCode::NotADatabase
                 | ErrorCode::ConstraintViolation,
                 _,
-            ) => StoreError::Damaged(words),
+            )
+            | (_, ffi::SQLITE_IOERR_SHORT_READ) => StoreError::Damaged(words),
             (ErrorCode::DatabaseBusy, _) => StoreError::Failed("it is in use".into()),
             (_, ffi::SQLITE_IOERR_FSYNC) => StoreError::Failed("a sync has failed".into()),
             _ => StoreError::Failed(format!("{words} (SQLite's code {extended_code})")),
