@@ -71,7 +71,7 @@ impl EtcdOptions {
         let (local, link) = LocalReplica::new();
         replica.front_end = Some(link);
         let bootstrap = Bootstrap::local(listening, replica.local_clients.connector());
-        concoord_etcd::start(EtcdConfig { listener, url, tls, access }, local, bootstrap)
+        concoord_etcd::spawn(EtcdConfig { listener, url, tls, access }, local, bootstrap)
             .map(Some)
             .map_err(Failure::failed)
     }

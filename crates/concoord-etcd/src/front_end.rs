@@ -60,7 +60,15 @@ impl FrontEnd {
 ///
 /// # Errors
 /// If the system can't provide the thread or its runtime.
-pub fn start(
+pub fn start(config: EtcdConfig, replica: LocalReplica, bootstrap: Bootstrap) -> io::Result<()> {
+    spawn(config, replica, bootstrap).map(drop)
+}
+
+/// Like [`start`], and returns a handle to stop it.
+///
+/// # Errors
+/// See [`start`].
+pub fn spawn(
     config: EtcdConfig,
     replica: LocalReplica,
     bootstrap: Bootstrap,

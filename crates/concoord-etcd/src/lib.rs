@@ -30,7 +30,7 @@ mod turns;
 mod watching;
 
 pub use self::access::{AccessConfig, Grant};
-pub use self::front_end::{EtcdConfig, FrontEnd, start};
+pub use self::front_end::{EtcdConfig, FrontEnd, spawn, start};
 pub use self::moving::{ImportError, Imported, import};
 #[doc(hidden)]
 pub use self::transport::decode_for_fuzzing;
