@@ -165,30 +165,35 @@ def test_object_cancels_its_failed_timer(office):
 
 @pytest.mark.long
 @pytest.mark.parametrize("occasion", ["timer", "end of a session"])
-def test_object_that_crashes_when_loaded_stops_no_other_class(office, occasion):
+def test_object_that_crashes_when_loaded_holds_back_no_other(office, occasion):
     office.open()
     office.report("huge").draw(None)
     visitor = office.new_session()
-    if occasion == "timer":
-        office.report("huge").plan(time.time() + 20, [0])
-    else:
-        office.report("huge", visitor).attend()
+    for name in "huge", "small":
+        if occasion == "timer":
+            office.report(name).plan(time.time() + 20, [0])
+        else:
+            office.report(name, visitor).attend()
     office.ask("snapshot", "save", "backup")
     office.compare()
     (office.folder / "no memory").touch()
     office.restart()
     visitor.close()
-    office.until(lambda: office.till.sell() and "blocked" in office.ask("calls", "list"))
-    sales = office.till.count()
-    office.till.sell_soon()
-    office.until(lambda: office.till.count() > sales)
+    office.until(lambda: office.till.sell() and office.report("small").look() == [0])
+    assert "blocked" not in office.ask("calls", "list")
     assert re.search("__load__.*huge", office.log(0))
     with pytest.raises(ObjectCrashedError):
         office.report("huge").mend()
     assert "mend" in office.ask("calls", "list")
+    office.ask("snapshot", "save", "second backup")
+    office.restart()
+    (failed,) = office.json("timers", "list")
+    assert (failed["name"], failed["method"]) == ("huge", "__load__")
     (office.folder / "no memory").unlink()
-    office.ask("calls", "unblock", "Report.__load__")
-    office.until(lambda: office.report("huge").look() == [0])
+    assert office.json("timers", "retry", "Report") == {"retried": 1}
+    assert office.report("huge").look() == [0]
+    assert office.json("timers", "list") == []
+    office.compare()
 
 
 def test_memory_error_of_a_raise_statement_reaches_the_caller(office):

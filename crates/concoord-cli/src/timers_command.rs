@@ -5,6 +5,7 @@ use std::time::Duration;
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions};
 use concoord_json::FailedTimer;
 use concoord_protocol::operation::Operation;
+use concoord_protocol::unit::LOAD;
 use serde_json::json;
 
 use super::cluster_classes;
@@ -104,6 +105,8 @@ fn change(
             &mut || false,
         )?;
         count += ended.to::<u64>().ok_or_else(unexpected_answer)?;
+        // Any call that loads the object ends this one.
+        count += timers.iter().filter(|timer| timer.method == LOAD).count() as u64;
     }
     let noun = if count == 1 { "timer" } else { "timers" };
     say_result(selection.json, &json!({ done: count }), &format!("{done} {count} {noun}"));

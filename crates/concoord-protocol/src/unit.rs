@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::{CallId, ObjectName};
 
+/// Loading an object for a timer or a hook counts as this method. It is blocked if several objects of a
+/// class fail to load. Then only calls run the timers and hooks of that class.
+pub const LOAD: &str = "__load__";
+
 /// Why a unit runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnitKind {

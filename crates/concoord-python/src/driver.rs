@@ -275,7 +275,6 @@ impl Driver {
     /// Runs the timers and hooks of an object that are late, before a call sees it.
     fn catch_up(&self, py: Python<'_>, key: &Key, call: &MethodCall) -> PyResult<()> {
         self.objects().units.lock().blame(call);
-        self.session_ends.release_ended(py, key)?;
         self.timers.fire_overdue(py, key)?;
         self.session_ends.call_lost_hook(py, key)
     }

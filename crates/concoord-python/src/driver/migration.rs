@@ -43,6 +43,10 @@ pub(crate) fn migrate(
         objects.overwrite(py, key, migrated);
     }
     let mut old = Header::load(py, &objects.host, header.as_deref())?;
+    // The migration has loaded them, and the new table has all their keys.
+    for name in old.set_aside.objects.clone().keys() {
+        old.take_back(name);
+    }
     if !class.has_lost_hook {
         (old.pending, old.walk) = (Vec::new(), None);
     }

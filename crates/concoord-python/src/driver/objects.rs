@@ -13,5 +13,6 @@ pub(crate) mod keys;
 mod record_cache;
 pub(crate) mod records;
 pub(crate) mod saver;
+pub(crate) mod set_aside;
 pub(crate) mod table;
 mod type_list;

@@ -7,6 +7,7 @@ use concoord_protocol::call::{ObjectName, Outcome};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::message::{Listed, Query};
 use concoord_protocol::state_part::{PathStep, StatePart};
+use concoord_protocol::unit::LOAD;
 use concoord_protocol::value::Value;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -16,6 +17,8 @@ use super::codec::Codec;
 use super::objects::keys::{self, FAILED, LOCKED, LOST_CALL};
 use super::objects::table::Objects;
 use super::python::Any;
+
+const NOT_LOADED: &str = "loading the object has crashed the worker or exceeded the time limit";
 
 /// So many objects with holders or failed timers are in one page.
 const PAGE_OBJECTS: usize = 50;
@@ -118,8 +121,16 @@ fn failed_timers<'py>(
         };
         for key in objects.indexes.session_keys(py, &class.name, FAILED, &start, PAGE_OBJECTS)? {
             let ([], name) = keys::split(&key);
-            let timers =
-                objects.find(py, &Key::new(class, name)).ask(py, |it| it.failed_timers(py))?;
+            let key = Key::new(class, name);
+            let unloaded = objects
+                .headers
+                .lock()
+                .unloaded(&key)
+                .map(|it| (it.number, LOAD, it.time_ms, NOT_LOADED));
+            let timers = match unloaded {
+                Some(timer) => vec![timer.into_bound_py_any(py)?],
+                None => objects.find(py, &key).ask(py, |it| it.failed_timers(py))?,
+            };
             page.push((class.name.clone(), name.into(), timers));
         }
         if !page.is_empty() {
@@ -143,7 +154,10 @@ fn held<'py>(
         loop {
             let names = maybe_held(py, objects, class, last.take().as_deref())?;
             for name in names.into_iter().take(PAGE_OBJECTS) {
-                if let Some(contents) = objects.find(py, &Key::new(class, &name)).contents(py) {
+                let key = Key::new(class, &name);
+                if !objects.is_set_aside(&key)
+                    && let Some(contents) = objects.find(py, &key).contents(py)
+                {
                     page.extend(objects.host.show_held(py, &contents, &class.name, &name)?);
                 }
                 if page.len() == PAGE_OBJECTS {

@@ -4,9 +4,12 @@
 //! object, that object's share is done. A read-only call may still see the earlier state. The headers
 //! of the classes have what remains to be done.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::unit::LOAD;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
@@ -14,7 +17,7 @@ use super::classes::{CANCELLED_HOOK, Class, Key, LOST_HOOK};
 use super::objects::headers::{Header, STRIKES_MAX};
 use super::objects::keys::{self, SESSION};
 use super::runner::Runner;
-use super::unattended::{LOAD, call_hook, fire, load};
+use super::unattended::{call_hook, fire, load};
 
 /// One step tells so many objects of a class that a session has ended.
 const SWEPT_MAX: usize = 500;
@@ -122,9 +125,12 @@ impl SessionEnds {
     pub(super) fn cancel(&self, py: Python<'_>, call: CallId) -> PyResult<bool> {
         let (runner, session, sequence) = (&self.0, call.session.0, call.sequence);
         for class in &runner.objects.classes.as_loaded {
-            let Some(key) = self.concerned(py, class, &[session, sequence])?.pop() else {
+            let Some((key, _)) = self.concerned(py, class, &[session, sequence])?.pop() else {
                 continue;
             };
+            if !load(py, runner, &key, &[])? {
+                continue;
+            }
             self.release_ended(py, &key)?;
             if !runner.objects.find(py, &key).ask(py, |it| it.is_parked(py, session, sequence))? {
                 continue;
@@ -152,28 +158,39 @@ impl SessionEnds {
         Ok(false)
     }
 
-    /// Returns the objects of the first keys in the index that begin with these numbers.
-    fn concerned(&self, py: Python<'_>, class: &Arc<Class>, numbers: &[u64]) -> PyResult<Vec<Key>> {
+    /// Returns the first keys in the index that begin with these numbers, by their objects.
+    fn concerned(
+        &self,
+        py: Python<'_>,
+        class: &Arc<Class>,
+        numbers: &[u64],
+    ) -> PyResult<Vec<(Key, Vec<Bytes>)>> {
         self.0.woken.collect(py, self.0.host(), None)?;
         let prefix = keys::join(SESSION, numbers, "");
         let found =
             self.0.objects.indexes.session_keys(py, &class.name, &prefix, b"", SWEPT_MAX)?;
-        Ok(found.iter().map(|key| Key::new(class, keys::split::<2>(key).1)).collect())
+        let mut by_name = BTreeMap::<_, Vec<_>>::new();
+        for key in &found {
+            by_name.entry(keys::split::<2>(key).1).or_default().push(key.clone());
+        }
+        Ok(by_name.into_iter().map(|(name, keys)| (Key::new(class, name), keys)).collect())
     }
 
     /// Ends a session in its next objects of a class. Returns whether none is left.
     fn end_in_class(&self, py: Python<'_>, class: &Arc<Class>, session: u64) -> PyResult<bool> {
-        let mut objects = self.concerned(py, class, &[session])?;
-        let mut is_done = objects.len() < SWEPT_MAX;
-        objects.sort_by(|one, other| one.name.cmp(&other.name));
-        objects.dedup();
+        let (objects, in_index): (Vec<_>, Vec<_>) =
+            self.concerned(py, class, &[session])?.into_iter().unzip();
         self.0.objects.fetch(&objects);
         // A session that has just ended comes after those in `ending`. One in `ending` must not run
         // the work of later ones, which may crash workers.
         let is_latest = self.header(class, |it| !it.ending.contains(&session));
-        for key in &objects {
-            if !self.may_load(class) || !load(py, &self.0, key) {
-                is_done = false;
+        for (key, in_index) in objects.iter().zip(&in_index) {
+            if !self.may_load(class) {
+                return Ok(false);
+            }
+            if !load(py, &self.0, key, in_index)? {
+                let mut headers = self.0.objects.headers.lock();
+                headers.unloaded(key).expect("it is set aside").ended.push(session);
                 continue;
             }
             if is_latest {
@@ -181,7 +198,7 @@ impl SessionEnds {
             }
             self.end_at(py, key, session)?;
         }
-        Ok(is_done)
+        Ok(in_index.iter().map(Vec::len).sum::<usize>() < SWEPT_MAX)
     }
 
     fn end_at(&self, py: Python<'_>, key: &Key, session: u64) -> PyResult<()> {
@@ -209,6 +226,9 @@ impl SessionEnds {
 
     /// Nothing may run on an object that still has calls or locks of an ended session.
     pub(super) fn release_ended(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
+        if self.0.objects.is_set_aside(key) {
+            self.0.change(py, key)?;
+        }
         let ending = self.header(&key.class, |it| it.ending.clone());
         ending.into_iter().try_for_each(|session| self.end_at(py, key, session))
     }
@@ -227,17 +247,24 @@ impl SessionEnds {
         let objects: Vec<_> = names.iter().map(|name| Key::new(class, name)).collect();
         self.0.objects.fetch(&objects);
         for key in &objects {
-            if !load(py, &self.0, key) {
+            if !self.may_load(class) {
                 return Ok(());
             }
-            self.release_ended(py, key)?;
-            self.call_lost_hook(py, key)?;
+            if load(py, &self.0, key, &[])? {
+                let set_aside = self.header(class, |it| it.set_aside.objects.len());
+                self.release_ended(py, key)?;
+                self.call_lost_hook(py, key)?;
+                // An inner call has taken an object back, so the walk begins again.
+                if self.header(class, |it| it.set_aside.objects.len() < set_aside) {
+                    return Ok(());
+                }
+            }
         }
         self.header(class, |header| {
             header.walk =
                 names.get(SWEPT_MAX - 1).map(|it| (sessions, keys::after(&keys::object(it))));
             if header.walk.is_none() {
-                header.pending.drain(..sessions);
+                header.set_aside.add_swept(header.pending.drain(..sessions));
             }
         });
         Ok(())

@@ -9,17 +9,18 @@
 
 use std::sync::Arc;
 
+use concoord_protocol::unit::LOAD;
 use pyo3::prelude::*;
 
 use super::classes::Key;
 use super::exclusive::Exclusive;
 use super::objects::headers::Strikes;
 use super::objects::indexes::Clock;
-use super::objects::keys::WALL_CLOCK;
+use super::objects::keys::{self, DUE, WALL_CLOCK};
 use super::python::Timer;
 use super::runner::Runner;
 use super::session_ends::{SessionEnds, report_dropped};
-use super::unattended::{LOAD, fire, load};
+use super::unattended::{fire, load};
 
 /// So many timers fire at the beginning of an entry.
 const TIMERS_MAX: u32 = 8;
@@ -69,8 +70,9 @@ impl Timers {
     pub(super) fn take_turn(&self, py: Python<'_>, count: u32) -> PyResult<()> {
         let mut due = self.most_overdue(py)?;
         for _ in 0..count {
-            let Some(key) = &due else { break };
-            if !load(py, &self.runner, key) || !self.fire_first(py, key)? {
+            let Some((time, key)) = &due else { break };
+            let in_index = keys::join(DUE, &[*time], &key.name).into();
+            if load(py, &self.runner, key, &[in_index])? && !self.fire_first(py, key)? {
                 break;
             }
             due = self.most_overdue(py)?;
@@ -85,7 +87,7 @@ impl Timers {
         let headers = &self.runner.objects.headers;
         let strikes = *headers.lock().strikes();
         let (mut due, mut has_overdue) = (self.most_overdue(py)?, false);
-        if let Some(key) = &due
+        if let Some((_, key)) = &due
             && strikes != Strikes::default()
             && self.session_ends.has_ended_at(py, key)?
         {
@@ -96,11 +98,11 @@ impl Timers {
             Entry { has_overdue, defers_sweep: due.is_some() && strikes.timers > 0 };
         if is_skipped {
             let blamed = due.filter(|_| headers.lock().strikes().blame_timer());
-            return blamed.map_or(Ok(()), |key| self.drop_first(py, &key));
+            return blamed.map_or(Ok(()), |(_, key)| self.drop_first(py, &key));
         }
         headers.lock().strikes().timers = 0;
         for _ in 0..TIMERS_MAX_WITHOUT_TURNS {
-            let Some(key) = due else { return Ok(()) };
+            let Some((_, key)) = due else { return Ok(()) };
             if !self.fire_first(py, &key)? {
                 break;
             }
@@ -110,10 +112,12 @@ impl Timers {
         Ok(())
     }
 
-    /// Fires the timers of an object that the entry has left.
+    /// Releases the ended sessions of an object, and fires its timers that the entry has left.
     pub(super) fn fire_overdue(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         let is_left_out = self.runner.objects.headers.lock().is_blocked(key, LOAD);
-        let has_overdue = is_left_out || self.entry.lock().has_overdue;
+        let has_overdue =
+            is_left_out || self.runner.objects.is_set_aside(key) || self.entry.lock().has_overdue;
+        self.session_ends.release_ended(py, key)?;
         while has_overdue && self.fire_first(py, key)? {}
         Ok(())
     }
@@ -162,12 +166,10 @@ impl Timers {
             .collect()
     }
 
-    fn most_overdue(&self, py: Python<'_>) -> PyResult<Option<Key>> {
+    fn most_overdue(&self, py: Python<'_>) -> PyResult<Option<(u64, Key)>> {
         let firsts = self.firsts(py)?;
         let due = firsts.iter().filter(|(due, _)| self.remaining_ms(*due) <= 0);
-        Ok(due
-            .min_by_key(|(due, key)| (self.remaining_ms(*due), key.names()))
-            .map(|it| it.1.clone()))
+        Ok(due.min_by_key(|(due, key)| (self.remaining_ms(*due), key.names())).cloned())
     }
 
     /// Returns the timer of an object that must fire next, if that is due.

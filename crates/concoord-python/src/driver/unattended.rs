@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use concoord_protocol::unit::UnitKind;
+use bytes::Bytes;
+use concoord_protocol::unit::{LOAD, UnitKind};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
@@ -14,29 +15,39 @@ use super::errors::{ObjectCrashedError, describe, exit_if_out_of_memory};
 use super::frames::Frame;
 use super::methods::{report_failure, unblocked};
 use super::object::Object;
+use super::objects::set_aside::Unloaded;
 use super::python::Timer;
 use super::runner::Runner;
 
 /// A timer of a blocked method is tried again after this time.
 const POSTPONED_MS: u64 = 30_000;
 
-/// Loading an object for such a unit counts as this method. While that is blocked, only calls run the
-/// timers and hooks of its class.
-pub(super) const LOAD: &str = "__load__";
-
-/// Loads an object in a unit of its own, so that no call gets the blame. Returns false if that is skipped.
-pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key) -> bool {
+/// Loads an object in a unit of its own, so that no call gets the blame. Returns false if the object is
+/// set aside. It then loses the keys in the indexes that are `due`.
+pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) -> PyResult<bool> {
     let objects = &runner.objects;
-    if !runner.rules().contains_failures {
-        return true;
+    if runner.rules().contains_failures && !objects.is_set_aside(key) {
+        objects.units.lock().begin_next(UnitKind::Hook, key, LOAD);
+        if objects.follow_verdict() {
+            let (number, time_ms) =
+                (objects.timer_number(&key.class, 0), runner.context.lock().time_ms);
+            let unloaded = Unloaded { number, time_ms, ended: Vec::new() };
+            objects
+                .headers
+                .lock()
+                .of(&key.class)
+                .set_aside
+                .objects
+                .insert(key.name.to_string(), unloaded);
+        } else {
+            objects.find(py, key);
+        }
+        objects.units.lock().end();
     }
-    objects.units.lock().begin_next(UnitKind::Hook, key, LOAD);
-    let is_skipped = objects.follow_verdict();
-    if !is_skipped {
-        objects.find(py, key);
+    if objects.is_set_aside(key) {
+        return objects.indexes.set_aside(py, key, due).map(|()| false);
     }
-    objects.units.lock().end();
-    !is_skipped
+    Ok(true)
 }
 
 /// Makes the call of a timer, or with a session that of `call_when_lost`.

@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 
 use super::keys::HEADER;
 use super::records::Records;
+use super::set_aside::{SetAside, Unloaded};
 use crate::driver::classes::{Class, Classes, Key};
 use crate::driver::python::Host;
 
@@ -65,6 +66,7 @@ pub(crate) struct Header {
     pub(crate) blocks: Vec<(String, Option<String>)>,
     /// Whether an entry has left due timers of any class. Only the first header holds it.
     pub(crate) has_overdue: bool,
+    pub(crate) set_aside: SetAside,
 }
 
 /// The record is the pickle of this tuple, so the order is fixed.
@@ -81,7 +83,7 @@ type Stored = (
 );
 
 /// The fields from version 3 on.
-type Added = (u64, Vec<(String, Option<String>)>, bool);
+type Added = (u64, Vec<(String, Option<String>)>, bool, SetAside);
 
 impl Header {
     pub(crate) fn load(py: Python<'_>, host: &Host, record: Option<&[u8]>) -> PyResult<Self> {
@@ -89,7 +91,7 @@ impl Header {
         let (count, ending, muted, ended, pending, walk, last_token, (timers, sweep), added): Stored =
             host.load_header(py, record)?.extract()?;
         let strikes = Strikes { timers, sweep };
-        let (last_timer, blocks, has_overdue) = added.unwrap_or_default();
+        let (last_timer, blocks, has_overdue, set_aside) = added.unwrap_or_default();
         Ok(Self {
             count,
             ending,
@@ -102,7 +104,17 @@ impl Header {
             last_timer,
             blocks,
             has_overdue,
+            set_aside,
         })
+    }
+
+    /// Returns whether that object was set aside. If so, the sweep has work for it.
+    pub(crate) fn take_back(&mut self, name: &str) -> bool {
+        let Some(unloaded) = self.set_aside.objects.remove(name) else { return false };
+        self.ending.extend(unloaded.ended);
+        self.pending.splice(..0, self.set_aside.swept.drain(..));
+        self.walk = None;
+        true
     }
 
     /// Returns the record; `None` if a new header needs none.
@@ -111,7 +123,7 @@ impl Header {
             return Ok(None);
         }
         let Self { count, ending, muted, ended, pending, walk, last_token, .. } = self;
-        let added = Some((self.last_timer, self.blocks, self.has_overdue));
+        let added = Some((self.last_timer, self.blocks, self.has_overdue, self.set_aside));
         let added = added.filter(|it| *it != Added::default());
         let strikes = (self.strikes.timers, self.strikes.sweep);
         let stored: Stored =
@@ -184,6 +196,11 @@ impl Headers {
     pub(crate) fn is_blocked(&mut self, key: &Key, method: &str) -> bool {
         let mut blocks = self.of(&key.class).blocks.iter().filter(|block| block.0 == method);
         blocks.any(|(_, name)| name.as_ref().is_none_or(|name| **name == *key.name))
+    }
+
+    /// Returns what is known of an object that is set aside.
+    pub(crate) fn unloaded(&mut self, key: &Key) -> Option<&mut Unloaded> {
+        self.of(&key.class).set_aside.objects.get_mut(&*key.name)
     }
 
     pub(crate) fn last_timer(&self) -> u64 {

@@ -46,11 +46,11 @@ struct Window {
 }
 
 impl Window {
-    fn set(&mut self, key: &Vec<u8>, exists: bool) {
+    fn set(&mut self, key: &[u8], exists: bool) {
         if !exists {
             self.keys.remove(key);
-        } else if self.end.as_ref().is_none_or(|end| key < end) {
-            self.keys.insert(key.clone());
+        } else if self.end.as_deref().is_none_or(|end| key < end) {
+            self.keys.insert(key.to_vec());
             if self.keys.len() > 2 * WINDOW_KEYS {
                 self.end = self.keys.pop_last();
             }
@@ -101,14 +101,8 @@ impl Indexes {
     }
 
     fn update_timers(&self, py: Python<'_>, object: &Object) -> PyResult<()> {
-        let (new, class) = (timer_keys(py, object)?, &object.key.class);
-        let old = &mut object.fields.lock().timer_keys;
-        for key in old.symmetric_difference(&new) {
-            if let Some(window) = self.windows.lock().get_mut(&(class.number, Clock::of_key(key))) {
-                window.set(key, new.contains(key));
-            }
-        }
-        self.replace(class, old, new);
+        let new = timer_keys(py, object)?;
+        self.replace(&object.key.class, &mut object.fields.lock().timer_keys, new);
         Ok(())
     }
 
@@ -120,15 +114,45 @@ impl Indexes {
 
     fn replace(&self, class: &Class, old: &mut BTreeSet<Vec<u8>>, new: BTreeSet<Vec<u8>>) {
         for key in old.symmetric_difference(&new) {
-            let value = new.contains(key).then(Bytes::new);
-            if key.starts_with(FAILED)
-                && let Some(count) = &mut *self.failed.lock()
-            {
-                *count = count.saturating_add_signed(if value.is_some() { 1 } else { -1 });
-            }
-            self.records.lock().set(class, key.clone().into(), 0, value);
+            self.set(class, key, new.contains(key));
         }
         *old = new;
+    }
+
+    fn set(&self, class: &Class, key: &[u8], exists: bool) {
+        if key.starts_with(DUE)
+            && let Some(window) = self.windows.lock().get_mut(&(class.number, Clock::of_key(key)))
+        {
+            window.set(key, exists);
+        } else if key.starts_with(FAILED)
+            && let Some(count) = &mut *self.failed.lock()
+        {
+            *count = count.saturating_add_signed(if exists { 1 } else { -1 });
+        }
+        self.records.lock().set(class, Bytes::copy_from_slice(key), 0, exists.then(Bytes::new));
+    }
+
+    /// Lists an object that is set aside as failed, and removes these of its keys.
+    pub(crate) fn set_aside(&self, py: Python<'_>, object: &Key, due: &[Bytes]) -> PyResult<()> {
+        // Replicas update keys at different times, and that must not undo this.
+        let stale = [&self.stale_timers, &self.stale_sessions].map(|it| it.lock().remove(object));
+        stale.iter().flatten().try_for_each(|it| self.update(py, it))?;
+        *self.failed.lock() = None;
+        self.set(&object.class, &keys::join(FAILED, &[], &object.name), true);
+        for key in due {
+            self.set(&object.class, key, false);
+        }
+        Ok(())
+    }
+
+    /// Undoes [`Indexes::set_aside`].
+    pub(super) fn take_back(&self, Object { key: object, fields }: &Object) {
+        *self.failed.lock() = None;
+        self.set(&object.class, &keys::join(FAILED, &[], &object.name), false);
+        let fields = fields.lock();
+        for key in fields.timer_keys.iter().chain(&fields.session_keys) {
+            self.set(&object.class, key, true);
+        }
     }
 
     /// Returns when the first timer of a class is due, and its object.

@@ -122,6 +122,10 @@ impl Objects {
             .is_some()
     }
 
+    pub(crate) fn is_set_aside(&self, key: &Key) -> bool {
+        self.headers.lock().unloaded(key).is_some()
+    }
+
     fn in_memory(&self, key: &Key) -> Option<Arc<Object>> {
         self.changed.lock().all.get(key).cloned().or_else(|| self.cache.lock().get(key))
     }
@@ -162,6 +166,9 @@ impl Objects {
     /// Returns an object or its absence, for a step that may change it.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         let object = self.keep_changed(key, || self.load(py, key));
+        if self.headers.lock().of(&key.class).take_back(&key.name) {
+            self.indexes.take_back(&object);
+        }
         let (mut changed, mut fields) = (self.changed.lock(), object.fields.lock());
         if fields.entry != changed.entry {
             if fields.entry <= changed.saved_entry {
