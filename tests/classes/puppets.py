@@ -48,6 +48,15 @@ class Customer(pydantic.BaseModel):
     parts: list = []
 
 
+@dataclasses.dataclass(slots=True)
+class CommandError(Exception):
+    args: list
+
+
+class Draft(pydantic.BaseModel):
+    title: object = pydantic.MISSING
+
+
 class Packed:
     """Has its own format, and draws a random number when it is loaded."""
 
@@ -276,6 +285,25 @@ def do_lock(self, command, method):
 
 def do_fail(self, _, is_refusal):
     raise RefusedError("no") if is_refusal else ValueError(self.items)
+
+
+def do_fail_with_field(_self, _):
+    raise CommandError(["ls"])
+
+
+def do_misuse(_self, _, how):
+    """Do something whose result has changed with version 3."""
+    try:
+        if how == "date":
+            concoord.call_at(datetime.datetime.now(datetime.timezone.utc), "run", [])
+        elif how == "exception":
+            concoord.get(Puppet, "a").run([("fail_with_field",)])
+        else:
+            concoord.emit(
+                {"model": Draft(), "sentinel": MISSING, "size": [bytes(1 << 20)] * 5}[how]
+            )
+    except Exception as error:
+        return str(error), repr(error.args)
 
 
 def do_catch(self, command, program):

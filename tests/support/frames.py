@@ -243,6 +243,12 @@ def stored(number: int) -> bytes:
     return frame(varint(10) + varint(number))
 
 
+def skip(number: int, places: list[int]) -> bytes:
+    """Skip the timers, hooks or loads at these places of a step."""
+    units = b"".join(b"\0" + varint(place) + b"\0" for place in places)
+    return frame(varint(14) + varint(number) + varint(len(places)) + units)
+
+
 def export_page(number: int, of: str, names: list[str], version: int = VERSION) -> StateRequest:
     page = text(of) + varint(len(names)) + b"".join(map(text, names)) + varint(0)
     return _state_request(11, number, page + bytes([version]))
@@ -304,6 +310,9 @@ class Written(NamedTuple):
     has_sets: bool
 
 
+SKIPPED_UNIT = object()
+
+
 class Reader:
     """Decodes postcard."""
 
@@ -360,6 +369,8 @@ class Reader:
             return (number, Noted(self.bytes()))
         if kind == 1:
             return (number, Parked())
+        if kind == 5:
+            return (number, SKIPPED_UNIT)
         if kind == 3:
             return (number, Emitted(self.text(), self.text(), decode(self.bytes()), self.varint()))
         return (number, Woken(self.varint(), self.varint(), self.outcome()))
@@ -600,7 +611,7 @@ class WorkerProcess:
         while not done or done[-1][0] < self.number or isinstance(done[-1][1], Woken | Emitted):
             kind, part, self.wake_at = self.answer()
             assert kind == "done"
-            for progress in part:
+            for progress in (it for it in part if it[1] is not SKIPPED_UNIT):
                 (self.notes if isinstance(progress[1], Noted) else done).append(progress)
         return [outcome for _, outcome in done]
 

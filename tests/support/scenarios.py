@@ -18,6 +18,7 @@ PUPPETS = "Puppet", "Hooked", "Formatted"
 SMALL, JOBS = "puppets.Small", "concoord.object.jobs.Jobs"
 CLASSES = *(f"puppets.{it}" for it in PUPPETS), SMALL, JOBS
 KINDS = "line", "model", "moment", "points", "deque", "groups", "packed", "wrapped"
+MISUSES = "date", "exception", "model", "sentinel", "size"
 POLICY = {"max_attempts": 2, "backoff": 0.1, "max_backoff": 1, "time_limit": 1, "concurrency": 2}
 ENTRIES = 40
 
@@ -90,6 +91,7 @@ class Author:
             *(0.5, lambda: ("ask", "remove_self")),
             *(4, lambda: ("own", *inner())),
             *(6, lambda: ("other", *self.target(), *self.any_invocation(depth + 1))),
+            *(0.5, lambda: ("misuse", rng.choice(MISUSES))),
             *(0.5, lambda: ("job", str(number % 6))),
         )
         may_fail = instruction[0] in {"own", "other", "manage", "job"}
@@ -267,6 +269,10 @@ class Scenario:
     def apply(self, steps, index, time_ms, clock_ms):
         worker, cut = self.worker, self.local.randrange(len(steps))
         worker.number, worker.notes = 10 * index, [] if worker.version > 1 else None
+        if worker.version > 2:
+            rng = Random(f"{self.seed} {index}")
+            for number in range(worker.number + 1, worker.number + 1 + len(steps)):
+                worker.send(frames.skip(number, [it for it in (1, 2, 3) if rng.random() < 0.1]))
         parts = filter(None, [steps[:cut], steps[cut:]])
         times = {"index": index, "time_ms": time_ms, "clock_ms": clock_ms}
         return [answer for part in parts for answer in worker.apply(*part, **times)], worker.notes
@@ -302,6 +308,8 @@ class Scenario:
     def restart(self):
         self.store()
         assert self.worker.ask(frames.restore(self.worker.store.tables)) == ("restored", None)
+        # The process is the same one, and must not take the first step for a part of its last one.
+        self.read(("query state", CallInfo(of=SMALL)))
         for entry in self.journal:
             self.apply(*entry)
 

@@ -37,11 +37,8 @@ def rule_of_version_3(name):
     return 2, f"rules.VERSION_2 = dataclasses.replace(rules.VERSION_2, {name}=True)"
 
 
-UNUSED_RULES = {
-    "copies_hidden_args", "reads_deferred_annotations", "has_all_uuids", "omits_missing_fields",
-    "takes_datetimes", "explains_mistakes", "limits_encoding",
-}  # fmt: skip
-"""No scenario has the values that these rules concern."""
+UNUSED_RULES = {"reads_deferred_annotations", "has_all_uuids"}
+"""These concern only Python 3.14 and later."""
 
 PLANTED = {
     **{
