@@ -1,5 +1,7 @@
 """Objects of a chosen size."""
 
+import select
+
 import concoord
 
 
@@ -13,6 +15,9 @@ class Parcel:
     @concoord.readonly
     def look(self):
         return self.content
+
+    def hang(self):
+        select.select([], [], [])  # concoord: ignore
 
     def announce(self):
         concoord.emit(self.content)

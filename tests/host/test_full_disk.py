@@ -15,7 +15,7 @@ from support.needs import require
 from support.paths import CLASSES, CONCOORD
 
 import concoord
-from concoord.exception import QuotaError
+from concoord.exception import ObjectCrashedError, QuotaError
 from concoord.proxy import Lock, Map
 
 MIB = 1 << 20
@@ -127,6 +127,18 @@ def test_container_that_has_filled_the_disks_can_be_cleared(depot):
         depot.check_locks()
     items.clear()
     depot.until(depot.takes_data)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot):
+    depot.open(512, "--apply-timeout=15s")
+    with ThreadPoolExecutor() as pool:
+        hanging = pool.submit(depot.parcel().hang)
+        while not hanging.done():
+            Map(session=depot.session).put(1, bytes(MIB))
+    assert isinstance(hanging.exception(), ObjectCrashedError)
+    depot.check_locks()
 
 
 def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):

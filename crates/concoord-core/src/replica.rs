@@ -478,6 +478,7 @@ impl Replica {
         base.clock.tick();
         base.consensus.tick();
         health.measure(requests.oldest_hosted_read(), upgrades.has_missed_last(), base.facts());
+        health.measure_store(self.snapshots.stalled_at(), base.now());
         let recovery = health.check_divergence(base.facts(), actions);
         self.perform(recovery);
         if let Some(problem) = self.health.report_problem(self.base.facts(), &mut self.actions) {

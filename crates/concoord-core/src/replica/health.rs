@@ -38,12 +38,17 @@ use crate::replica::witness;
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A checkpoint may take so many times as long as a write to the log.
+const STORE_FACTOR: u32 = 10;
+
 #[derive(Default)]
 pub(crate) struct Health {
     /// When this replica last reported a problem.
     last_report: Option<Duration>,
     /// Writes that the disk has not confirmed.
     unpersisted: Backlog,
+    /// The checkpoint that the store is writing, if calls wait for it.
+    unstored: Backlog,
     /// Only at the leader: uncommitted entries.
     uncommitted: Backlog,
     worker: WorkerLag,
@@ -123,9 +128,14 @@ impl Health {
         self.rate.update(facts.machine.state().calls, now);
     }
 
+    pub(crate) fn measure_store(&mut self, stalled_at: Option<u64>, now: Duration) {
+        self.unstored.update(stalled_at, now);
+    }
+
     /// The process was paused until now, and maybe its worker too: measures all times from now on.
     pub(crate) fn reset(&mut self, now: Duration) {
         self.worker.reset(now);
+        self.unstored.reset(now);
         self.uncommitted.reset(now);
     }
 
@@ -159,9 +169,11 @@ impl Health {
         if let Some(missing) = self.worker.missing() {
             return Some(Problem::NoWorker(missing.reason.clone()));
         }
-        if let Backlog(Some((_, since))) = self.unpersisted {
-            let taken = facts.now() - since;
-            if taken > facts.config.disk_timeout {
+        let limit = facts.config.disk_timeout;
+        for (backlog, limit) in [(&self.unpersisted, limit), (&self.unstored, STORE_FACTOR * limit)]
+        {
+            let taken = backlog.0.map_or(Duration::ZERO, |(_, since)| facts.now() - since);
+            if taken > limit {
                 return Some(Problem::SlowDisk(taken));
             }
         }

@@ -390,6 +390,16 @@ impl Snapshots {
         self.checkpoints.is_full()
     }
 
+    /// Returns the index of the stored checkpoint, if calls wait for the next one.
+    pub(crate) fn stalled_at(&self) -> Option<u64> {
+        self.is_full().then(|| self.checkpoints.stored().unwrap_or(0))
+    }
+
+    /// Whether a leader must keep the rest of its disk for verdicts.
+    pub(crate) fn log_fills_disk(&self) -> bool {
+        self.checkpoints.log_fills_disk()
+    }
+
     /// Whether calls have made more changes than the disk should get at once.
     pub(crate) fn strains_disk(&self) -> bool {
         self.checkpoints.strains_disk()

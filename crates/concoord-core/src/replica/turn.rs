@@ -54,6 +54,7 @@ impl Replica {
         loop {
             let has_capacity = !self.health.is_worker_full(self.base.facts())
                 && !self.snapshots.is_full()
+                && !self.snapshots.log_fills_disk()
                 && !self.membership.is_leaving_voter_needed(self.base.facts());
             let capacity = if has_capacity { Capacity::Any } else { Capacity::Verdicts };
             let parts = &mut self.base.proposing(&mut self.actions);

@@ -20,7 +20,7 @@ use super::python::{Any, Host};
 /// So many characters or bytes weigh as much as one part.
 const CHARACTERS_PER_PART: usize = 64;
 
-const SAMPLE_PARTS: usize = 256;
+const SAMPLE_PARTS: usize = 4096;
 
 /// Keys that nest deeper don't count as plain.
 const KEY_DEPTH_MAX: usize = 4;

@@ -56,6 +56,9 @@ use crate::replica::events::{Action, StoreAction, WorkerAction};
 /// A checkpoint that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// While a checkpoint waits for the worker, the log may grow by the size of so many.
+const OVERDUE_MAX: usize = 16;
+
 /// Approximate memory of an entry in the log, besides its commands.
 const ENTRY_BYTES: usize = 256;
 
@@ -79,7 +82,7 @@ pub(super) struct Checkpoints {
     /// Whether a worker may wait for the store. The log may have removed the last one already.
     has_asked_worker: bool,
     schedule: Schedule,
-    /// How many bytes of log or of changes one should have at most, given the free space on the disk.
+    /// How many bytes of log or of changes a checkpoint should have at most, given the free space on the disk.
     pub(super) bytes_max: Option<usize>,
 }
 
@@ -350,6 +353,13 @@ impl Checkpoints {
         let waiting = |bytes: fn(&Complete) -> usize| self.ready.iter().map(bytes).sum::<usize>();
         waiting(|it| it.bytes) > UNSTORED_BYTES_MAX
             || self.bytes_max.is_some_and(|max| waiting(|it| it.bytes.max(it.log_bytes)) > max)
+    }
+
+    /// Whether the log has grown so much behind a hanging worker that the rest of the disk must be kept
+    /// for the verdict.
+    pub(super) fn log_fills_disk(&self) -> bool {
+        !self.open.is_empty()
+            && self.bytes_max.is_some_and(|max| self.schedule.disk_bytes / OVERDUE_MAX > max)
     }
 
     /// Whether calls have made more changes than the disk should get at once.

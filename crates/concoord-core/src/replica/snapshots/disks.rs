@@ -13,8 +13,8 @@
 //! 2. It tells the leader, as long as it or the cluster refuses anything.
 //! 3. The leader proposes [`Command::Disks`] with the mildest refusal that satisfies a quorum. Silent voters
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
-//! 4. A replica with little free space asks for small checkpoints, and takes no entries while more than one
-//!    waits for its store. So the log and the changes that are under way fit into the margin.
+//! 4. A replica with little free space asks for small checkpoints, and takes no entries while its store lags
+//!    by more than that size. So the log and the changes that are under way fit into the margin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,7 @@ use crate::replica::events::DiskSpace;
 const MARGIN_MAX: u64 = 256 << 20;
 
 /// A checkpoint should take at most this fraction of the free space. Three may be under way, each in the
-/// log, the WAL and the store, and pages may double their size.
+/// log, SQLite's WAL and the store, and pages may double their size.
 const CHECKPOINT_DIVISOR: u64 = 32;
 const CHECKPOINT_BYTES_MIN: u64 = 4 << 20;
 
