@@ -4,6 +4,7 @@ import os
 import select
 
 import concoord
+from concoord.threadingobject.dlock import DLock
 
 
 def act(how):
@@ -60,7 +61,10 @@ class Report:
             pass
 
     def draw(self, how):
-        self.chart = Chart(how)
+        self.chart, self.lock = Chart(how), DLock()
+
+    def borrow(self, _concoord_command):
+        return self.lock.acquire(_concoord_command)
 
     def attend(self):
         concoord.call_when_lost(concoord.caller().session, "fire", None, 0)

@@ -1,5 +1,6 @@
 """A unit that hangs or crashes is skipped alone, and operators see and block it."""
 
+import asyncio
 import contextlib
 import re
 import resource
@@ -7,9 +8,11 @@ import threading
 import time
 
 import pytest
+from reports import Report
 from support.processes import children_of
 
 import concoord
+from concoord import aio
 from concoord.exception import ObjectCrashedError
 from concoord.proxy import Lock
 
@@ -193,6 +196,32 @@ def test_object_that_crashes_when_loaded_holds_back_no_other(office, occasion):
     assert office.json("timers", "retry", "Report") == {"retried": 1}
     assert office.report("huge").look() == [0]
     assert office.json("timers", "list") == []
+    office.compare()
+
+
+@pytest.mark.long
+def test_call_stays_cancelled_although_its_object_could_not_be_loaded(office):
+    office.open()
+    holder = office.new_session()
+    office.report().draw(None)
+    office.report("", holder).borrow()
+
+    async def give_up():
+        with contextlib.closing(office.new_session()) as session:
+            waiting = asyncio.ensure_future(aio.proxy_for(Report)(session=session).borrow())
+            await asyncio.sleep(2)
+            office.ask("snapshot", "save", "backup")
+            office.compare()
+            (office.folder / "no memory").touch()
+            office.restart()
+            waiting.cancel()
+            await asyncio.to_thread(office.until, lambda: office.json("timers", "list"))
+            holder.close()
+            assert office.json("timers", "delete", "--all") == {"deleted": 0}
+            (office.folder / "no memory").unlink()
+            office.threads.submit(office.report().borrow).result(timeout=30)
+
+    asyncio.run(give_up())
     office.compare()
 
 

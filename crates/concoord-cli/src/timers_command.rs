@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions};
+use concoord::{Arguments, CallOptions, Client, Error, ObjectName, Options as ClientOptions};
 use concoord_json::FailedTimer;
+use concoord_protocol::call::Refusal;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::unit::LOAD;
 use serde_json::json;
@@ -11,7 +12,7 @@ use serde_json::json;
 use super::cluster_classes;
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure, unexpected_answer};
-use super::output::{say_result, titled};
+use super::output::{note, say_result, titled};
 use super::parse::seconds;
 use super::time_text::ago;
 
@@ -90,27 +91,33 @@ fn change(
     if !all && selection.class.is_none() && selection.number.is_none() {
         return Err(Failure::usage("name a class, or give --number or --all"));
     }
-    let (client, mut count) = (selection.connect()?, 0);
-    for timers in selection.find(&client)?.chunk_by(|a, b| a.class == b.class && a.name == b.name) {
+    let (client, mut count, mut crash) = (selection.connect()?, 0, Ok(()));
+    let mut found = selection.find(&client)?;
+    for kept in found.extract_if(.., |it| it.method == LOAD && operation == Operation::DeleteTimers)
+    {
+        note(format!("the timer {LOAD} of {} {:?} can only be retried", kept.class, kept.name));
+    }
+    for timers in found.chunk_by(|a, b| a.class == b.class && a.name == b.name) {
         let object =
             timers.first().map(|it| ObjectName { class: it.class.clone(), name: it.name.clone() });
         let options = CallOptions { object, ..CallOptions::default() };
         let positional = timers.iter().map(|timer| timer.number.into()).collect();
         let numbers = Arguments { positional, keyword: Vec::new() };
-        let ended = client.call_as(
-            &options,
-            operation.method(),
-            &numbers,
-            selection.timeout,
-            &mut || false,
-        )?;
-        count += ended.to::<u64>().ok_or_else(unexpected_answer)?;
-        // Any call that loads the object ends this one.
+        let ended =
+            client
+                .call_as(&options, operation.method(), &numbers, selection.timeout, &mut || false);
+        // An object that still can't be loaded must not keep the others from their retry.
+        if matches!(ended, Err(Error::Refusal(Refusal::ObjectCrashed))) {
+            crash = ended.map(drop);
+            continue;
+        }
+        count += ended?.to::<u64>().ok_or_else(unexpected_answer)?;
+        // The call has loaded the object, and so cleared this timer.
         count += timers.iter().filter(|timer| timer.method == LOAD).count() as u64;
     }
     let noun = if count == 1 { "timer" } else { "timers" };
     say_result(selection.json, &json!({ done: count }), &format!("{done} {count} {noun}"));
-    Ok(())
+    Ok(crash?)
 }
 
 impl Selection {

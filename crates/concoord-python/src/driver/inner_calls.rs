@@ -294,7 +294,17 @@ impl<'a, 'py> Target<'a, 'py> {
 
 /// No lock may go to a session that has ended, even if the sweep has not come here yet.
 fn drop_ended_sessions(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
-    let ending = runner.objects.headers.lock().of(&object.key.class).ending.clone();
+    // Nor to a cancelled call. These stay in the header, since this change may be undone.
+    let Key { class, name } = &object.key;
+    let cancelled =
+        runner.objects.headers.lock().of(class).set_aside.cancelled.get(&**name).cloned();
+    for (session, sequence) in cancelled.into_iter().flatten() {
+        let waits = runner.waits(py, object)?;
+        if waits.is_parked(py, session, sequence)? {
+            waits.cancel(py, session, sequence)?;
+        }
+    }
+    let ending = runner.objects.headers.lock().of(class).ending.clone();
     for session in ending {
         let waits = runner.waits(py, object)?;
         // With calls of `call_when_lost`, the sweep still comes here, and takes the note.

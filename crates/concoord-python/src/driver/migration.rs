@@ -43,7 +43,7 @@ pub(crate) fn migrate(
         objects.overwrite(py, key, migrated);
     }
     let mut old = Header::load(py, &objects.host, header.as_deref())?;
-    // The migration has loaded them, and the new table has all their keys.
+    // The migration has loaded the objects that were set aside, and the new table has all their keys.
     for name in old.set_aside.objects.clone().keys() {
         old.take_back(name);
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
 use concoord_protocol::unit::LOAD;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -125,37 +125,47 @@ impl SessionEnds {
     pub(super) fn cancel(&self, py: Python<'_>, call: CallId) -> PyResult<bool> {
         let (runner, session, sequence) = (&self.0, call.session.0, call.sequence);
         for class in &runner.objects.classes.as_loaded {
-            let Some((key, _)) = self.concerned(py, class, &[session, sequence])?.pop() else {
+            let Some((key, in_index)) = self.concerned(py, class, &[session, sequence])?.pop()
+            else {
                 continue;
             };
-            if !load(py, runner, &key, &[])? {
-                continue;
+            if !load(py, runner, &key, &in_index)? {
+                self.header(class, |header| {
+                    let calls = header.set_aside.cancelled.entry(key.name.to_string()).or_default();
+                    calls.push((session, sequence));
+                });
+                return Ok(true);
             }
             self.release_ended(py, &key)?;
-            if !runner.objects.find(py, &key).ask(py, |it| it.is_parked(py, session, sequence))? {
-                continue;
+            if self.cancel_at(py, &key, (session, sequence))? {
+                return Ok(true);
             }
-            let command =
-                runner.with_waits(py, &key, |waits| waits.cancel(py, session, sequence))?;
-            let method: String = command.getattr("command")?.extract()?;
-            runner.notes.add_wait_end(
-                key.names(),
-                &method,
-                call,
-                &Outcome::Refused(Refusal::Cancelled),
-            );
-            if class.has(py, CANCELLED_HOOK) {
-                call_hook(
-                    runner,
-                    &key,
-                    CANCELLED_HOOK,
-                    PyTuple::new(py, [command])?,
-                    Some(session),
-                )?;
-            }
-            return Ok(true);
         }
         Ok(false)
+    }
+
+    fn cancel_at(
+        &self,
+        py: Python<'_>,
+        key: &Key,
+        (session, sequence): (u64, u64),
+    ) -> PyResult<bool> {
+        let (runner, call) = (&self.0, CallId { session: SessionId(session), sequence });
+        if !runner.objects.find(py, key).ask(py, |it| it.is_parked(py, session, sequence))? {
+            return Ok(false);
+        }
+        let command = runner.with_waits(py, key, |waits| waits.cancel(py, session, sequence))?;
+        let method: String = command.getattr("command")?.extract()?;
+        runner.notes.add_wait_end(
+            key.names(),
+            &method,
+            call,
+            &Outcome::Refused(Refusal::Cancelled),
+        );
+        if key.class.has(py, CANCELLED_HOOK) {
+            call_hook(runner, key, CANCELLED_HOOK, PyTuple::new(py, [command])?, Some(session))?;
+        }
+        Ok(true)
     }
 
     /// Returns the first keys in the index that begin with these numbers, by their objects.
@@ -195,10 +205,18 @@ impl SessionEnds {
             }
             if is_latest {
                 self.release_ended(py, key)?;
+            } else {
+                self.cancel_missed(py, key)?;
             }
             self.end_at(py, key, session)?;
         }
         Ok(in_index.iter().map(Vec::len).sum::<usize>() < SWEPT_MAX)
+    }
+
+    /// Cancels the calls whose clients gave up while the object was set aside.
+    fn cancel_missed(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
+        let calls = self.header(&key.class, |it| it.set_aside.cancelled.remove(&*key.name));
+        calls.into_iter().flatten().try_for_each(|call| self.cancel_at(py, key, call).map(drop))
     }
 
     fn end_at(&self, py: Python<'_>, key: &Key, session: u64) -> PyResult<()> {
@@ -229,6 +247,7 @@ impl SessionEnds {
         if self.0.objects.is_set_aside(key) {
             self.0.change(py, key)?;
         }
+        self.cancel_missed(py, key)?;
         let ending = self.header(&key.class, |it| it.ending.clone());
         ending.into_iter().try_for_each(|session| self.end_at(py, key, session))
     }

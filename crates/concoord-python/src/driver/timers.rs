@@ -122,7 +122,7 @@ impl Timers {
         Ok(())
     }
 
-    /// The same, also in an entry whose first step is skipped. Without one, the object is only read.
+    /// Fires all due timers of an object. If it has none, the object is only read.
     pub(super) fn fire_all_due(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         while self.due_timer(py, key)?.is_some() && self.fire_first(py, key)? {}
         Ok(())

@@ -132,7 +132,10 @@ impl Objects {
 
     /// Reads the records that the next steps need, with one request for each class.
     pub(crate) fn fetch(&self, wanted: &[Key]) {
-        let mut missing: Vec<_> = wanted.iter().filter(|it| self.in_memory(it).is_none()).collect();
+        let mut missing: Vec<_> = wanted
+            .iter()
+            .filter(|it| self.in_memory(it).is_none() && !self.is_set_aside(it))
+            .collect();
         missing.sort_by_key(|key| key.class.number);
         let mut records = self.records.lock();
         records.forget_fetched();
