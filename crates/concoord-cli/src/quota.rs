@@ -91,12 +91,16 @@ pub(crate) fn warn_of_tiny_quotas(chosen: ChosenQuotas) {
 }
 
 /// Returns the line for `concoord status`.
-pub(crate) fn to_line(status: &QuotaStatus) -> String {
+pub(crate) fn to_line(status: &QuotaStatus, has_full_disk: bool) -> String {
     let [stored, memory] = Quota::ALL.map(|quota| {
         let (used, limit) = (Size(status.usage.of(quota)), Size(status.limits.of(quota)));
         format!("{} {used} of {limit}", quota.name())
     });
+    let is_within = Quota::ALL.iter().all(|it| status.usage.of(*it) <= status.limits.of(*it));
     match refusal(status.refusing) {
+        Some(refusal) if is_within && has_full_disk => {
+            format!("DISKS NEARLY FULL  {stored}, {memory}: {refusal}")
+        }
         None => format!("quotas: {stored}, {memory}"),
         Some(refusal) => format!("OVER QUOTA  {stored}, {memory}: {refusal}"),
     }

@@ -26,7 +26,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     };
     let aside = set_aside(&options.data_dir, why).map_err(Failure::failed)?;
     output::say(format!(
-        "The content of {} is now in {}. {advice}, to fetch the state from there.",
+        "The content of {} is now in {}. {advice}, to fetch the state from there. \
+         Move that folder away first if the disk has no space for both.",
         options.data_dir.display(),
         aside.display()
     ));

@@ -53,7 +53,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             fields.insert("history".into(), history_status::to_json(&histories));
         }
         let lines = [
-            quotas.as_ref().map(quota::to_line),
+            quotas
+                .as_ref()
+                .map(|it| quota::to_line(it, disks.iter().any(|(_, disk)| disk.room == 0))),
             history_status::to_line(&histories),
             disk_status::to_line(&disks),
         ];
