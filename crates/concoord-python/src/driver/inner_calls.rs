@@ -10,7 +10,7 @@ use pyo3::exceptions::{PyAttributeError, PyRecursionError, PyTypeError, PyValueE
 use pyo3::prelude::*;
 use pyo3::types::{PyString, PyType};
 
-use super::classes::{Key, Method, REMOVING_HOOK};
+use super::classes::{CANCELLED_HOOK, Key, Method, REMOVING_HOOK};
 use super::errors::{QuotaError, Signal, TooLargeError, exception, grouped, quoted, runtime_error};
 use super::frames::{Frame, Mode};
 use super::methods;
@@ -301,7 +301,14 @@ fn drop_ended_sessions(py: Python<'_>, runner: &Runner, object: &Arc<Object>) ->
     for (session, sequence) in cancelled.into_iter().flatten() {
         let waits = runner.waits(py, object)?;
         if waits.is_parked(py, session, sequence)? {
-            waits.cancel(py, session, sequence)?;
+            let (command, hook) =
+                (waits.cancel(py, session, sequence)?, PyString::new(py, CANCELLED_HOOK));
+            if let Some(instance) = object.instance(py).filter(|_| class.has(py, CANCELLED_HOOK))
+                && let Err(error) =
+                    methods::unblocked(py, runner, instance.call_method1(&hook, (command,)))
+            {
+                methods::report_failure(runner, &object.key, &hook, &error)?;
+            }
         }
     }
     let ending = runner.objects.headers.lock().of(class).ending.clone();

@@ -18,7 +18,8 @@ pub(crate) struct SetAside {
     pub(crate) objects: BTreeMap<String, Unloaded>,
     /// The sessions for which the other objects have had `__concoord_lost__` meanwhile.
     pub(crate) swept: Vec<u64>,
-    /// The cancelled calls that are still parked, by the names of their objects. An object may be back.
+    /// The cancelled calls that are still parked, by the names of their objects. Entries may remain after
+    /// an object is taken back.
     pub(crate) cancelled: BTreeMap<String, Vec<(u64, u64)>>,
 }
 
