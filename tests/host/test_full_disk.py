@@ -3,6 +3,8 @@
 import contextlib
 import itertools
 import shutil
+import signal
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -71,8 +73,8 @@ def depot(tmp_path):
 
 
 @contextlib.contextmanager
-def writers_beyond_the_limit(write):
-    """Four threads write numbered batches. The block begins once the refusal lasts."""
+def writers_beyond_the_limit(write, threads=4):
+    """Threads write numbered batches. The block begins once the refusal lasts."""
     numbers, written, stop = itertools.count(), [], threading.Event()
     times = {True: time.monotonic(), False: 0}
 
@@ -83,15 +85,15 @@ def writers_beyond_the_limit(write):
             written.extend([number] * is_written)
             times[is_written] = time.monotonic()
 
-    with ThreadPoolExecutor() as pool:
-        writers = [pool.submit(run) for _ in range(4)]
+    with ThreadPoolExecutor(threads) as pool:
+        writers = [pool.submit(run) for _ in range(threads)]
         try:
             while times[False] < times[True] + 5 and not any(it.done() for it in writers):
                 time.sleep(0.1)
             yield written
         finally:
             stop.set()
-    assert [writer.result() for writer in writers] == [None] * 4
+    assert [writer.result() for writer in writers] == [None] * threads
 
 
 @pytest.mark.long
@@ -131,14 +133,61 @@ def test_container_that_has_filled_the_disks_can_be_cleared(depot):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot):
+@pytest.mark.parametrize("leader_mib", [512, 8192])
+def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib):
     depot.open(512, "--apply-timeout=15s")
+    enter = "nsenter", "--mount", f"--target={depot.replicas[0].pid}"
+    resize = "mount", "-o", f"remount,size={leader_mib}m", depot.folder / "disk"
+    subprocess.run([*enter, *resize], check=True)
+    depot.ask("members", "lead", depot.addresses[0])
     with ThreadPoolExecutor() as pool:
         hanging = pool.submit(depot.parcel().hang)
         while not hanging.done():
             Map(session=depot.session).put(1, bytes(MIB))
     assert isinstance(hanging.exception(), ObjectCrashedError)
     depot.check_locks()
+
+
+def fill_with_uploads(depot, prefix, threads):
+    def upload(number):
+        depot.parcel(f"{prefix}{number}").pack(bytes(500_000))
+
+    with writers_beyond_the_limit(upload, threads) as written:
+        depot.check_locks()
+    return [depot.parcel(f"{prefix}{number}") for number in written]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_burst_into_free_pages_fits_into_the_reserve(depot):
+    depot.open(512)
+    parcels = fill_with_uploads(depot, "old", 4)
+    for n in range(3):
+        depot.fill_disk(n)
+    assert all(map(concoord.remove, parcels))
+    depot.until(depot.takes_data)
+    parcels = fill_with_uploads(depot, "new", 200)
+    assert len(parcels) > 100
+    assert all(map(concoord.remove, parcels))
+    depot.until(depot.takes_data)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_replica_catches_up_although_two_states_do_not_fit(depot):
+    depot.open(512)
+    parcels = fill_with_uploads(depot, "", 4)
+    depot.replicas[2].send_signal(signal.SIGSTOP)
+    assert all(map(concoord.remove, parcels))
+    depot.until(depot.takes_data)
+    for parcel in parcels:
+        succeeds(parcel.pack, bytes(499_999))
+    depot.replicas[2].send_signal(signal.SIGCONT)
+    depot.until(lambda: "restarts as a new member" in depot.log(2))
+    depot.until(lambda: [it.get("ready") for it in depot.status()["members"]] == [True] * 3)
+    depot.compare()
+    depot.kill(0)
+    assert parcels[0].look() == bytes(499_999)
 
 
 def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
@@ -151,6 +200,7 @@ def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     assert depot.takes_data()
     fillers += map(depot.fill_disk, (1, 2))
     depot.until(lambda: not depot.takes_data())
+    assert "DISKS NEARLY FULL" in depot.ask("status")
     # Refused calls pass through the log, too. These need several new segments.
     for _ in range(30):
         with pytest.raises(QuotaError, match="disks of the cluster are nearly full"):

@@ -64,6 +64,8 @@ pub enum PeerMessage {
     Step(StepReport),
     /// The sender's disk would fill unless these calls are refused.
     Disk(Refusing),
+    /// For the leader: the sender's log waits for its worker, and is about to fill its disk.
+    LongLog,
     /// The clients of these calls wait for so much longer.
     Deadlines(Vec<(CallId, Duration)>),
     /// From the leader, under this number: once this index is applied, run this read.
@@ -104,6 +106,8 @@ pub enum HealthProblem {
     NoWorker,
     /// Its hosted objects have returned other results than those of the other replicas.
     Diverged,
+    /// It needs a snapshot, which fits on its disk only in place of its state. From version 3 on.
+    NoSpace,
 }
 
 /// Messages by which replicas compare their answers.

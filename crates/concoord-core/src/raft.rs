@@ -439,6 +439,11 @@ impl Consensus {
         self.last_index() - self.commit_index()
     }
 
+    /// Returns the size of those entries. Only the leader knows.
+    pub(crate) fn uncommitted_bytes(&self) -> usize {
+        self.node.raft.uncommitted_size()
+    }
+
     /// Whether a change of the members is proposed and not applied yet. Only the leader knows.
     pub(crate) fn is_changing(&self) -> bool {
         self.node.raft.has_pending_conf()

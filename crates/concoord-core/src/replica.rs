@@ -380,6 +380,7 @@ impl Replica {
             PeerMessage::Migrated(id, result) => {
                 self.handle_migration(from, (id, Stage::Background), result);
             }
+            PeerMessage::LongLog => self.snapshots.handle_long_log(from, now),
             PeerMessage::Disk(needs) => self.snapshots.handle_disk_report(from, needs, now),
             PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
             PeerMessage::Checkpoint(message) => self.handle_checkpoint_message(from, message),
@@ -512,7 +513,7 @@ impl Replica {
             self.perform(recovery);
         }
         for command in self.snapshots.measure_usage(self.base.facts(), &mut self.actions) {
-            self.requests.enqueue(command);
+            self.requests.enqueue_before_calls(command);
         }
         self.membership.tick(self.base.facts(), &mut self.actions);
         if self.base.facts().has_serving_leader() {

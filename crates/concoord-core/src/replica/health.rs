@@ -49,6 +49,8 @@ pub(crate) struct Health {
     unpersisted: Backlog,
     /// The checkpoint that the store is writing, if calls wait for it.
     unstored: Backlog,
+    /// Until when a snapshot counts as too large for the disk. The leader sends it again.
+    lacks_space_until: Duration,
     /// Only at the leader: uncommitted entries.
     uncommitted: Backlog,
     worker: WorkerLag,
@@ -128,6 +130,10 @@ impl Health {
         self.rate.update(facts.machine.state().calls, now);
     }
 
+    pub(crate) fn lacks_space(&mut self, now: Duration) {
+        self.lacks_space_until = now + 2 * REPORT_INTERVAL;
+    }
+
     pub(crate) fn measure_store(&mut self, stalled_at: Option<u64>, now: Duration) {
         self.unstored.update(stalled_at, now);
     }
@@ -165,6 +171,9 @@ impl Health {
     fn problem(&self, facts: Facts<'_>) -> Option<Problem> {
         if let Some(problem) = self.divergence.problem() {
             return Some(problem);
+        }
+        if facts.now() < self.lacks_space_until {
+            return Some(Problem::NoSpace);
         }
         if let Some(missing) = self.worker.missing() {
             return Some(Problem::NoWorker(missing.reason.clone()));

@@ -89,6 +89,8 @@ pub(crate) enum Problem {
     Diverged(String),
     /// No worker can be started, for this reason.
     NoWorker(ExternalError),
+    /// See [`HealthProblem::NoSpace`].
+    NoSpace,
     /// The disk has not confirmed a write for this time.
     SlowDisk(Duration),
     /// The worker has had the same work for this time.
@@ -101,6 +103,7 @@ impl Problem {
         match self {
             Self::Diverged(_) => HealthProblem::Diverged,
             Self::NoWorker(_) => HealthProblem::NoWorker,
+            Self::NoSpace => HealthProblem::NoSpace,
             Self::SlowDisk(_) | Self::SlowWorker(_) => HealthProblem::Slow,
         }
     }
@@ -113,6 +116,10 @@ impl fmt::Display for Problem {
                 write!(f, "objects diverged from the other replicas{first}")
             }
             Self::NoWorker(reason) => write!(f, "the object has no worker: {reason}"),
+            Self::NoSpace => f.write_str(
+                "the disk has no space for a snapshot; the replica deletes its old state once the \
+                 others have a quorum without it",
+            ),
             Self::SlowDisk(taken) => {
                 write!(f, "the disk has not confirmed a write for {:.1} s", taken.as_secs_f64())
             }

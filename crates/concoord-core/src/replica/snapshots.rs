@@ -395,9 +395,19 @@ impl Snapshots {
         self.is_full().then(|| self.checkpoints.stored().unwrap_or(0))
     }
 
-    /// Whether a leader must keep the rest of its disk for verdicts.
-    pub(crate) fn log_fills_disk(&self) -> bool {
-        self.checkpoints.log_fills_disk()
+    /// Returns how many bytes of calls may be under way. They add to a checkpoint that is due.
+    pub(crate) fn unfinished_bytes_max(&self) -> usize {
+        self.checkpoints.bytes_max.unwrap_or(usize::MAX) / 2
+    }
+
+    /// Whether a leader must keep the rest of the disks for verdicts.
+    pub(crate) const fn log_fills_disk(&self) -> bool {
+        self.disks.is_log_too_long
+    }
+
+    /// That member needs the rest of its disk for verdicts.
+    pub(crate) fn handle_long_log(&mut self, from: ReplicaId, now: Duration) {
+        self.disks.long_logs.insert(from, now);
     }
 
     /// Whether calls have made more changes than the disk should get at once.

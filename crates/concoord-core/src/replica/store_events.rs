@@ -1,5 +1,6 @@
 //! What follows from the answers of the store, and from its failures.
 
+use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::{StoreError, Summaries};
 use tracing::Level;
@@ -41,11 +42,16 @@ impl Replica {
         }
     }
 
-    /// Copies the state from the others if the store is damaged and there are any. Otherwise stops.
+    /// Copies the state from the others if the store is damaged or too full for a snapshot, as far as they
+    /// can help. Stops after any other failure.
     pub(super) fn handle_store_failure(&mut self, error: StoreError) {
         let facts = self.base.facts();
         let has_others = facts.other_voters_with_objects().next().is_some();
-        if !matches!(error, StoreError::Damaged(_)) {
+        if matches!(error, StoreError::Full(_)) {
+            if facts.phase == Phase::Joined && facts.view().version >= Version::V3 {
+                self.health.lacks_space(facts.now());
+            }
+        } else if !matches!(error, StoreError::Damaged(_)) {
             self.stop(Err(FatalError::Store(error)));
         } else if facts.phase.has_joined() && has_others {
             if facts.phase == Phase::Joined {

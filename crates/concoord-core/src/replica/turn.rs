@@ -58,7 +58,7 @@ impl Replica {
                 && !self.membership.is_leaving_voter_needed(self.base.facts());
             let capacity = if has_capacity { Capacity::Any } else { Capacity::Verdicts };
             let parts = &mut self.base.proposing(&mut self.actions);
-            self.requests.propose(capacity, parts);
+            self.requests.propose(capacity, self.snapshots.unfinished_bytes_max(), parts);
             self.requests.request_read_index(parts);
             while let Some(output) = self.base.consensus.next_output() {
                 // The disk works while this replica sends and applies.
@@ -110,7 +110,7 @@ impl Replica {
         let is_valid = !is_rejoining && !self.health.has_diverged();
         self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
         if let Some(checkpoint) = self.snapshots.propose(self.base.facts()) {
-            self.requests.enqueue(checkpoint);
+            self.requests.enqueue_before_calls(checkpoint);
             return self.advance();
         }
         self.health.update_limits(self.base.facts(), &mut self.actions);

@@ -2,6 +2,7 @@
 
 use concoord::Error;
 use concoord_protocol::value::Value;
+use concoord_store::StoreError;
 
 use crate::sim::{SECOND, any_end, cluster, recover_and_check, seeds};
 use crate::world::World;
@@ -51,6 +52,27 @@ fn data_is_refused_exactly_while_no_running_quorum_has_space() {
         assert_eq!(size.unwrap(), Value::Int(stored), "seed {seed}");
         (0..3).for_each(|node| world.measure_disk(node, MUCH));
         world.run_for(SECOND);
+        recover_and_check(&mut world);
+    }
+}
+
+#[test]
+fn replica_gives_up_its_state_for_a_snapshot_only_if_the_others_have_a_quorum() {
+    for seed in seeds(10) {
+        let mut world = three_replicas(seed);
+        let (full, end) = (world.follower(), any_end(&mut world));
+        let (other, id) = (3 - full - world.leader(), world.id(full));
+        world.crash(other, end);
+        for has_returned in [false, true] {
+            if has_returned {
+                world.start(other, vec![]);
+            }
+            world.run_for(3 * SECOND);
+            world.add_client(20);
+            world.report_store_error(full, StoreError::Full(String::new()));
+            world.run_for(12 * SECOND);
+            assert_eq!(world.id(full) != id, has_returned, "seed {seed}");
+        }
         recover_and_check(&mut world);
     }
 }

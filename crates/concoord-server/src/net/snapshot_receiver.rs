@@ -1,6 +1,6 @@
 //! Receives snapshots from other replicas. `snapshot_transfer` describes the transfer.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,8 +11,9 @@ use concoord_core::replica::Event;
 use concoord_protocol::limits::{CHUNK_BYTES, FRAME_BYTES_MAX};
 use concoord_protocol::message::{FrameError, SnapshotHeader, read_message};
 use concoord_protocol::view::ReplicaId;
-use concoord_store::ImportError;
-use tokio::time::sleep;
+use concoord_store::{ImportError, StoreError};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
 
 use crate::fail_point::maybe_fail;
 use crate::net::connection::{Connection, ReadError, Reader};
@@ -27,6 +28,9 @@ const CHUNK_FRAME_BYTES: usize = CHUNK_BYTES + 16;
 
 /// How long an incomplete snapshot is stored for a sender that does not come back.
 const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The pause after a snapshot has filled the disk. The store deletes it meanwhile.
+const FULL_PAUSE: Duration = Duration::from_secs(3);
 
 /// An incomplete snapshot.
 struct Incomplete {
@@ -44,11 +48,19 @@ pub(crate) struct SnapshotReceiver {
     incomplete: Rc<RefCell<Option<Rc<Incomplete>>>>,
     /// Deletes the incomplete snapshot after [`INCOMPLETE_TIMEOUT`].
     expiry: RefCell<Option<Task>>,
+    /// When a snapshot has last filled the disk.
+    full_at: Cell<Option<Instant>>,
 }
 
 impl SnapshotReceiver {
     pub(crate) fn new(inbox: Inbox, store: SharedStore) -> Self {
-        Self { inbox, store, incomplete: Rc::default(), expiry: RefCell::default() }
+        Self {
+            inbox,
+            store,
+            incomplete: Rc::default(),
+            expiry: RefCell::default(),
+            full_at: Cell::default(),
+        }
     }
 
     /// Receives a snapshot, or the missing part of one, and posts the message that contains it.
@@ -58,6 +70,9 @@ impl SnapshotReceiver {
         reader: &mut Reader,
         from: ReplicaId,
     ) -> Result<(), ReadError> {
+        if let Some(full_at) = self.full_at.get() {
+            sleep(FULL_PAUSE.saturating_sub(full_at.elapsed())).await;
+        }
         let frame = next(reader, FRAME_BYTES_MAX).await?;
         let Transfer { mut message, header } = read_message(&frame)?;
         let whole = header.bytes().ok_or_else(|| malformed("the snapshot is too large"))?;
@@ -69,7 +84,7 @@ impl SnapshotReceiver {
         assembled?;
         self.incomplete.borrow_mut().take_if(|it| Rc::ptr_eq(it, &current));
         let finished = current.bytes.with(|bytes| bytes.take().map(Incoming::finish)).await;
-        let snapshot = finished.ok_or(ReadError::Closed)?.map_err(|error| self.failed(error))?;
+        let snapshot = finished.ok_or(ReadError::Closed)?.map_err(|error| self.failed(error, 0))?;
         // The message was sent without its snapshot. Complete it, as if it had come in one piece.
         let PeerMessage::Consensus(envelope) = &mut message else {
             return Err(malformed("the transfer contains no snapshot"));
@@ -133,16 +148,29 @@ impl SnapshotReceiver {
                 self.incomplete
                     .borrow_mut()
                     .take_if(|it| Arc::ptr_eq(&it.bytes.0, &current.bytes.0));
-                self.failed(error)
+                self.failed(error, whole - received)
             })?;
             progress.log(received);
         }
         Ok(())
     }
 
-    fn failed(&self, error: ImportError) -> ReadError {
+    fn failed(&self, error: ImportError, missing: u64) -> ReadError {
         match error {
             ImportError::Invalid => malformed("the snapshot does not match its digest"),
+            ImportError::Store(error @ StoreError::Full(_)) => {
+                tracing::error!(
+                    "this replica can't catch up: its disk has no space for a snapshot"
+                );
+                self.full_at.set(Some(Instant::now()));
+                let store = self.store.clone();
+                spawn_blocking(move || {
+                    store
+                        .make_room(missing)
+                        .inspect_err(|it| tracing::warn!("no space can be freed: {it}"))
+                });
+                ReadError::Socket(io::Error::other(error))
+            }
             ImportError::Store(error) => {
                 tracing::error!("a snapshot can't be received: {error}");
                 self.store.report(&error);

@@ -83,7 +83,7 @@ fn create_discarding(folder: &Path, identity: &str) -> io::Result<()> {
     sync_folder(folder, Kind::Discarded)
 }
 
-/// Deletes `discarded/`. The new replica must have persisted its own state.
+/// Deletes `discarded/`. The new replica must have persisted its own state, or need the space for that.
 pub(super) fn delete_discarded(folder: &Path) -> io::Result<()> {
     remove(folder, &folder.join(DISCARDED))
 }

@@ -39,6 +39,11 @@ impl Reserve {
         self.grow(&mut self.lock()).unwrap_or(0)
     }
 
+    /// Frees the space until the next refill.
+    pub(super) fn release(&self) {
+        self.lock().take();
+    }
+
     /// Runs `write`. If the disk is full, runs it again with the space of the reserve, and then takes
     /// back the rest. So a program that keeps writing has only that moment to get any of it.
     pub(super) fn lend<T, E>(

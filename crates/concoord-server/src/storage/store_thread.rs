@@ -11,7 +11,8 @@ use concoord_core::replica::{DiskSpace, Event, StoreAction};
 use concoord_store::{Checkpoint, Store, StoreError, Summaries};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::data_folder::own_and_wal_bytes;
+use super::data_folder::{DISCARDED, own_and_wal_bytes};
+use super::discard::delete_discarded;
 use super::file_io::{Kind, is_full, maybe_fail, size_and_free};
 use super::reserve::Reserve;
 use super::segment_allocator::RETRY;
@@ -37,6 +38,8 @@ pub(crate) struct SharedStore {
     pub(crate) store: Store,
     events: UnboundedSender<Event>,
     wal_fills_disk: Arc<AtomicBool>,
+    /// `None` without a data folder.
+    reserve: Option<Arc<Reserve>>,
 }
 
 impl SharedStore {
@@ -46,6 +49,7 @@ impl SharedStore {
             store: Store::in_memory(),
             events: unbounded_channel().0,
             wal_fills_disk: Arc::default(),
+            reserve: None,
         }
     }
 
@@ -59,6 +63,19 @@ impl SharedStore {
         if !matches!(error, StoreError::Full(_)) {
             self.post(Event::StoreFailed(error.clone()));
         }
+    }
+
+    /// So many bytes of a snapshot did not fit on the disk. Gives up the state that it replaces, if that has more.
+    pub(crate) fn make_room(&self, missing: u64) -> io::Result<()> {
+        let Some(folder) = self.reserve.as_deref().map(Reserve::folder) else { return Ok(()) };
+        if own_and_wal_bytes(&folder.join(DISCARDED)).0 > missing {
+            return delete_discarded(folder);
+        }
+        let tables = self.store.head().map_err(io::Error::other)?.map(|it| it.view.summaries().0);
+        if tables.iter().flatten().map(|(_, table)| table.bytes).sum::<u64>() > missing {
+            self.post(Event::StoreFailed(StoreError::Full("a snapshot does not fit".into())));
+        }
+        Ok(())
     }
 
     fn post(&self, event: Event) {
@@ -85,10 +102,9 @@ impl StoreThread {
     ) -> io::Result<Self> {
         let (events, mut received) = unbounded_channel();
         let (requests, requested) = channel();
-        let shared = SharedStore { store, events, wal_fills_disk: Arc::default() };
+        let shared = SharedStore { store, events, wal_fills_disk: Arc::default(), reserve };
         let writer = Writer {
             shared: shared.clone(),
-            reserve,
             margin,
             requests: requested,
             prepare: Box::new(prepare),
@@ -110,8 +126,6 @@ impl StoreThread {
 
 struct Writer {
     shared: SharedStore,
-    /// `None` without a data folder.
-    reserve: Option<Arc<Reserve>>,
     margin: Option<u64>,
     requests: Receiver<StoreAction>,
     prepare: Box<dyn Fn() + Send>,
@@ -198,13 +212,13 @@ impl Writer {
 
     fn write<T>(&self, write: impl Fn(&Store) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let write = || write(&self.shared.store);
-        let Some(reserve) = &self.reserve else { return write() };
+        let Some(reserve) = &self.shared.reserve else { return write() };
         reserve.lend(|error| matches!(error, StoreError::Full(_)), write)
     }
 
     /// Refills the reserve, and tells the replica of the space on the disk.
     fn measure(&self) {
-        let Some(reserve) = &self.reserve else { return };
+        let Some(reserve) = &self.shared.reserve else { return };
         if self.shared.wal_fills_disk() {
             // The next write reports an error that lasts.
             drop(self.write(Store::release_space));

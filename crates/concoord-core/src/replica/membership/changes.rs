@@ -220,8 +220,9 @@ impl Changes {
         let id = member.id;
         let is_learner = role == Role::Learner;
         let is_diverged = problems.of(id, facts.now()) == Some(HealthProblem::Diverged);
+        let lacks_space = problems.of(id, facts.now()) == Some(HealthProblem::NoSpace);
         // These members still vote, so they stay until the others can commit without them.
-        if (is_diverged || self.is_leaving(id))
+        if (is_diverged || lacks_space || self.is_leaving(id))
             && (is_learner || has_responsive_majority_without(id, facts))
         {
             return Some(if is_diverged { RemovalReason::Diverged } else { RemovalReason::Left });

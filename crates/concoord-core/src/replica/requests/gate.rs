@@ -70,6 +70,8 @@ pub(super) struct Passing<'a> {
     pub(super) reads: Duration,
     /// The bytes on their way to the leader; `None` if this replica leads.
     pub(super) forwarded: Option<usize>,
+    /// The limit that the disk sets for the bytes of unfinished calls.
+    pub(super) bytes_max: usize,
 }
 
 impl Passing<'_> {
@@ -152,7 +154,7 @@ impl Gate {
                 queued.share < BUDGET / 2
                     && queued.share + logged.share < BUDGET
                     && queued.calls + logged.calls < self.window(parts.now)
-                    && bytes < UNFINISHED_BYTES_MAX / 2
+                    && bytes < parts.bytes_max.min(UNFINISHED_BYTES_MAX / 2)
             }
         }
     }

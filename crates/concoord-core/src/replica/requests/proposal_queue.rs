@@ -60,6 +60,13 @@ impl ProposalQueue {
         }
     }
 
+    pub(super) fn push_before_calls(&mut self, command: Command) {
+        let at = self.iter().take_while(|it| !matches!(it, Command::Call(_))).count();
+        if self.register(&command) {
+            self.waiting.insert(at, Queued { command: command.into(), from: None });
+        }
+    }
+
     /// Adds the command of a client. Drops a forwarded one if its replica already has too many here:
     /// that forwards the command again.
     pub(super) fn push_queued(&mut self, Queued { command, from }: Queued) {

@@ -29,11 +29,17 @@ pub(crate) enum Capacity {
 }
 
 impl Requests {
-    /// Proposes the queued commands, or forwards them to the leader.
-    pub(crate) fn propose(&mut self, capacity: Capacity, parts: &mut Proposing<'_>) {
-        self.pass_gate(parts);
+    /// Proposes the queued commands, or forwards them to the leader. A leader keeps about `bytes_max`
+    /// of them under way.
+    pub(crate) fn propose(
+        &mut self,
+        capacity: Capacity,
+        bytes_max: usize,
+        parts: &mut Proposing<'_>,
+    ) {
+        self.pass_gate(bytes_max, parts);
         match parts.leader {
-            Leader::ThisReplica => self.propose_entries(capacity, parts),
+            Leader::ThisReplica => self.propose_entries(capacity, bytes_max, parts),
             Leader::Other(leader) => {
                 for commands in in_parts(self.take_to_forward(parts.clock.now())) {
                     parts.actions.send(leader, PeerMessage::Forward(commands));
@@ -50,7 +56,7 @@ impl Requests {
 
     /// Queues the commands of clients that need not wait, and passes new deadlines to the replicas at
     /// which their calls may be.
-    fn pass_gate(&mut self, parts: &mut Proposing<'_>) {
+    fn pass_gate(&mut self, bytes_max: usize, parts: &mut Proposing<'_>) {
         let leader = if let Leader::Other(id) = parts.leader { Some(id) } else { None };
         if !self.new_deadlines.is_empty() {
             let message = PeerMessage::Deadlines(std::mem::take(&mut self.new_deadlines));
@@ -67,12 +73,13 @@ impl Requests {
             now: parts.clock.now(),
             reads: self.hosted_reads.cost.time,
             forwarded,
+            bytes_max,
         };
         self.gate.pass(parts.consensus.applied_index(), passing);
     }
 
     /// Proposes the queue as few entries.
-    fn propose_entries(&mut self, capacity: Capacity, parts: &mut Proposing<'_>) {
+    fn propose_entries(&mut self, capacity: Capacity, bytes_max: usize, parts: &mut Proposing<'_>) {
         // Propose nothing while a change of the members is pending. Otherwise an entry after the
         // removal of a third voter could be committed with the vote of that one. If the leader then
         // dies, the other remaining voter continues alone, without that entry.
@@ -115,7 +122,7 @@ impl Requests {
         for (entry, commands) in pack(times, self.queue.iter().take(most)) {
             // The consensus refuses entries while too many are uncommitted. The rest stays in the
             // queue.
-            if !parts.consensus.propose(entry) {
+            if parts.consensus.uncommitted_bytes() > bytes_max || !parts.consensus.propose(entry) {
                 break;
             }
             proposed += commands;
@@ -179,6 +186,11 @@ impl Requests {
         self.queue.push(command);
     }
 
+    /// Queues a checkpoint or a refusal of data. The calls in the queue could fill the disk before it.
+    pub(crate) fn enqueue_before_calls(&mut self, command: Command) {
+        self.queue.push_before_calls(command);
+    }
+
     /// Queues a verdict on a step before all other commands: they may wait for it.
     pub(crate) fn enqueue_verdict(&mut self, verdict: Command) {
         if !self.queue.iter().any(|command| *command == verdict) {
@@ -197,6 +209,9 @@ impl Requests {
             if let Command::Call(call) = &command {
                 // The client was active at that replica.
                 self.activity.renew(call.session, now);
+            } else if matches!(command, Command::Checkpoint(_)) {
+                self.queue.push_before_calls(command);
+                continue;
             }
             self.gate.add(command.into(), Some(from));
         }

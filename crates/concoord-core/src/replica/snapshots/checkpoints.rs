@@ -56,9 +56,6 @@ use crate::replica::events::{Action, StoreAction, WorkerAction};
 /// A checkpoint that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// While a checkpoint waits for the worker, the log may grow by the size of so many.
-const OVERDUE_MAX: usize = 16;
-
 /// Approximate memory of an entry in the log, besides its commands.
 const ENTRY_BYTES: usize = 256;
 
@@ -355,11 +352,10 @@ impl Checkpoints {
             || self.bytes_max.is_some_and(|max| waiting(|it| it.bytes.max(it.log_bytes)) > max)
     }
 
-    /// Whether the log has grown so much behind a hanging worker that the rest of the disk must be kept
-    /// for the verdict.
-    pub(super) fn log_fills_disk(&self) -> bool {
-        !self.open.is_empty()
-            && self.bytes_max.is_some_and(|max| self.schedule.disk_bytes / OVERDUE_MAX > max)
+    /// Returns the bytes of the log after the first checkpoint that waits for the worker.
+    pub(super) fn log_behind_worker(&self) -> usize {
+        let logs = self.open.iter().map(|open| open.log_bytes).chain([self.schedule.disk_bytes]);
+        logs.skip(1).sum()
     }
 
     /// Whether calls have made more changes than the disk should get at once.

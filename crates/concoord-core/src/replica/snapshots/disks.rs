@@ -15,6 +15,8 @@
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
 //! 4. A replica with little free space asks for small checkpoints, and takes no entries while its store lags
 //!    by more than that size. So the log and the changes that are under way fit into the margin.
+//! 5. No checkpoint ends while a method hangs. Once the log has taken a third of the free space, at the
+//!    leader or at too many others, the leader proposes only the verdict on that method.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,6 +59,9 @@ pub(super) struct Disks {
     /// The last report and the last proposal of this replica, with their times.
     reported: (Refusing, Duration),
     proposed: (Refusing, Duration),
+    /// When other members have last reported that their log is too long.
+    pub(super) long_logs: BTreeMap<ReplicaId, Duration>,
+    pub(super) is_log_too_long: bool,
 }
 
 impl Disks {
@@ -70,6 +75,18 @@ impl Disks {
         checkpoints: &Checkpoints,
     ) -> Option<DiskStatus> {
         self.own.map(|space| status(space, summaries, checkpoints.unstored_bytes() as u64))
+    }
+
+    fn check_log(&mut self, bytes: u64, facts: Facts<'_>, actions: &mut Actions) {
+        let is_own_long = self.own.is_some_and(|space| bytes > space.free / 2);
+        if is_own_long && let Some(leader) = facts.serving_leader().filter(|it| *it != facts.id()) {
+            actions.send(leader, PeerMessage::LongLog);
+        }
+        self.long_logs.retain(|_, at| facts.now() < *at + REPORT_INTERVAL);
+        let has_room =
+            |id| id == facts.id() || facts.is_reachable(id) && !self.long_logs.contains_key(&id);
+        self.is_log_too_long =
+            is_own_long || !self.long_logs.is_empty() && !facts.view().has_quorum(has_room);
     }
 
     /// Returns the command that a leader must propose, if any.
@@ -87,6 +104,7 @@ impl Disks {
         checkpoints.bytes_max = self.own.and_then(|space| {
             CHECKPOINT_BYTES_MIN.max(space.free / CHECKPOINT_DIVISOR).try_into().ok()
         });
+        self.check_log(checkpoints.log_behind_worker() as u64, facts, actions);
         let own = self.status(summaries, checkpoints).map(|it| it.needs).unwrap_or_default();
         self.reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {

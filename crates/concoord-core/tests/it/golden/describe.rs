@@ -96,6 +96,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         | PeerMessage::Read(..)
         | PeerMessage::ReadResult(..)
         | PeerMessage::Disk(_)
+        | PeerMessage::LongLog
         | PeerMessage::ReadsDropped
         | PeerMessage::WorkerProgress(_) => return None,
     })

@@ -207,7 +207,7 @@ impl World {
         self.report_store_error(node, error);
     }
 
-    pub(super) fn report_store_error(&mut self, node: usize, error: StoreError) {
+    pub(crate) fn report_store_error(&mut self, node: usize, error: StoreError) {
         let is_damage = matches!(error, StoreError::Damaged(_));
         assert!(!is_damage || self.has_damaged_store, "no store was damaged, but {error}");
         self.record(if is_damage { "store damage found" } else { "store failed" });
