@@ -171,8 +171,8 @@ pub enum Event {
     DiskSpace(DiskSpace),
     /// The answer to [`StoreAction::OpenView`].
     View(Snapshot),
-    /// The store can't be read or written. A full disk is not reported: the server tries again.
-    /// [`StoreError::Full`] means that a snapshot fits only in place of the present state.
+    /// The store can't be read or written. On a full disk the server tries again, and reports only a
+    /// snapshot that would fit in place of the present state.
     StoreFailed(StoreError),
     /// The migration in the background for this upgrade has caught up, or failed.
     Migrated(UpgradeId, Result<(), ExternalError>),

@@ -42,8 +42,8 @@ impl Replica {
         }
     }
 
-    /// Copies the state from the others if the store is damaged or too full for a snapshot, as far as they
-    /// can help. Stops after any other failure.
+    /// Copies the state from the others if the store is too full for a snapshot, or if it is damaged and
+    /// there are any. Otherwise stops.
     pub(super) fn handle_store_failure(&mut self, error: StoreError) {
         let facts = self.base.facts();
         let has_others = facts.other_voters_with_objects().next().is_some();

@@ -29,7 +29,7 @@ const CHUNK_FRAME_BYTES: usize = CHUNK_BYTES + 16;
 /// How long an incomplete snapshot is stored for a sender that does not come back.
 const INCOMPLETE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pause after a snapshot has filled the disk. The store deletes it meanwhile.
+/// The pause after a snapshot has filled the disk. The store deletes its records meanwhile.
 const FULL_PAUSE: Duration = Duration::from_secs(3);
 
 /// An incomplete snapshot.

@@ -65,10 +65,11 @@ impl SharedStore {
         }
     }
 
-    /// So many bytes of a snapshot did not fit on the disk. Gives up the state that it replaces, if that has more.
+    /// A snapshot has filled the disk. Frees the old state, if that is larger than the `missing` bytes.
     pub(crate) fn make_room(&self, missing: u64) -> io::Result<()> {
         let Some(folder) = self.reserve.as_deref().map(Reserve::folder) else { return Ok(()) };
         if own_and_wal_bytes(&folder.join(DISCARDED)).0 > missing {
+            tracing::warn!("deleting the discarded state, to make room for that of the cluster");
             return delete_discarded(folder);
         }
         let tables = self.store.head().map_err(io::Error::other)?.map(|it| it.view.summaries().0);

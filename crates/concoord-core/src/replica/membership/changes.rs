@@ -220,7 +220,9 @@ impl Changes {
         let id = member.id;
         let is_learner = role == Role::Learner;
         let is_diverged = problems.of(id, facts.now()) == Some(HealthProblem::Diverged);
-        let lacks_space = problems.of(id, facts.now()) == Some(HealthProblem::NoSpace);
+        // Such a member takes no entries, so the others must also commit its removal.
+        let lacks_space = problems.of(id, facts.now()) == Some(HealthProblem::NoSpace)
+            && facts.view().has_quorum(|other| other != id && is_responsive(other, facts));
         // These members still vote, so they stay until the others can commit without them.
         if (is_diverged || lacks_space || self.is_leaving(id))
             && (is_learner || has_responsive_majority_without(id, facts))

@@ -15,7 +15,7 @@
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
 //! 4. A replica with little free space asks for small checkpoints, and takes no entries while its store lags
 //!    by more than that size. So the log and the changes that are under way fit into the margin.
-//! 5. No checkpoint ends while a method hangs. Once the log has taken a third of the free space, at the
+//! 5. No checkpoint ends while a method hangs. Once the log is half as large as the free space, at the
 //!    leader or at too many others, the leader proposes only the verdict on that method.
 
 use std::collections::BTreeMap;
