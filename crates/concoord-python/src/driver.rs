@@ -381,7 +381,7 @@ impl Driver {
             }
             HostedStep::RemoveClass(class) => {
                 for key in
-                    self.objects().indexes.session_keys(py, class, SESSION, b"", usize::MAX)?
+                    self.objects().wait_indexes.session_keys(py, class, SESSION, b"", usize::MAX)?
                 {
                     let ([session, sequence @ (1..)], name) = keys::split(&key) else { continue };
                     let id = CallId { session: SessionId(session), sequence };

@@ -7,7 +7,6 @@
 
 mod backlog;
 pub(crate) mod headers;
-pub(crate) mod indexes;
 mod instance_cache;
 pub(crate) mod keys;
 mod record_cache;
@@ -16,3 +15,4 @@ pub(crate) mod saver;
 pub(crate) mod set_aside;
 pub(crate) mod table;
 mod type_list;
+pub(crate) mod wait_indexes;

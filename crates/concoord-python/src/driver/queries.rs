@@ -119,7 +119,9 @@ fn failed_timers<'py>(
             Some(it) if it.class == class.name => keys::after(&keys::join(FAILED, &[], &it.name)),
             Some(_) | None => Vec::new(),
         };
-        for key in objects.indexes.session_keys(py, &class.name, FAILED, &start, PAGE_OBJECTS)? {
+        for key in
+            objects.wait_indexes.session_keys(py, &class.name, FAILED, &start, PAGE_OBJECTS)?
+        {
             let ([], name) = keys::split(&key);
             let key = Key::new(class, name);
             let unloaded = objects
@@ -184,7 +186,8 @@ fn maybe_held(
     for index in [LOCKED].into_iter().chain(class.has(py, HOLDERS_HOOK).then_some(LOST_CALL)) {
         let start =
             after.map(|name| keys::after(&keys::join(index, &[], name))).unwrap_or_default();
-        let found = objects.indexes.session_keys(py, &class.name, index, &start, PAGE_OBJECTS)?;
+        let found =
+            objects.wait_indexes.session_keys(py, &class.name, index, &start, PAGE_OBJECTS)?;
         names.extend(found.iter().map(|key| keys::split::<0>(key).1.to_owned()));
     }
     Ok(names)

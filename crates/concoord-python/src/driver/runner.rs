@@ -92,7 +92,7 @@ impl Runner {
         }
         let waits = self.host().new_waits(py)?;
         object.fields.lock().waits = Some(waits.clone_ref(py));
-        self.objects.indexes.invalidate(object);
+        self.objects.wait_indexes.invalidate(object);
         Ok(waits)
     }
 

@@ -178,7 +178,7 @@ impl SessionEnds {
         self.0.woken.collect(py, self.0.host(), None)?;
         let prefix = keys::join(SESSION, numbers, "");
         let found =
-            self.0.objects.indexes.session_keys(py, &class.name, &prefix, b"", SWEPT_MAX)?;
+            self.0.objects.wait_indexes.session_keys(py, &class.name, &prefix, b"", SWEPT_MAX)?;
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
         for key in &found {
             by_name.entry(keys::split::<2>(key).1).or_default().push(key.clone());

@@ -15,8 +15,8 @@ use pyo3::prelude::*;
 use super::classes::Key;
 use super::exclusive::Exclusive;
 use super::objects::headers::Strikes;
-use super::objects::indexes::Clock;
 use super::objects::keys::{self, DUE, WALL_CLOCK};
+use super::objects::wait_indexes::Clock;
 use super::python::Timer;
 use super::runner::Runner;
 use super::session_ends::{SessionEnds, report_dropped};
@@ -159,11 +159,11 @@ impl Timers {
         let objects = &self.runner.objects;
         let all =
             objects.classes.by_name.iter().flat_map(|it| [(it, Clock::Log), (it, Clock::Wall)]);
-        all.filter_map(|(class, clock)| objects.indexes.first_timer(py, class, clock).transpose())
-            .filter(|it| {
-                !it.as_ref().is_ok_and(|it| objects.headers.lock().is_blocked(&it.1, LOAD))
-            })
-            .collect()
+        all.filter_map(|(class, clock)| {
+            objects.wait_indexes.first_timer(py, class, clock).transpose()
+        })
+        .filter(|it| !it.as_ref().is_ok_and(|it| objects.headers.lock().is_blocked(&it.1, LOAD)))
+        .collect()
     }
 
     fn most_overdue(&self, py: Python<'_>) -> PyResult<Option<(u64, Key)>> {

@@ -45,7 +45,7 @@ pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) ->
         objects.units.lock().end();
     }
     if objects.is_set_aside(key) {
-        return objects.indexes.set_aside(py, key, due).map(|()| false);
+        return objects.wait_indexes.set_aside(py, key, due).map(|()| false);
     }
     Ok(true)
 }
@@ -121,7 +121,7 @@ fn keep(
     if number == 0 {
         number = runner.objects.timer_number(&object.key.class, waits.latest_number(py)?);
     }
-    runner.objects.indexes.invalidate(object);
+    runner.objects.wait_indexes.invalidate(object);
     waits.keep(py, (due, number), (method, args, kwargs), error)?;
-    runner.objects.indexes.update_sessions(py, object)
+    runner.objects.wait_indexes.update_sessions(py, object)
 }

@@ -103,7 +103,8 @@ impl<'py> Service<'py> {
             let mut failed_timers = 0;
             if let Holder::Driver(driver) = &self.holder {
                 let objects = driver.objects();
-                failed_timers = objects.indexes.count_failed(self.py, &objects.classes.by_name)?;
+                failed_timers =
+                    objects.wait_indexes.count_failed(self.py, &objects.classes.by_name)?;
             }
             let report = self.units.lock().take_report(failed_timers);
             self.connection.send(&FromWorker::Report(report.into()));

@@ -252,7 +252,7 @@ impl Saver {
             }
         }
         self.types_of(object).add_unknown();
-        objects.indexes.update(py, object).map(Ok)
+        objects.wait_indexes.update(py, object).map(Ok)
     }
 
     /// Saves an object if it is absent, or plain and not too heavy. Returns the size of its record.
@@ -287,7 +287,7 @@ impl Saver {
         if bytes + old_bytes > 0 {
             write(objects, object, record);
         }
-        objects.indexes.update(py, object)?;
+        objects.wait_indexes.update(py, object)?;
         objects.cache.lock().drop_changed(&object.key, bytes.max(old_bytes));
         objects.collect_garbage(py);
         Ok(Some(bytes))

@@ -9,10 +9,10 @@ use pyo3::prelude::*;
 
 use super::backlog::Backlog;
 use super::headers::Headers;
-use super::indexes::Indexes;
 use super::instance_cache::InstanceCache;
 use super::keys;
 use super::records::Records;
+use super::wait_indexes::WaitIndexes;
 use crate::driver::classes::{Class, Classes, Key};
 use crate::driver::errors::{describe, exit_if_out_of_memory};
 use crate::driver::exclusive::Exclusive;
@@ -57,7 +57,7 @@ pub(crate) struct Objects {
     pub(crate) records: Arc<Exclusive<Records>>,
     pub(crate) units: Arc<Exclusive<Units>>,
     pub(crate) headers: Exclusive<Headers>,
-    pub(crate) indexes: Indexes,
+    pub(crate) wait_indexes: WaitIndexes,
     pub(super) changed: Exclusive<Changed>,
     pub(super) cache: Exclusive<InstanceCache>,
     pub(super) backlog: Exclusive<Backlog>,
@@ -77,7 +77,7 @@ impl Objects {
         let classes = Classes::of(py, &host)?;
         let headers = Exclusive::new(Headers::load(py, &host, &classes, &mut records.lock())?);
         let cache = Exclusive::new(InstanceCache::new(records.lock().limit));
-        let indexes = Indexes::new(Arc::clone(&records));
+        let wait_indexes = WaitIndexes::new(Arc::clone(&records));
         let (layouts, changed, backlog) = Default::default();
         Ok(Self {
             host,
@@ -86,7 +86,7 @@ impl Objects {
             records,
             units,
             headers,
-            indexes,
+            wait_indexes,
             changed,
             cache,
             backlog,
@@ -170,7 +170,7 @@ impl Objects {
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         let object = self.keep_changed(key, || self.load(py, key));
         if self.headers.lock().of(&key.class).take_back(&key.name) {
-            self.indexes.take_back(&object);
+            self.wait_indexes.take_back(&object);
         }
         let (mut changed, mut fields) = (self.changed.lock(), object.fields.lock());
         if fields.entry != changed.entry {
@@ -184,7 +184,7 @@ impl Objects {
                 fields.waits.as_ref().map_or(Ok(0), |it| it.latest_number(py))?;
         }
         if fields.waits.is_some() {
-            self.indexes.invalidate(&object);
+            self.wait_indexes.invalidate(&object);
         }
         drop(fields);
         Ok(object)
@@ -238,7 +238,7 @@ impl Objects {
             object.set_contents(contents);
             object.fields.lock().version = version;
         }
-        self.indexes.invalidate(&object);
+        self.wait_indexes.invalidate(&object);
     }
 
     /// Returns the changed objects of a class.
@@ -278,7 +278,7 @@ impl Objects {
         };
         let loaded = self.frames.run(Frame::new(key, Mode::Load), |_| {
             object.set_contents(key.class.format.load(py, &key.name, &record.value)?);
-            Indexes::note_stored(py, &object)
+            WaitIndexes::note_stored(py, &object)
         });
         if let Err(error) = loaded {
             exit_if_out_of_memory(py, &error);

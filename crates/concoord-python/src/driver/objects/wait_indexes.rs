@@ -60,7 +60,7 @@ impl Window {
 
 type Stale = Exclusive<HashMap<Key, Arc<Object>>>;
 
-pub(crate) struct Indexes {
+pub(crate) struct WaitIndexes {
     records: Arc<Exclusive<Records>>,
     /// The objects whose keys may be outdated.
     stale_timers: Stale,
@@ -70,7 +70,7 @@ pub(crate) struct Indexes {
     failed: Exclusive<Option<u64>>,
 }
 
-impl Indexes {
+impl WaitIndexes {
     pub(super) fn new(records: Arc<Exclusive<Records>>) -> Self {
         let (stale_timers, stale_sessions, windows, failed) = Default::default();
         Self { records, stale_timers, stale_sessions, windows, failed }
@@ -145,7 +145,7 @@ impl Indexes {
         Ok(())
     }
 
-    /// Undoes [`Indexes::set_aside`].
+    /// Undoes [`WaitIndexes::set_aside`].
     pub(super) fn take_back(&self, Object { key: object, fields }: &Object) {
         *self.failed.lock() = None;
         self.set(&object.class, &keys::join(FAILED, &[], &object.name), false);
