@@ -47,15 +47,21 @@ pub(crate) fn scan(
     Ok(())
 }
 
+pub(crate) const KEYS_FROM: &str =
+    "SELECT key FROM records WHERE tab = ? AND key >= ? ORDER BY key";
+pub(crate) const KEYS_BEFORE: &str =
+    "SELECT key FROM records WHERE tab = ? AND key < ? ORDER BY key DESC";
+
+/// Runs one of these two queries.
 pub(crate) fn keys(
     from: &Connection,
+    query: &str,
     table: TableId,
-    start: &[u8],
+    bound: &[u8],
     visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
 ) -> Result<()> {
-    let mut select =
-        from.prepare_cached("SELECT key FROM records WHERE tab = ? AND key >= ? ORDER BY key")?;
-    let mut rows = select.query(params![table.0.cast_signed(), start])?;
+    let mut select = from.prepare_cached(query)?;
+    let mut rows = select.query(params![table.0.cast_signed(), bound])?;
     while let Some(row) = rows.next()?
         && visit(row.get_ref(0)?.as_blob()?).is_continue()
     {}

@@ -63,7 +63,16 @@ impl BackendView for View {
         start: &[u8],
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        self.read(|from| records::keys(from, table, start, visit))
+        self.read(|from| records::keys(from, records::KEYS_FROM, table, start, visit))
+    }
+
+    fn keys_before(
+        &self,
+        table: TableId,
+        stop: &[u8],
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.read(|from| records::keys(from, records::KEYS_BEFORE, table, stop, visit))
     }
 
     fn tables(&self) -> Result<Vec<TableId>, StoreError> {

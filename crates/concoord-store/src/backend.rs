@@ -96,6 +96,14 @@ pub trait BackendView: Send {
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
+    /// Visits the keys of a table that are less than `stop`, the greatest first.
+    fn keys_before(
+        &self,
+        table: TableId,
+        stop: &[u8],
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
     /// Returns the tables that have records, in order. The time depends only on their number.
     fn tables(&self) -> Result<Vec<TableId>, StoreError>;
 

@@ -21,6 +21,7 @@
 
 pub mod backend;
 mod changes;
+mod key_range;
 mod memory;
 mod overlay;
 mod reader;
@@ -31,8 +32,9 @@ mod table;
 
 pub use self::backend::StoreError;
 pub use self::changes::{Changes, Checkpoint, NamedChanges, Versioned};
+pub use self::key_range::KeyRange;
 pub use self::memory::Memory;
-pub use self::overlay::{Overlay, Source};
+pub use self::overlay::{Overlay, Replaced, Source};
 pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
 pub use self::stream::{Export, Import, ImportError, Sections};

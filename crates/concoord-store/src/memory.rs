@@ -87,6 +87,17 @@ impl BackendView for Records {
         self.scan(table, start, &mut |key, _| visit(key))
     }
 
+    fn keys_before(
+        &self,
+        table: TableId,
+        stop: &[u8],
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let range = self.0.range((table, Bytes::new())..(table, Bytes::copy_from_slice(stop)));
+        _ = range.rev().try_for_each(|((_, key), _)| visit(key));
+        Ok(())
+    }
+
     fn tables(&self) -> Result<Vec<TableId>, StoreError> {
         let first_from =
             |number| self.0.range((TableId(number), Bytes::new())..).next().map(|(key, _)| key.0);

@@ -6,10 +6,13 @@ use std::io;
 use bytes::Bytes;
 
 use crate::changes::{Changes, NamedChanges, Versioned};
-use crate::reader::after;
+use crate::key_range::KeyRange;
 
-/// A listing may look at so many changes of a layer for each request to the store.
-const ROUND_CHANGES: usize = 1024;
+/// While a listing finds only deleted keys, it asks the store for ever more, up to so many.
+const ROUND_KEYS_MAX: usize = 4096;
+
+/// What [`Overlay::set`] has replaced.
+pub struct Replaced(Option<Option<Versioned>>);
 
 /// Reads the latest records of a store, by the names of their tables.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if the store can't be read")]
@@ -17,14 +20,8 @@ pub trait Source {
     /// Returns the records with the first of these keys: at least one, and all if they are small.
     fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>>;
 
-    /// See [`Reader::keys`](crate::Reader::keys).
-    fn keys(
-        &mut self,
-        table: &str,
-        prefix: &[u8],
-        start: &[u8],
-        count: usize,
-    ) -> io::Result<Vec<Bytes>>;
+    /// See [`Reader::keys_in`](crate::Reader::keys_in).
+    fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>>;
 }
 
 /// Changes on top of a store. The store may take them at any moment: what is read stays the same.
@@ -44,8 +41,17 @@ impl<S: Source> Overlay<S> {
     }
 
     /// Sets a record, or deletes it.
-    pub fn set(&mut self, table: &str, key: Bytes, record: Option<Versioned>) {
-        self.current.of(table).records.insert(key, record);
+    pub fn set(&mut self, table: &str, key: Bytes, record: Option<Versioned>) -> Replaced {
+        Replaced(self.current.of(table).records.insert(key, record))
+    }
+
+    /// Undoes the last change of a record. That must not have been handed over.
+    pub fn undo(&mut self, table: &str, key: Bytes, Replaced(earlier): Replaced) {
+        let records = &mut self.current.of(table).records;
+        match earlier {
+            Some(change) => records.insert(key, change),
+            None => records.remove(&key),
+        };
     }
 
     /// Returns the changes that were not handed over.
@@ -104,43 +110,35 @@ impl<S: Source> Overlay<S> {
     }
 
     /// See [`Source::keys`].
-    pub fn keys(
-        &mut self,
-        table: &str,
-        prefix: &[u8],
-        start: &[u8],
-        count: usize,
-    ) -> io::Result<Vec<Bytes>> {
-        let mut found = Vec::new();
-        let mut start = Some(Bytes::copy_from_slice(start.max(prefix)));
-        while let Some(first) = start.take().filter(|_| found.len() < count) {
-            let stored = self.source.keys(table, prefix, &first, count)?;
-            // The store may have more keys, so later changes belong to the next round.
-            let mut last = stored.last().filter(|_| stored.len() == count).cloned();
-            for layer in self.layers(table) {
-                // The same holds for a layer with many changes.
-                let page = layer.records.range(first.clone()..).map(|(key, _)| key);
-                let end =
-                    page.take_while(|key| key.starts_with(prefix)).nth(count.max(ROUND_CHANGES));
-                last = last.into_iter().chain(end.cloned()).min();
-            }
-            let is_in_round = |key: &Bytes| {
-                key.starts_with(prefix) && last.as_ref().is_none_or(|last| key <= last)
-            };
-            let mut keys: BTreeSet<_> = stored.into_iter().filter(is_in_round).collect();
-            for layer in self.layers(table) {
-                let changed = layer.records.range(first.clone()..);
-                for (key, record) in changed.take_while(|(key, _)| is_in_round(key)) {
-                    if record.is_some() {
-                        keys.insert(key.clone());
-                    } else {
-                        keys.remove(key);
-                    }
+    pub fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
+        let (mut found, mut left, mut size) = (Vec::new(), Some(range.clone()), count);
+        while let Some(range) = left.take().filter(|it| !it.is_empty() && found.len() < count) {
+            let stored = self.source.keys(table, &range, size)?;
+            // The store or a layer may have more keys. The round ends where the first of them does.
+            let layers = self.layers(table).map(|layer| changes_in(layer, &range));
+            let ends = layers.filter_map(|mut changes| Some(changes.nth(size - 1)?.0));
+            let ends: BTreeSet<_> = ends.chain(stored.get(size - 1)).collect();
+            let end = range.order(ends.into_iter()).next();
+            let (round, rest) = end.map(|end| range.split_after(end)).unzip();
+            let round = round.as_ref().unwrap_or(&range);
+            let mut keys: BTreeSet<_> = stored.iter().filter(|key| round.contains(key)).collect();
+            for (key, record) in self.layers(table).flat_map(|layer| changes_in(layer, round)) {
+                if record.is_some() {
+                    keys.insert(key);
+                } else {
+                    keys.remove(key);
                 }
             }
-            found.extend(keys.into_iter().take(count - found.len()));
-            start = last.map(|last| after(&last).into());
+            found.extend(range.order(keys.into_iter()).take(count - found.len()).cloned());
+            (left, size) = (rest, size.saturating_mul(8).min(ROUND_KEYS_MAX));
         }
         Ok(found)
     }
+}
+
+fn changes_in<'a>(
+    layer: &'a Changes,
+    range: &'a KeyRange,
+) -> impl Iterator<Item = (&'a Bytes, &'a Option<Versioned>)> {
+    range.order(layer.records.range::<Bytes, _>(&range.start..&range.stop))
 }

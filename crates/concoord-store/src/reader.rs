@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::backend::{BackendView, Record, StoreError, TableId};
 use crate::changes::Versioned;
+use crate::key_range::KeyRange;
 use crate::table::{Summary, Table, Tables, lock};
 
 /// A page has at most so many records.
@@ -50,6 +51,23 @@ impl Reader {
         table.id().map_or(Ok(Vec::new()), |id| self.keys_by_id(id, prefix, start, count))
     }
 
+    /// Returns the first `count` keys of a range.
+    pub fn keys_in(
+        &self,
+        table: &Table,
+        range: &KeyRange,
+        count: usize,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let (view, mut keys) = (lock(&self.0), Vec::new());
+        let visit = &mut |key: &[u8]| collect(&mut keys, count, range.contains(key).then_some(key));
+        match table.id() {
+            Some(id) if range.is_reverse => view.keys_before(id, &range.stop, visit)?,
+            Some(id) => view.keys(id, &range.start, visit)?,
+            None => {}
+        }
+        Ok(keys)
+    }
+
     pub(crate) fn keys_by_id(
         &self,
         table: TableId,
@@ -59,11 +77,7 @@ impl Reader {
     ) -> Result<Vec<Bytes>, StoreError> {
         let mut keys = Vec::new();
         lock(&self.0).keys(table, start.max(prefix), &mut |key| {
-            if keys.len() == count || !key.starts_with(prefix) {
-                return ControlFlow::Break(());
-            }
-            keys.push(Bytes::copy_from_slice(key));
-            ControlFlow::Continue(())
+            collect(&mut keys, count, key.starts_with(prefix).then_some(key))
         })?;
         Ok(keys)
     }
@@ -117,6 +131,13 @@ impl Reader {
         });
         pages.flatten()
     }
+}
+
+/// Adds a key, until there are `count` of them or none is left.
+fn collect(keys: &mut Vec<Bytes>, count: usize, key: Option<&[u8]>) -> ControlFlow<()> {
+    let Some(key) = key.filter(|_| keys.len() < count) else { return ControlFlow::Break(()) };
+    keys.push(Bytes::copy_from_slice(key));
+    ControlFlow::Continue(())
 }
 
 /// Returns the first possible key after this one.

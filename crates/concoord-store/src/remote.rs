@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backend::StoreError;
 use crate::changes::Versioned;
+use crate::key_range::KeyRange;
 use crate::overlay::Source;
 use crate::reader::Reader;
 use crate::table::Table;
@@ -31,11 +32,7 @@ enum Query {
     Get(Vec<Bytes>),
     /// The reader can't use a record, for this reason.
     Fail(String),
-    Keys {
-        prefix: Bytes,
-        start: Bytes,
-        count: usize,
-    },
+    Keys(KeyRange, usize),
 }
 
 impl Request {
@@ -54,9 +51,7 @@ impl Request {
     pub fn answer(&self, reader: &Reader, table: &Table) -> Result<Vec<u8>, StoreError> {
         match &self.query {
             Query::Fail(reason) => Err(StoreError::Failed(reason.clone())),
-            Query::Keys { prefix, start, count } => {
-                Ok(encode(&reader.keys(table, prefix, start, *count)?))
-            }
+            Query::Keys(range, count) => Ok(encode(&reader.keys_in(table, range, *count)?)),
             Query::Get(keys) => {
                 let (mut records, mut bytes) = (Vec::new(), 0);
                 for key in keys {
@@ -98,15 +93,8 @@ impl<S: Read + Write> Source for Remote<S> {
         self.ask(table, Query::Get(keys.to_vec()))
     }
 
-    fn keys(
-        &mut self,
-        table: &str,
-        prefix: &[u8],
-        start: &[u8],
-        count: usize,
-    ) -> io::Result<Vec<Bytes>> {
-        let (prefix, start) = (Bytes::copy_from_slice(prefix), Bytes::copy_from_slice(start));
-        self.ask(table, Query::Keys { prefix, start, count })
+    fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
+        self.ask(table, Query::Keys(range.clone(), count))
     }
 }
 

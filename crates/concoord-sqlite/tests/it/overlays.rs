@@ -7,10 +7,10 @@ use std::thread;
 
 use bytes::Bytes;
 use concoord_store::remote::{Remote, Request};
-use concoord_store::{Checkpoint, Overlay, Store, Tables};
+use concoord_store::{Checkpoint, KeyRange, Overlay, Store, Tables};
 use fastrand::Rng;
 
-use crate::support::{Place, Records, fill, head, key, keys, read, record, seeds};
+use crate::support::{Place, Records, fill, head, key, read, record, seeds};
 
 with_each_backend! {
     overlay_reads_the_same_whenever_the_store_takes_its_changes,
@@ -77,7 +77,7 @@ fn overlay_reads_the_same_whenever_the_store_takes_its_changes(place: Place) {
 
 fn step(random: &mut Rng, worker: &mut Worker, name: &str, records: &mut Records) {
     let first = key(random);
-    match random.u8(..7) {
+    match random.u8(..8) {
         0..3 => {
             let record = record(random);
             worker.set(name, first.clone(), Some(record.clone()));
@@ -87,16 +87,28 @@ fn step(random: &mut Rng, worker: &mut Worker, name: &str, records: &mut Records
             records.remove(&first);
             worker.set(name, first, None);
         }
+        6 => {
+            let replaced = worker.set(name, first.clone(), random.bool().then(|| record(random)));
+            worker.undo(name, first, replaced);
+        }
         5 => {
             let keys: Vec<_> = (0..random.usize(..6)).map(|_| key(random)).collect();
             let expected: Vec<_> = keys.iter().map(|key| records.get(key).cloned()).collect();
             assert_eq!(worker.get(name, &keys).unwrap(), expected);
         }
         _ => {
-            let prefix = first.slice(..first.len().min(random.usize(..3)));
-            let (start, count) = (key(random), [0, 1, 2, 7, usize::MAX][random.usize(..5)]);
-            let found = worker.keys(name, &prefix, &start, count).unwrap();
-            assert_eq!(found, keys(records, &prefix, &start, count));
+            let range = KeyRange { start: first, stop: key(random), is_reverse: random.bool() };
+            let count = [0, 1, 2, 7, usize::MAX][random.usize(..5)];
+            let mut expected: Vec<_> = records
+                .keys()
+                .filter(|key| (&range.start..&range.stop).contains(key))
+                .cloned()
+                .collect();
+            if range.is_reverse {
+                expected.reverse();
+            }
+            expected.truncate(count);
+            assert_eq!(worker.keys(name, &range, count).unwrap(), expected);
         }
     }
 }

@@ -11,7 +11,7 @@ use concoord_protocol::call::{ObjectName, Outcome};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::message::{Listed, Query};
 use concoord_protocol::value::Value;
-use concoord_store::{Overlay, Source, Store, StoreError, Table, Tables, Versioned};
+use concoord_store::{KeyRange, Overlay, Source, Store, StoreError, Table, Tables, Versioned};
 
 /// The name of the table.
 pub(super) const TABLE: &str = "test.Objects";
@@ -37,8 +37,8 @@ impl Source for StoredTable {
         keys.iter().map(|key| reader.get(&self.table, key).map_err(io::Error::other)).collect()
     }
 
-    fn keys(&mut self, _: &str, prefix: &[u8], start: &[u8], n: usize) -> io::Result<Vec<Bytes>> {
-        let keys = self.store.reader().and_then(|it| it.keys(&self.table, prefix, start, n));
+    fn keys(&mut self, _: &str, range: &KeyRange, n: usize) -> io::Result<Vec<Bytes>> {
+        let keys = self.store.reader().and_then(|it| it.keys_in(&self.table, range, n));
         keys.map_err(io::Error::other)
     }
 }
@@ -62,7 +62,10 @@ impl HostedObjects {
     /// Reads the list and the names from the records.
     pub(super) fn read(&mut self) -> Result<(Vec<i64>, Names), StoreError> {
         let failed = |error: io::Error| error.downcast::<StoreError>().unwrap();
-        let keys = self.records.keys(TABLE, &[], &[], usize::MAX).map_err(failed)?;
+        let keys = self
+            .records
+            .keys(TABLE, &KeyRange::with_prefix(&[], &[]), usize::MAX)
+            .map_err(failed)?;
         let (mut list, mut names) = (Vec::new(), Names::new());
         for (key, record) in keys.iter().zip(self.records.get(TABLE, &keys).map_err(failed)?) {
             if key[0] == PAGE {

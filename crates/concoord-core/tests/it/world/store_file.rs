@@ -73,6 +73,15 @@ impl BackendView for File<Box<dyn BackendView>> {
         self.scan(table, start, &mut |key, _| visit(key))
     }
 
+    fn keys_before(
+        &self,
+        table: TableId,
+        stop: &[u8],
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.records.keys_before(table, stop, visit)
+    }
+
     fn tables(&self) -> Result<Vec<TableId>, StoreError> {
         self.records.tables()
     }

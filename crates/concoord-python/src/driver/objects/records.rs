@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use bytes::Bytes;
 use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
-use concoord_store::{Overlay, Source, Versioned};
+use concoord_store::{KeyRange, Overlay, Source, Versioned};
 use foldhash::HashMap;
 
 use super::record_cache::RecordCache;
@@ -20,14 +20,8 @@ impl Source for Store {
         self.0.as_mut().map_or_else(|| Ok(vec![None; keys.len()]), |it| it.get(table, keys))
     }
 
-    fn keys(
-        &mut self,
-        table: &str,
-        prefix: &[u8],
-        start: &[u8],
-        count: usize,
-    ) -> io::Result<Vec<Bytes>> {
-        self.0.as_mut().map_or_else(|| Ok(Vec::new()), |it| it.keys(table, prefix, start, count))
+    fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
+        self.0.as_mut().map_or_else(|| Ok(Vec::new()), |it| it.keys(table, range, count))
     }
 }
 
@@ -87,7 +81,11 @@ impl Records {
         start: &[u8],
         count: usize,
     ) -> Vec<Bytes> {
-        or_exit(self.overlay.keys(table, prefix, start, count))
+        self.keys_in(table, &KeyRange::with_prefix(prefix, start), count)
+    }
+
+    pub(crate) fn keys_in(&mut self, table: &str, range: &KeyRange, count: usize) -> Vec<Bytes> {
+        or_exit(self.overlay.keys(table, range, count))
     }
 
     /// Returns records as the store has them.
