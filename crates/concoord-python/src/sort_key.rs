@@ -1,0 +1,113 @@
+//! Encodes the keys of indexes and of `SortedDict`, so that their bytes sort as Python sorts the values.
+//!
+//! A *sort key* is a byte for the kind of value, and then a number, a text or further sort keys. Equal
+//! values have the same one. None is the beginning of another, so they can be joined. They are part of
+//! the format of the store. Nothing decodes them: each record has its key as a value, too.
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyBytes, PyInt, PyString, PyTuple};
+
+const BYTES_MAX: usize = 1024;
+const DEPTH_MAX: usize = 16;
+
+/// `_values/sort_kinds.py` has all kinds.
+const NUMBER: u8 = 0x10;
+const TEXT: u8 = 0x20;
+const TUPLE: u8 = 0x70;
+
+/// Ends a text, digits or a tuple.
+const END: u8 = 0;
+
+/// Returns the sort key of a value.
+#[pyfunction]
+pub(crate) fn sort_key(value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+    joined([value.clone()])
+}
+
+/// Returns the sort keys of some values, one after the other.
+pub(crate) fn joined<'py>(
+    values: impl IntoIterator<Item = Bound<'py, PyAny>>,
+) -> PyResult<Vec<u8>> {
+    let mut key = Vec::with_capacity(32);
+    values.into_iter().try_for_each(|value| write(&value, 0, &mut key)).map(|()| key)
+}
+
+fn write(value: &Bound<'_, PyAny>, depth: usize, to: &mut Vec<u8>) -> PyResult<()> {
+    static SIMPLIFY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    if let Ok(text) = value.cast::<PyString>() {
+        to.push(TEXT);
+        write_bytes(text.to_str()?.as_bytes(), to);
+    } else if let Some(number) = value.cast::<PyInt>().ok().and_then(|it| it.extract::<i64>().ok())
+    {
+        to.push(NUMBER);
+        write_number(&number.to_string(), to).ok_or_else(too_large)?;
+    } else if let Ok(tuple) = value.cast::<PyTuple>() {
+        if depth == DEPTH_MAX {
+            return Err(too_large());
+        }
+        to.push(TUPLE);
+        tuple.iter().try_for_each(|item| write(&item, depth + 1, to))?;
+        to.push(END);
+    } else {
+        let simplify = SIMPLIFY.import(value.py(), "concoord._values.sort_kinds", "simplify")?;
+        let (kind, simple): (u8, Bound<'_, PyAny>) = simplify.call1((value,))?.extract()?;
+        to.push(kind);
+        match simple.cast::<PyBytes>() {
+            Ok(bytes) => write_bytes(bytes.as_bytes(), to),
+            Err(_) => write_number(simple.str()?.to_str()?, to).ok_or_else(too_large)?,
+        }
+    }
+    if to.len() > BYTES_MAX { Err(too_large()) } else { Ok(()) }
+}
+
+fn write_bytes(bytes: &[u8], to: &mut Vec<u8>) {
+    for &byte in bytes.iter().take(BYTES_MAX) {
+        if byte <= 1 {
+            to.extend([1, byte + 1]);
+        } else {
+            to.push(byte);
+        }
+    }
+    to.push(END);
+}
+
+/// Takes the text of an `int` or a `Decimal`. Writes its sign, its exponent, and two digits to a byte.
+fn write_number(text: &str, to: &mut Vec<u8>) -> Option<()> {
+    const ZERO: u8 = 0x80;
+    const FINITE: u8 = 0x81;
+    const INFINITE: u8 = 0x82;
+    let (start, unsigned) = (to.len(), text.trim_start_matches('-'));
+    let (mantissa, exponent) = unsigned.split_once(['E', 'e']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = [whole, fraction].concat();
+    match digits.trim_start_matches('0') {
+        "" => {
+            to.push(ZERO);
+            return Some(());
+        }
+        "Infinity" => to.push(INFINITE),
+        digits => {
+            let exponent =
+                exponent.parse::<i64>().ok()? + digits.len() as i64 - fraction.len() as i64;
+            to.push(FINITE);
+            to.extend(u16::try_from(exponent + 0x8000).ok()?.to_be_bytes());
+            for pair in digits.trim_end_matches('0').as_bytes().chunks(2).take(BYTES_MAX) {
+                let digit = |at: usize| pair.get(at).map_or(0, |digit| digit - b'0');
+                to.push(1 + 10 * digit(0) + digit(1));
+            }
+            to.push(END);
+        }
+    }
+    if text.starts_with('-') {
+        to.iter_mut().skip(start).for_each(|byte| *byte = !*byte);
+    }
+    Some(())
+}
+
+fn too_large() -> PyErr {
+    PyValueError::new_err(format!(
+        "the key is too large: it may take {BYTES_MAX} bytes, and nest {DEPTH_MAX} tuples"
+    ))
+}
