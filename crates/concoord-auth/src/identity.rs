@@ -79,6 +79,24 @@ impl Identity {
         }
     }
 
+    /// Checks whether this identity may read all objects of a class, with all methods.
+    ///
+    /// # Errors
+    /// If a client lacks the right.
+    pub fn check_class(&self, class: &str) -> Result<(), MissingRight> {
+        match self {
+            Self::Client { name, rights, until, .. } if !rights.allows_class(class) => {
+                let pattern = format!("{}/*", quote(class.rsplit('.').next().unwrap_or(class)));
+                Err(MissingRight {
+                    missing: format!("{} {pattern}", Right::Read.name()),
+                    command: command(name, rights, *until, Right::Read, &pattern),
+                    client: name.clone(),
+                })
+            }
+            Self::Replica | Self::Operator(_) | Self::Client { .. } => Ok(()),
+        }
+    }
+
     /// Checks whether this identity has a right for all objects, as it needs to list all locks.
     ///
     /// # Errors

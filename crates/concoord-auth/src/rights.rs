@@ -115,6 +115,14 @@ impl Rights {
         )
     }
 
+    /// Returns whether one pattern covers all methods of all objects of a class.
+    pub(crate) fn allows_class(&self, class: &str) -> bool {
+        self.iter().any(|(_, it)| {
+            [&it.object, &it.method].iter().all(|wildcard| wildcard.0 == ["", ""])
+                && it.covers(class, "")
+        })
+    }
+
     /// All rights in the order in which they were added.
     pub fn iter(&self) -> impl Iterator<Item = (Right, &Pattern)> {
         self.0.iter().map(|(right, pattern)| (*right, pattern))

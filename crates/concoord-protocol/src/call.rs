@@ -236,6 +236,8 @@ pub enum Access {
     Public,
     /// The call reads or watches its object.
     Read,
+    /// The call reads any objects of its class.
+    ReadClass,
     /// The call may change its object.
     Write,
     /// The call initializes its object again, or deletes it.

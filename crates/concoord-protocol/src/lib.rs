@@ -15,6 +15,7 @@ pub mod fingerprint;
 pub mod history;
 pub mod history_query;
 pub mod interface;
+pub mod item_key;
 pub mod json_mark;
 pub mod limits;
 pub mod message;

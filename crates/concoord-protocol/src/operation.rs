@@ -71,10 +71,12 @@ pub enum Operation {
     RetryTimers,
     /// Deletes them instead.
     DeleteTimers,
+    /// Searches an index of the class of the call. `docs/internals/indexes.md` has the arguments.
+    Find,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -98,6 +100,7 @@ impl Operation {
         Self::ListFailedTimers,
         Self::RetryTimers,
         Self::DeleteTimers,
+        Self::Find,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -136,6 +139,7 @@ impl Operation {
             Self::ListFailedTimers => "__concoordfailedtimers__",
             Self::RetryTimers => "__concoordretrytimers__",
             Self::DeleteTimers => "__concoorddeletetimers__",
+            Self::Find => "__concoordfind__",
         }
     }
 
@@ -201,6 +205,7 @@ impl Operation {
                 | Self::GetSchemas
                 | Self::ReadHistory
                 | Self::ListFailedTimers
+                | Self::Find
         )
     }
 
@@ -212,6 +217,7 @@ impl Operation {
                 Access::Public
             }
             Self::Watch | Self::Describe => Access::Read,
+            Self::Find => Access::ReadClass,
             Self::Create => Access::Write,
             Self::Remove | Self::RetryTimers | Self::DeleteTimers => Access::Reset,
             Self::Block | Self::Unblock | Self::ListFailedTimers => Access::Operate,

@@ -27,13 +27,17 @@ pub(crate) mod exclusive;
 mod frames;
 pub(crate) mod functions;
 mod inner_calls;
+pub(crate) mod items;
+mod method_ends;
 mod methods;
 pub(crate) mod migration;
 mod object;
 pub(crate) mod objects;
+mod owned;
 mod parts;
 pub(crate) mod python;
 pub(crate) mod queries;
+pub(crate) mod record_range;
 pub(crate) mod runner;
 mod session_ends;
 mod timers;
@@ -59,7 +63,8 @@ use self::object::Object;
 use self::objects::keys::{self, SESSION};
 use self::objects::records::Records;
 use self::objects::table::Objects;
-use self::python::{Contents, Host, Rules};
+use self::objects::{index_entries, mappings};
+use self::python::{Host, Rules, Unstored};
 use self::runner::Runner;
 use self::runner::savepoints::Owner;
 use self::runner::woken::WokenCall;
@@ -111,15 +116,19 @@ impl Driver {
         self.runner.context.lock().rules = rules;
     }
 
-    /// Takes over an object that has no record yet.
+    /// Takes over an object that has no record yet, with the mappings that were created for it.
     pub(crate) fn adopt(
         &self,
         py: Python<'_>,
         name: &ObjectName,
-        contents: Contents,
+        (contents, created): Unstored<'_>,
     ) -> PyResult<()> {
         let key = self.objects().classes.key(name)?;
-        self.objects().adopt(py, &key, contents);
+        let object = self.objects().adopt(py, &key, contents);
+        mappings::adopt(self.objects(), &object, &created, 1)?;
+        // Version 1 has checked no keys. An object with an invalid one is left out.
+        index_entries::update(py, self.objects(), &object, |_, _| Ok(()))
+            .unwrap_or_else(|error| error.display(py));
         let Some(method) = &key.class.lost_hook_replacement else { return Ok(()) };
         unattended::call_hook(&self.runner, &key, method, PyTuple::empty(py), None)
     }
@@ -143,6 +152,7 @@ impl Driver {
             return Ok(());
         }
         self.objects().begin_entry(entry.index);
+        mappings::free_due(self.objects(), self.clock_ms());
         self.timers.begin_entry(py, first.is_some_and(|call| call.step.is_skipped()))
     }
 
@@ -168,7 +178,9 @@ impl Driver {
 
     /// Returns the log time at which the next entry is needed.
     pub(crate) fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
-        self.timers.wake_at(py)
+        let frees_at = self.objects().headers.lock().frees_at_ms();
+        let frees_at = frees_at.map(|due| due.max(self.clock_ms() + 1));
+        Ok(self.timers.wake_at(py)?.into_iter().chain(frees_at).min())
     }
 
     /// Reads the records of the objects of these calls together.
@@ -199,7 +211,7 @@ impl Driver {
         codec: &dyn Codec,
         step: &HostedStep,
     ) -> PyResult<Outcome> {
-        self.runner.host().begin_unit(py, py.None())?;
+        self.runner.begin_unit(py, py.None())?;
         let outcome = match (step, step.call()) {
             (HostedStep::Query(call, query), _) => {
                 queries::answer(py, self.objects(), codec, &call.object, query).map_err(Into::into)
@@ -284,7 +296,7 @@ impl Driver {
     fn begin_unit(&self, py: Python<'_>, step: &HostedStep) -> PyResult<()> {
         let ((id, method), thread) = (step.label(), step.call().map_or(0, |call| call.thread));
         let object = called(step).map(|object| (&object.class, &object.name));
-        self.runner.host().begin_unit(py, (id.session.0, id.sequence, thread, method, object))
+        self.runner.begin_unit(py, (id.session.0, id.sequence, thread, method, object))
     }
 
     /// Returns the outcome of a client's call; `None` if it is parked.

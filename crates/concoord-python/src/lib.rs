@@ -26,6 +26,7 @@ mod loop_calls;
 mod native_method;
 mod object;
 mod sent_calls;
+mod sort_key;
 mod transaction;
 mod value;
 mod worker;
@@ -46,6 +47,10 @@ mod _concoord {
     #[pymodule_export]
     use super::driver::functions::Running;
     #[pymodule_export]
+    use super::driver::items::StoredItems;
+    #[pymodule_export]
+    use super::driver::record_range::RecordRange;
+    #[pymodule_export]
     use super::driver::runner::KeptParts;
     #[pymodule_export]
     use super::exit::{before_fork, close_all};
@@ -65,6 +70,8 @@ mod _concoord {
     use super::object::{LocalObject, builtin_interface, builtin_roles};
     #[pymodule_export]
     use super::sent_calls::SentCalls;
+    #[pymodule_export]
+    use super::sort_key::sort_key;
     #[pymodule_export]
     use super::value::{decode, decode_event, encode, encode_within, plain_json};
     #[pymodule_export]

@@ -131,6 +131,12 @@ impl LocalDriver {
         self.apply(step, |request| request.step(call))
     }
 
+    fn read(&self, step: &Any<'_>, call: Call) -> PyResult<Applied> {
+        let read = step.extract::<Request>()?.step(call);
+        let outcome = self.0.read(step.py(), &step.extract::<LocalStep>()?, &read)?;
+        Ok((matches!(outcome, Outcome::Returned(_)), Vec::new()))
+    }
+
     fn transaction(&self, step: &Any<'_>, calls: Vec<Call>) -> PyResult<Applied> {
         self.apply(step, |request| {
             let parts = calls.into_iter().map(|call| request.step(call));

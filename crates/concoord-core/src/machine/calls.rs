@@ -158,7 +158,11 @@ pub(super) fn read(
     }
     Some(match target(state, &state.catalog, objects, call) {
         Err(refusal) => Outcome::Refused(refusal),
-        Ok(Target::Method(class)) if class.is_hosted() => blocking::refusal(state, class, call)?,
+        Ok(Target::Method(class) | Target::Operation(Operation::Find, Some(class)))
+            if class.is_hosted() =>
+        {
+            blocking::refusal(state, class, call)?
+        }
         Ok(Target::Method(class)) => {
             objects.read(state, class.name(), &unmarked(state, call), limit)
         }
@@ -374,7 +378,8 @@ fn host_operation(
 /// Returns the step for a read that the worker must run.
 pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> HostedStep {
     let name = &call.object;
-    let query = Operation::of(&call.method).map(|operation| {
+    // A search runs as a read-only method does.
+    let query = Operation::of(&call.method).filter(|it| *it != Operation::Find).map(|operation| {
         if operation == Operation::GetSchemas {
             return Query::Schemas;
         }
@@ -535,6 +540,9 @@ fn query(
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (Operation::GetSchemas | Operation::ReadHistory, _) => Ok(Value::None),
         (Operation::ListHeldHosted | Operation::ListFailedTimers, _) => Ok(Value::List(Vec::new())),
+        (Operation::Find, _) => {
+            Err(Exception::builtin("LookupError", "only hosted classes have indexes"))
+        }
         (other, _) => unreachable!("{other:?} is no query"),
     }
 }

@@ -150,8 +150,10 @@ pub const OBJECT_KEY: &[u8] = b"o";
 pub struct ExportPage {
     /// The class.
     pub class: String,
-    /// The names. An object that does not exist is exported as deleted.
-    pub names: Vec<String>,
+    /// The keys of objects and items. One without a record is exported as deleted.
+    pub keys: Vec<Bytes>,
+    /// Whether the objects of all classes are migrated, and change no more.
+    pub is_last: bool,
     /// See [`ClassChanges::renamed`](crate::code::ClassChanges::renamed).
     pub renamed: BTreeMap<String, String>,
     /// The cluster version.

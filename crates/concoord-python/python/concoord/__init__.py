@@ -14,8 +14,9 @@ import sys
 from typing import Any
 
 from concoord._client.event_readers import AsyncEvents, Event, Events, events
-from concoord._client.existence import exists, remove
+from concoord._client.existence import create, exists, remove
 from concoord._client.history_records import History, HistoryCaller, HistoryRecord
+from concoord._client.index_rows import Rows
 from concoord._client.later import AsyncProxy, BatchProxy
 from concoord._client.object_history import history
 from concoord._client.object_names import ObjectNames
@@ -45,6 +46,9 @@ from concoord._host.runtime.functions import (
     object_name,
     remove_self,
 )
+from concoord._host.runtime.searches import count, find
+from concoord._host.runtime.sorted_dict import SortedDict
+from concoord._index import Index, Row
 from concoord._jobs.start import start_job
 from concoord._mark import internal, readonly
 from concoord._unrecorded import unrecorded
@@ -61,11 +65,15 @@ __all__ = [
     "History",
     "HistoryCaller",
     "HistoryRecord",
+    "Index",
     "ObjectNames",
     "Party",
     "Proxy",
     "ProxyType",
+    "Row",
+    "Rows",
     "Session",
+    "SortedDict",
     "Transaction",
     "__version__",
     "atomic",
@@ -77,12 +85,15 @@ __all__ = [
     "cancel_later",
     "close",
     "connect",
+    "count",
+    "create",
     "decode",
     "emit",
     "encode",
     "events",
     "exists",
     "fencing_token",
+    "find",
     "get",
     "history",
     "holders",

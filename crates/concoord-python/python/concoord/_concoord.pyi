@@ -6,6 +6,7 @@ from typing import Any, Final, TypeAlias, final, overload
 from concoord._host.host import Host
 from concoord._host.local_objects import LocalStep
 from concoord._host.rules import Rules
+from concoord._host.runtime.sorted_dict import Span
 from concoord._host.waits import Key, ObjectWaits
 
 __all__ = [
@@ -27,8 +28,10 @@ __all__ = [
     "LoopCalls",
     "NativeMethod",
     "OtherReplicas",
+    "RecordRange",
     "Running",
     "SentCalls",
+    "StoredItems",
     "Worker",
     "__version__",
     "before_fork",
@@ -44,6 +47,7 @@ __all__ = [
     "history_page",
     "plain_json",
     "run",
+    "sort_key",
 ]
 
 __version__: Final[str]
@@ -305,11 +309,48 @@ class Running:
     def call(self, cls: type, name: str, method: str, args: Any, kwargs: Any) -> Any: ...
     def exists(self, cls: type, name: str) -> bool: ...
     def remove(self, cls: type, name: str) -> bool: ...
+    def create(self, cls: type, name: str, args: Any, kwargs: Any) -> bool: ...
+    def create_mapping(self) -> int | None:
+        """Give its object a `SortedDict`, and return the number; `None` if it may only read."""
+    def items(self, number: int) -> StoredItems: ...
+    def index_entries(self, cls: type, index: str) -> RecordRange: ...
+    def prepare_calls(self, cls: type, names: list[str], method: str) -> bool:
+        """Read these objects ahead. Return False if the method is blocked for one of them."""
     def remove_self(self) -> None: ...
     def hosted_class(self, name: str) -> type | None: ...
     def emit(self, value: object) -> None: ...
     def fencing_token(self) -> int: ...
     def caller(self) -> tuple[str, str, str, int] | None: ...
+
+@final
+class RecordRange:
+    """The entries of an index. Each is a pair of the name of an object and its key."""
+
+    def scan(self, span: Span, count: int) -> list[bytes]:
+        """Return the first sort keys in a span."""
+    def read_ahead(self, sort_keys: list[bytes]) -> None:
+        """Fetch these records with one request."""
+    def peek(self, sort_key: bytes) -> Any:
+        """Load a pair from its record; `None` if there is none."""
+
+@final
+class StoredItems:
+    """The items of a `SortedDict`, as a `RecordRange` that can change. Each has key and value."""
+
+    def scan(self, span: Span, count: int) -> list[bytes]: ...
+    def read_ahead(self, sort_keys: list[bytes]) -> None: ...
+    def peek(self, sort_key: bytes) -> Any: ...
+    def get(self, sort_key: bytes) -> Any:
+        """As `peek`, but it loads a pair once, and saves its changes when the method ends."""
+    def length(self) -> int: ...
+    def has(self, sort_key: bytes) -> bool: ...
+    def put(self, sort_key: bytes, pair: tuple[Any, Any]) -> None: ...
+    def delete(self, sort_key: bytes) -> bool:
+        """Return whether the item existed."""
+    def clear(self) -> None: ...
+
+def sort_key(value: object) -> bytes:
+    """Return bytes that sort as the value does. Raise an error if it can't be a key."""
 
 @final
 class KeptParts:
@@ -333,6 +374,7 @@ class LocalDriver:
     def wake(self, step: LocalStep) -> _Applied: ...
     def end_session(self, step: LocalStep) -> _Applied: ...
     def call(self, step: LocalStep, call: _LocalCall) -> _Applied: ...
+    def read(self, step: LocalStep, call: _LocalCall) -> _Applied: ...
     def transaction(self, step: LocalStep, calls: list[_LocalCall]) -> _Applied: ...
 
 def before_fork() -> None:

@@ -1,8 +1,9 @@
-"""What `concoord.exists` and `concoord.remove` need of an object that is in this process."""
+"""What `exists`, `create` and `remove` need of an object that is in this process."""
 
 from __future__ import annotations
 
 import abc
+from typing import Any
 
 
 class InProcess(abc.ABC):
@@ -13,6 +14,10 @@ class InProcess(abc.ABC):
     @abc.abstractmethod
     def _concoord_exists(self) -> bool:
         """Return whether the object exists."""
+
+    @abc.abstractmethod
+    def _concoord_create(self, args: Any, kwargs: Any) -> Any:
+        """Create the object. Return False if it exists."""
 
     @abc.abstractmethod
     def _concoord_remove(self) -> bool:

@@ -23,6 +23,9 @@ CREATE = "__concoordcreate__"
 
 REMOVE = "__concoordremove__"
 """The method that removes an object."""
+FIND = "__concoordfind__"
+"""The method that searches an index."""
+
 READ_ONLY = "__concoord_readonly__"
 ATOMIC = "__concoord_atomic__"
 
@@ -112,6 +115,11 @@ def callables_of(cls: type, *, internal: bool = False) -> dict[str, Any]:
             else:
                 found.pop(name, None)
     return found
+
+
+def is_explicit(cls: type) -> bool:
+    """Return whether a class has only the objects that `concoord.create` has made."""
+    return bool(getattr(cls, "__concoord_explicit__", False))
 
 
 def needed_by(classes: Iterable[type]) -> list[type]:

@@ -24,6 +24,7 @@ __all__ = [
     "CompactedError",
     "ConcoordError",
     "ConflictError",
+    "DuplicateError",
     "EventsLostError",
     "FatalJobError",
     "FenceError",
@@ -37,6 +38,7 @@ __all__ = [
     "NoHistoryError",
     "NoSuchJobError",
     "NoSuchMethodError",
+    "NoSuchObjectError",
     "NonDeterministicError",
     "ObjectCrashedError",
     "ObjectRemovedError",
@@ -218,6 +220,17 @@ class CompactedError(KeyspaceError):
 
 class ObjectCrashedError(RefusedError):
     """The call crashed the process that hosts the object, or never ended. The replicas skip it."""
+
+
+class DuplicateError(ConcoordError, ValueError):
+    """Another object has the same key in a unique index. The call was undone."""
+
+    index = ""
+    """The name of the index, such as `by_email`."""
+
+
+class NoSuchObjectError(ConcoordError, LookupError):
+    """The object does not exist, and its class needs `concoord.create`."""
 
 
 class ObjectRemovedError(ConcoordError, LookupError):

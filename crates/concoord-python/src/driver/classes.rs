@@ -9,7 +9,7 @@ use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
 
 use super::errors::quoted;
-use super::python::{Any, Host, HostedClass, RecordFormat};
+use super::python::{Any, Atomicity, Host, HostedClass, KeyReader, RecordFormat};
 
 pub(crate) const LOST_HOOK: &str = "__concoord_lost__";
 pub(crate) const CANCELLED_HOOK: &str = "__concoord_cancelled__";
@@ -23,10 +23,25 @@ pub(crate) struct Method {
     pub(crate) attribute: Py<PyAny>,
     pub(crate) bind: Py<PyAny>,
     pub(crate) is_read_only: bool,
-    pub(crate) is_atomic: bool,
+    pub(crate) atomicity: Atomicity,
     pub(crate) is_internal: bool,
     pub(crate) wants_command: bool,
     pub(crate) refusal: Option<String>,
+}
+
+/// An index that a class declares.
+pub(crate) struct Index {
+    pub(crate) name: String,
+    pub(crate) is_unique: bool,
+    pub(crate) python: KeyReader,
+}
+
+impl Index {
+    fn new(reader: Any<'_>) -> PyResult<Self> {
+        let (name, is_unique) =
+            (reader.getattr("name")?.extract()?, reader.getattr("is_unique")?.extract()?);
+        Ok(Self { name, is_unique, python: KeyReader(reader.unbind()) })
+    }
 }
 
 /// A [`HostedClass`], with the attributes that the driver needs.
@@ -36,6 +51,8 @@ pub(crate) struct Class {
     pub(crate) name: String,
     pub(crate) cls: Py<PyAny>,
     pub(crate) methods: HashMap<String, Method>,
+    pub(crate) indexes: Vec<Index>,
+    pub(crate) is_explicit: bool,
     pub(crate) has_lost_hook: bool,
     pub(crate) lost_hook_replacement: Option<String>,
     pub(crate) format: RecordFormat,
@@ -49,6 +66,12 @@ impl Class {
             name: hosted.getattr("name")?.extract()?,
             cls: hosted.getattr("cls")?.extract()?,
             methods: hosted.getattr("methods")?.extract()?,
+            indexes: hosted
+                .getattr("key_readers")?
+                .try_iter()?
+                .map(|it| Index::new(it?))
+                .collect::<PyResult<_>>()?,
+            is_explicit: hosted.getattr("is_explicit")?.extract()?,
             has_lost_hook: hosted.getattr("has_lost_hook")?.extract()?,
             lost_hook_replacement: hosted.getattr("lost_hook_replacement")?.extract()?,
             format: hosted.getattr("format")?.extract()?,

@@ -14,10 +14,10 @@ use super::classes::{Key, Method};
 use super::codec::{Codec, Failure};
 use super::errors::{Signal, removed};
 use super::frames::{Caller, Frame, Mode};
-use super::methods;
 use super::object::Object;
-use super::python::{Any, Arguments};
+use super::python::{Any, Arguments, Atomicity};
 use super::runner::Runner;
+use super::{method_ends, methods};
 
 /// The outcome of a call; `None` if it is parked.
 type Ended = Result<Option<Outcome>, Failure>;
@@ -36,6 +36,9 @@ impl<'py> ClientCall<'_, 'py> {
     /// Runs a read that is not in the log.
     pub(super) fn read(&self) -> Result<Outcome, Failure> {
         let key = self.runner.objects.classes.key(&self.call.object)?;
+        if self.call.method == Operation::Find.method() {
+            return self.search(&key);
+        }
         // The read may have been sent before an upgrade.
         self.read_if_possible(&key)?.ok_or_else(|| Failure::no_such_method(self.call))
     }
@@ -67,7 +70,12 @@ impl<'py> ClientCall<'_, 'py> {
                     self.with_arguments(|_| false.into_bound_py_any(py))?
                 }
                 (_, Some(Operation::Create), _) => {
-                    self.with_arguments(|it| methods::create(runner, frame, it).map(none))?
+                    // Programs of release 2.1 get `None`.
+                    let created = key.class.is_explicit.then_some(true);
+                    self.change(object, Atomicity::Plain, |it| {
+                        methods::create(runner, frame, it)?;
+                        created.into_bound_py_any(py)
+                    })?
                 }
                 (_, Some(operation @ (Operation::RetryTimers | Operation::DeleteTimers)), _)
                     if runner.rules().contains_failures =>
@@ -80,13 +88,13 @@ impl<'py> ClientCall<'_, 'py> {
                             .into_bound_py_any(py)
                     })?
                 }
-                _ if self.call.method == INIT => {
-                    self.with_arguments(|it| methods::reset(runner, frame, it).map(none))?
-                }
+                _ if self.call.method == INIT => self.change(object, Atomicity::Plain, |it| {
+                    methods::reset(runner, frame, it).map(none)
+                })?,
                 (.., Some(method)) if is_read => self.call_read_only(frame, method)?,
-                (.., Some(method)) => {
-                    self.with_arguments(|it| methods::create_and_call(runner, frame, method, it))?
-                }
+                (.., Some(method)) => self.change(object, method.atomicity, |it| {
+                    methods::create_and_call(runner, frame, method, it)
+                })?,
                 (.., None) => return Err(Failure::no_such_method(self.call)),
             };
             self.end_or_park(frame, returned)
@@ -134,6 +142,26 @@ impl<'py> ClientCall<'_, 'py> {
             other => other,
         };
         Ok((result, wants_json))
+    }
+
+    /// The same for a `call` that may change its object.
+    fn change(
+        &self,
+        object: &Arc<Object>,
+        atomicity: Atomicity,
+        call: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
+    ) -> Result<Returned<'py>, Failure> {
+        self.with_arguments(|it| {
+            method_ends::run(self.py, self.runner, object, atomicity, || call(it))
+        })
+    }
+
+    fn search(&self, key: &Key) -> Result<Outcome, Failure> {
+        let (py, given) = (self.py, self.codec.arguments(self.py, self.call)?);
+        self.runner.forget_used();
+        self.runner.frames.run(self.frame(key, Mode::Read, false), |_| {
+            Ok(self.codec.outcome(py, self.runner.host().search(py, &key.class.name, given)))
+        })
     }
 
     /// Returns `None` if the method may change its object.

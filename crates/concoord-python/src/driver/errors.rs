@@ -10,6 +10,8 @@ use super::python::Any;
 import_exception!(concoord.exception, BlockingReturn);
 import_exception!(concoord.exception, UnblockingReturn);
 import_exception!(concoord.exception, ObjectRemovedError);
+import_exception!(concoord.exception, DuplicateError);
+import_exception!(concoord.exception, NoSuchObjectError);
 import_exception!(concoord.exception, QuotaError);
 import_exception!(concoord.exception, RefusedError);
 import_exception!(concoord.exception, ObjectCrashedError);

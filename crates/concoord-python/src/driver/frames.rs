@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use concoord_protocol::call::{CallId, EncodedOrigin};
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 
 use super::classes::Key;
 use super::exclusive::Exclusive;
 use super::object::Object;
+use super::python::Atomicity;
 
 #[derive(Clone)]
 pub(crate) enum Mode {
@@ -76,35 +78,80 @@ impl Frame {
     }
 }
 
+/// What only the outermost frame of each object has.
 #[derive(Default)]
-pub(crate) struct Frames(Exclusive<Vec<Arc<Frame>>>);
+struct Outermost {
+    /// The pairs of key and value that methods refer to, by the keys of their records.
+    open_items: Option<Py<PyDict>>,
+    /// That of its method, until its savepoint begins.
+    atomicity: Atomicity,
+}
+
+#[derive(Default)]
+pub(crate) struct Frames(Exclusive<Vec<(Arc<Frame>, Outermost)>>);
 
 impl Frames {
     /// Enters a frame, runs code of a user in it, and leaves it.
     pub(crate) fn run<T>(&self, frame: Frame, code: impl FnOnce(&Frame) -> T) -> T {
         let frame = Arc::new(frame);
         let mut stack = self.0.lock();
-        if let Some(outer) = stack.last().filter(|outer| frame.depth > outer.depth) {
+        if let Some((outer, _)) = stack.last().filter(|(outer, _)| frame.depth > outer.depth) {
             let is_allowed = matches!(
                 (&outer.mode, &frame.mode),
                 (Mode::Change(_), Mode::Change(_) | Mode::Read) | (Mode::Read, Mode::Read)
             );
             assert!(is_allowed, "only methods make inner calls, and reads only call reads");
         }
-        stack.push(Arc::clone(&frame));
+        stack.push((Arc::clone(&frame), Outermost::default()));
         drop(stack);
         let result = code(&frame);
         let left = self.0.lock().pop();
-        assert!(left.is_some_and(|it| Arc::ptr_eq(&it, &frame)), "inner frames end first");
+        assert!(left.is_some_and(|it| Arc::ptr_eq(&it.0, &frame)), "inner frames end first");
         result
     }
 
     pub(crate) fn top(&self) -> Option<Arc<Frame>> {
-        self.0.lock().last().cloned()
+        self.0.lock().last().map(|(frame, _)| Arc::clone(frame))
+    }
+
+    /// Returns whether the top frame is the outermost one of its object.
+    pub(crate) fn begin_method(&self, atomicity: Atomicity) -> bool {
+        let mut stack = self.0.lock();
+        let ((frame, own), outer) = stack.split_last_mut().expect("a frame was entered");
+        let is_outermost = outer.iter().all(|(other, _)| other.key != frame.key);
+        if is_outermost {
+            own.atomicity = atomicity;
+        }
+        is_outermost
+    }
+
+    /// Begins an atomic method. Returns [`Atomicity::Plain`] unless it is the outermost one of its object.
+    pub(crate) fn begin_atomic(&self) -> Atomicity {
+        self.0
+            .lock()
+            .last_mut()
+            .map(|(_, own)| std::mem::take(&mut own.atomicity))
+            .unwrap_or_default()
+    }
+
+    fn with_outermost<T>(&self, key: &Key, with: impl FnOnce(&mut Outermost) -> T) -> Option<T> {
+        self.0.lock().iter_mut().find(|(frame, _)| frame.key == *key).map(|(_, own)| with(own))
+    }
+
+    pub(crate) fn open_items(&self, py: Python<'_>, key: &Key) -> Option<Py<PyDict>> {
+        self.with_outermost(key, |it| it.open_items.as_ref().map(|open| open.clone_ref(py)))?
+    }
+
+    pub(crate) fn replace_open_items(
+        &self,
+        key: &Key,
+        new: Option<Py<PyDict>>,
+    ) -> Option<Py<PyDict>> {
+        self.with_outermost(key, |it| std::mem::replace(&mut it.open_items, new))?
     }
 
     /// Whether a method that may change this object has not ended.
     pub(crate) fn is_changing(&self, key: &Key) -> bool {
-        self.0.lock().iter().any(|frame| frame.changed().is_some() && frame.key == *key)
+        self.0.lock().iter().any(|(frame, _)| frame.changed().is_some() && frame.key == *key)
     }
 }

@@ -6,11 +6,15 @@ use concoord_protocol::call::{EncodedOrigin, Origin};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
+use super::classes::Key;
 use super::errors::runtime_error;
 use super::frames::{Frame, Mode};
 use super::inner_calls::{self, Target};
+use super::items::{self, StoredItems};
 use super::methods;
+use super::objects::keys;
 use super::python::{Any, ObjectWaits};
+use super::record_range::RecordRange;
 use super::runner::Runner;
 use super::runner::outbox::Outbox;
 use crate::value::encode;
@@ -58,7 +62,7 @@ impl Running {
         if !self.0.rules().has_unique_timer_numbers {
             return Ok(last + 1);
         }
-        Ok(self.0.objects.timer_number(&self.changing("call_later")?.key.class, last))
+        Ok(self.0.objects.unique_number(&self.changing("call_later")?.key.class, last))
     }
 
     fn check_method(&self, method: &Any<'_>, must_exist: bool) -> PyResult<()> {
@@ -100,6 +104,38 @@ impl Running {
 
     fn remove<'py>(&self, cls: &Any<'py>, name: &Any<'py>) -> PyResult<bool> {
         Target::new(&self.0, cls, name)?.remove()
+    }
+
+    fn create<'py>(
+        &self,
+        cls: &Any<'py>,
+        name: &Any<'py>,
+        args: Bound<'py, PyTuple>,
+        kwargs: Bound<'py, PyDict>,
+    ) -> PyResult<bool> {
+        Target::new(&self.0, cls, name)?.create((args, Some(kwargs)))
+    }
+
+    fn create_mapping(&self) -> Option<u64> {
+        items::create(&self.0)
+    }
+
+    fn items(&self, py: Python<'_>, number: u64) -> PyResult<StoredItems> {
+        StoredItems::of(py, &self.0, number)
+    }
+
+    fn index_entries(&self, cls: &Any<'_>, index: &str) -> PyResult<RecordRange> {
+        let key = Target::new(&self.0, cls, &PyString::new(cls.py(), ""))?.key;
+        Ok(RecordRange::new(&self.0, &key, keys::index_entry(index, b"", "").into()))
+    }
+
+    fn prepare_calls(&self, cls: &Any<'_>, names: Vec<String>, method: &str) -> bool {
+        let objects = &self.0.objects;
+        let Some(class) = objects.classes.with_type(cls) else { return false };
+        objects.records.lock().fill_cache(class, names.iter().map(|it| keys::object(it)).collect());
+        !names
+            .into_iter()
+            .any(|it| objects.headers.lock().is_blocked(&Key::new(class, &it), method))
     }
 
     fn remove_self(&self) -> PyResult<()> {

@@ -13,11 +13,11 @@ use pyo3::types::{PyString, PyType};
 use super::classes::{CANCELLED_HOOK, Key, Method, REMOVING_HOOK};
 use super::errors::{QuotaError, Signal, TooLargeError, exception, grouped, quoted, runtime_error};
 use super::frames::{Frame, Mode};
-use super::methods;
 use super::object::Object;
 use super::parts::is_scalar;
-use super::python::{Any, Arguments};
+use super::python::{Any, Arguments, Atomicity};
 use super::runner::Runner;
+use super::{method_ends, methods};
 use crate::value::encode;
 
 /// How deeply inner calls may be nested.
@@ -41,6 +41,7 @@ pub(super) fn run_atomic<'py>(
     let called = frame.command().and_then(|call| frame.key.class.public_method(&call.method));
     let is_for_client =
         runner.savepoints.lock().depth() == 0 && called.is_some_and(|it| it.attribute.is(method));
+    let atomicity = runner.frames.begin_atomic();
     let result = runner.undoing(py, Signal::Failure, object, || {
         let result = function();
         match result.as_ref().map_err(|error| (Signal::of(py, error), error.value(py))) {
@@ -54,8 +55,10 @@ pub(super) fn run_atomic<'py>(
                     "{name} would wait, but no method could wake this call"
                 ));
             }
+            Err((Signal::Failure, _)) => return result,
             Ok(_) | Err(_) => {}
         }
+        method_ends::end_atomic(py, runner, object, atomicity)?;
         result
     });
     // Its changes are kept, even if a decorator around it raises later.
@@ -84,12 +87,21 @@ fn check_result(result: &Any<'_>) -> PyResult<()> {
 #[derive(Clone, Copy)]
 enum Callee<'a> {
     Method(&'a Method),
+    Constructor,
     RemovingHook,
 }
 
 impl<'a> Callee<'a> {
     fn name(self) -> &'a str {
-        if let Self::Method(method) = self { &method.name } else { REMOVING_HOOK }
+        match self {
+            Self::Method(method) => &method.name,
+            Self::Constructor => "__init__",
+            Self::RemovingHook => REMOVING_HOOK,
+        }
+    }
+
+    const fn atomicity(self) -> Atomicity {
+        if let Self::Method(method) = self { method.atomicity } else { Atomicity::Plain }
     }
 }
 
@@ -160,6 +172,18 @@ impl<'a, 'py> Target<'a, 'py> {
         self.run(Callee::Method(method), arguments)
     }
 
+    /// Returns whether the object is new.
+    pub(super) fn create(&self, arguments: Arguments<'py>) -> PyResult<bool> {
+        if self.outer.changed().is_none() {
+            return runtime_error("a read-only method can't create an object");
+        }
+        self.count_use()?;
+        if self.runner.change(self.name.py(), &self.key)?.exists() {
+            return Ok(false);
+        }
+        self.run(Callee::Constructor, arguments).map(|_| true)
+    }
+
     /// Returns whether the object existed.
     pub(super) fn remove(&self) -> PyResult<bool> {
         let (py, Self { runner, key, .. }) = (self.name.py(), self);
@@ -221,7 +245,9 @@ impl<'a, 'py> Target<'a, 'py> {
                 let instance = methods::instance_to_read(py, runner, frame, method)?;
                 methods::call(runner, frame, &instance, method, arguments)
             }),
-            Callee::Method(_) | Callee::RemovingHook => self.change(callee, arguments),
+            Callee::Method(_) | Callee::Constructor | Callee::RemovingHook => {
+                self.change(callee, arguments)
+            }
         };
         runner.notes.end(py, &result);
         let result = result.or_else(|error| {
@@ -269,6 +295,9 @@ impl<'a, 'py> Target<'a, 'py> {
                 runner.prepare_undo(py, &object)?;
                 drop_ended_sessions(py, runner, &object)?;
                 match callee {
+                    Callee::Constructor => {
+                        methods::create(runner, frame, arguments).map(|()| py.None().into_bound(py))
+                    }
                     Callee::Method(method) => {
                         methods::create_and_call(runner, frame, method, arguments)
                     }
@@ -279,8 +308,9 @@ impl<'a, 'py> Target<'a, 'py> {
             };
             // A method that tries to wait has put its caller into a queue.
             let may_wait = matches!(callee, Callee::Method(method) if method.wants_command);
-            let result =
-                if may_wait { runner.undoing(py, Signal::Block, &object, code) } else { code() };
+            let result = method_ends::run(py, runner, &object, callee.atomicity(), || {
+                if may_wait { runner.undoing(py, Signal::Block, &object, code) } else { code() }
+            });
             if Signal::Block.is_in(py, &result) {
                 let (class, method) = (&key.class.name, callee.name());
                 return runtime_error(format!(

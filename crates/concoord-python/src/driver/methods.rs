@@ -8,10 +8,11 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
 use super::classes::{Key, Method, REMOVING_HOOK};
-use super::errors::{RefusedError, Signal, exception, runtime_error};
+use super::errors::{NoSuchObjectError, RefusedError, Signal, exception, runtime_error};
 use super::frames::{Frame, Mode};
+use super::method_ends;
 use super::object::Object;
-use super::python::{Any, Arguments};
+use super::python::{Any, Arguments, Atomicity};
 use super::runner::Runner;
 
 pub(super) fn no_arguments(py: Python<'_>) -> Arguments<'_> {
@@ -61,6 +62,7 @@ pub(super) fn instance_to_read<'py>(
     if let Some(instance) = runner.objects.find(py, &frame.key).instance(py) {
         return Ok(instance);
     }
+    check_implicit(py, &frame.key)?;
     let create = |_: &Frame| frame.key.class.python.create_temporary(py, &name(py, frame));
     runner.frames.run(Frame::new(&frame.key, Mode::Load), create)
 }
@@ -77,7 +79,7 @@ pub(super) fn create_and_call<'py>(
     if let Some(instance) = changed(frame).instance(py) {
         return call(runner, frame, &instance, method, arguments);
     }
-    if method.is_atomic {
+    if method.atomicity != Atomicity::Plain {
         runner.savepoints.lock().add_tentative(&frame.key);
     }
     let instance = create_default(py, runner, frame);
@@ -120,6 +122,7 @@ pub(super) fn create(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) -
 }
 
 fn create_default<'py>(py: Python<'py>, runner: &Runner, frame: &Frame) -> PyResult<Any<'py>> {
+    check_implicit(py, &frame.key)?;
     match construct(runner, frame, no_arguments(py)) {
         Err(error) if Signal::of(py, &error) != Signal::Failure => {
             let (class, signal) = (&frame.key.class.name, error.get_type(py).name()?);
@@ -160,7 +163,9 @@ pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult
     let key = &frame.key;
     let events = runner.outbox.lock().count();
     if key.class.has(py, REMOVING_HOOK)
-        && let Err(error) = call_removing_hook(py, runner, frame)
+        && let Err(error) = method_ends::run(py, runner, changed(frame), Atomicity::Plain, || {
+            call_removing_hook(py, runner, frame)
+        })
     {
         if error.value(py).is_exact_instance_of::<RefusedError>() {
             return Err(error);
@@ -211,6 +216,14 @@ pub(super) fn report_failure(
         method,
         &exception(py, error),
     )
+}
+
+/// Refuses the call of an absent object, if its class has only those that were created.
+fn check_implicit(py: Python<'_>, key: &Key) -> PyResult<()> {
+    if key.class.is_explicit {
+        return Err(NoSuchObjectError::new_err(format!("{} does not exist", key.described(py))));
+    }
+    Ok(())
 }
 
 /// Refuses a generator or a coroutine, whose code a call would not run.

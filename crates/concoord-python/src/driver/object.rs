@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 
 use super::classes::Key;
 use super::exclusive::Exclusive;
+use super::owned::Owned;
 use super::python::{Any, Contents, ObjectWaits};
 
 pub(crate) struct Object {
@@ -21,6 +22,7 @@ pub(crate) struct Fields {
     pub(crate) waits: Option<ObjectWaits>,
     /// `__concoord_lost__` was called for so many of the sessions that its header counts.
     pub(crate) sessions_seen: u64,
+    pub(crate) owned: Owned,
     /// The index of the last entry that has changed it.
     pub(crate) version: u64,
     /// The size of its record; 0 if it has none.
@@ -64,13 +66,14 @@ impl Object {
     }
 
     pub(crate) fn contents(&self, py: Python<'_>) -> Option<Contents> {
-        let sessions_seen = self.fields.lock().sessions_seen;
-        Some((self.instance(py)?.unbind(), self.waits(py), sessions_seen))
+        let (instance, waits) = (self.instance(py)?.unbind(), self.waits(py));
+        let Fields { sessions_seen, owned, .. } = &*self.fields.lock();
+        Some((instance, waits, *sessions_seen, (!owned.is_empty()).then(|| owned.clone())))
     }
 
-    pub(crate) fn set_contents(&self, (instance, waits, sessions_seen): Contents) {
+    pub(crate) fn set_contents(&self, (instance, waits, sessions_seen, owned): Contents) {
         let mut fields = self.fields.lock();
         (fields.instance, fields.waits) = (Some(instance), waits);
-        fields.sessions_seen = sessions_seen;
+        (fields.sessions_seen, fields.owned) = (sessions_seen, owned.unwrap_or_default());
     }
 }

@@ -7,8 +7,11 @@
 
 mod backlog;
 pub(crate) mod headers;
+pub(crate) mod index_entries;
 mod instance_cache;
 pub(crate) mod keys;
+pub(crate) mod mappings;
+pub(crate) mod pairs;
 mod record_cache;
 pub(crate) mod records;
 pub(crate) mod saver;

@@ -7,6 +7,8 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
+use super::owned::Owned;
+
 pub(crate) type Any<'py> = Bound<'py, PyAny>;
 
 /// Positional and keyword arguments.
@@ -43,7 +45,7 @@ python_class! {
     Host {
         fn load(names: &[String], sources: Option<BTreeMap<&str, &[u8]>>, default: &str) -> Any<'py>;
         fn unrecorded() -> BTreeMap<String, Option<BTreeSet<String>>>;
-        fn take_objects() -> Vec<(String, String, Contents)>;
+        fn take_objects() -> Vec<(String, String, Unstored<'py>)>;
         fn activate(running: impl IntoPyObject<'py>);
         fn classes() -> Vec<Any<'py>>;
 
@@ -73,6 +75,10 @@ python_class! {
         fn fail_undo(error: &Any<'py>);
         fn dump_header(fields: impl IntoPyObject<'py>) -> PyBackedBytes;
         fn load_header(pickled: &[u8]) -> Any<'py>;
+        fn dump_pair(pair: &Any<'py>, is_plain: bool) -> PyBackedBytes;
+        fn load_pair(pickled: &[u8]) -> Any<'py>;
+        fn take_items(mapping: &Any<'py>, number: u64) -> Vec<(Vec<u8>, Any<'py>)>;
+        fn search(class: &str, given: Arguments<'py>) -> Any<'py>;
         fn collect_garbage();
 
         fn json_arguments(class: &str, method: &str, given: Arguments<'py>) -> (Arguments<'py>, bool);
@@ -82,8 +88,8 @@ python_class! {
         fn show_waits(object: &Contents, name: &str, start_ms: i64) -> Any<'py>;
         fn show_held(object: &Contents, class: &str, name: &str) -> Option<Any<'py>>;
 
-        fn export_page(page: Page<&[u8], &[u8]>, renamed: &BTreeMap<String, String>) -> PyBackedBytes;
-        fn migrate_page(pipe: i32, upgrade: (u64, u64, u64)) -> Page<PyBackedBytes, Contents>;
+        fn export_page(page: StoredPage<'_>, renamed: &BTreeMap<String, String>) -> PyBackedBytes;
+        fn migrate_page(pipe: i32, upgrade: (u64, u64, u64)) -> MigratedPage<'py>;
     }
 }
 
@@ -91,8 +97,17 @@ python_class! {
     /// `_host/code/classes.py`.
     HostedClass {
         fn create_temporary(name: &Any<'py>) -> Any<'py>;
+        fn atomicity(method: &Any<'py>) -> Atomicity;
         fn guards(instance: Option<Any<'py>>, name: &str, token: u64) -> bool;
         fn check_method(instance: Option<Any<'py>>, name: &str, method: &Any<'py>, must_exist: bool);
+    }
+}
+
+python_class! {
+    /// `_host/code/index_keys.py`.
+    KeyReader {
+        fn read(instance: &Any<'py>) -> Option<Bound<'py, PyTuple>>;
+        fn refusal(error: &Any<'py>) -> Any<'py>;
     }
 }
 
@@ -102,6 +117,7 @@ python_class! {
         fn load(name: &str, pickled: &[u8]) -> Contents;
         fn dump(contents: &Contents) -> PyBackedBytes;
         fn round_trip(name: &str, contents: &Contents) -> (PyBackedBytes, Contents);
+        fn find_mappings(name: &str, contents: &Contents) -> BTreeMap<u64, String>;
         fn has_sets(contents: &Contents) -> bool;
         fn pickle_for_undo(instance: &Option<Py<PyAny>>, waits: Option<&Py<PyAny>>) -> Py<PyAny>;
         fn undo(name: &str, instance: &Option<Py<PyAny>>, pickled: &Py<PyAny>) -> Py<PyAny>;
@@ -142,12 +158,44 @@ impl ObjectWaits {
     }
 }
 
-/// What the record of an object contains: its instance, its waits, and how many ends of sessions it
-/// has seen.
-pub(crate) type Contents = (Py<PyAny>, Option<ObjectWaits>, u64);
+/// What the record of an object contains: its instance, its waits, how many ends of sessions it has seen,
+/// and its further records.
+pub(crate) type Contents = (Py<PyAny>, Option<ObjectWaits>, u64, Option<Owned>);
 
-/// A class, its header, and the names of objects. Those that exist have a version and a value.
-pub(crate) type Page<Header, T> = (String, Option<Header>, Vec<(String, Option<(u64, T)>)>);
+/// The same, with each `SortedDict` that was created for the object and still has its items in memory.
+pub(crate) type Unstored<'py> = (Contents, Vec<Any<'py>>);
+
+/// See `Page` in `_host/migration/pages.py`.
+type Page<Header, Object, Item> = (
+    String,
+    Option<Header>,
+    Vec<(String, Option<(u64, Object)>)>,
+    Vec<(String, Vec<u8>, Vec<u8>, Option<(u64, Item)>)>,
+    bool,
+);
+type StoredPage<'a> = Page<&'a [u8], &'a [u8], (&'a [u8], &'a [u8])>;
+type MigratedPage<'py> = Page<PyBackedBytes, Unstored<'py>, Any<'py>>;
+
+/// See `Atomicity` in `_host/code/classes.py`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Atomicity {
+    #[default]
+    Plain,
+    Wrapped,
+    Whole,
+}
+
+impl FromPyObject<'_, '_> for Atomicity {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        Ok(match value.extract::<u8>()? {
+            0 => Self::Plain,
+            1 => Self::Wrapped,
+            _ => Self::Whole,
+        })
+    }
+}
 
 /// A call that an object makes to itself.
 #[derive(FromPyObject)]

@@ -14,6 +14,7 @@ use pyo3::prelude::*;
 
 use super::classes::{Class, HOLDERS_HOOK, Key};
 use super::codec::Codec;
+use super::frames::{Frame, Mode};
 use super::objects::keys::{self, FAILED, LOCKED, LOST_CALL};
 use super::objects::table::Objects;
 use super::python::Any;
@@ -36,9 +37,11 @@ pub(super) fn answer(
         Query::Describe(described, missing) => {
             if key.is_some_and(|key| objects.exists(&key)) { described } else { missing }.clone()
         }
-        Query::State(part, missing, start_ms) => match contents() {
-            Some(it) => {
-                codec.outcome(py, host.show_state(py, &it, *start_ms, path(py, part)?, part.offset))
+        Query::State(part, missing, start_ms) => match contents().zip(key.as_ref()) {
+            Some((it, key)) => {
+                let show =
+                    |_: &Frame| host.show_state(py, &it, *start_ms, path(py, part)?, part.offset);
+                codec.outcome(py, objects.frames.run(Frame::new(key, Mode::Read), show))
             }
             None => missing.clone(),
         },

@@ -29,10 +29,11 @@ use super::frames::{Frame, Frames, Mode};
 use super::object::Object;
 use super::objects::records::Records;
 use super::objects::table::Objects;
+use super::objects::{index_entries, mappings};
 use super::python::{Host, ObjectWaits, Rules};
 use super::units::Units;
 
-/// What the replica has said about the running step.
+/// What is known about the running step.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Context {
     pub(crate) rules: Rules,
@@ -41,6 +42,8 @@ pub(crate) struct Context {
     pub(crate) time_ms: u64,
     /// The least fencing token that the step may issue.
     pub(crate) first_token: u64,
+    /// How many items its running unit has loaded, assigned and deleted.
+    pub(crate) touched_items: usize,
 }
 
 pub(crate) struct Runner {
@@ -76,6 +79,16 @@ impl Runner {
 
     pub(crate) fn rules(&self) -> Rules {
         self.context.lock().rules
+    }
+
+    /// Begins a call, a timer or a hook, with a seed for its random numbers.
+    pub(crate) fn begin_unit<'py>(
+        &self,
+        py: Python<'py>,
+        seed: impl IntoPyObject<'py>,
+    ) -> PyResult<()> {
+        self.context.lock().touched_items = 0;
+        self.host().begin_unit(py, seed)
     }
 
     /// Returns an object or its absence, for a step that may change it.
@@ -114,6 +127,9 @@ impl Runner {
         }
         let object = self.change(py, key)?;
         self.objects.replace(&object, None);
+        self.frames.replace_open_items(key, None);
+        index_entries::delete(&self.objects, &object);
+        mappings::drop_all(&self.objects, &object);
         if object.waits(py).is_some() {
             let error = exception(py, &removed(py, &key.name));
             self.with_waits(py, key, |waits| waits.forget_object(py, &error, None))?;
@@ -156,13 +172,14 @@ impl Runner {
         let woken = self.woken.detach(py, self.host())?;
         let (events, removals) = (self.outbox.lock().count(), self.removals.lock().clone());
         let (images, notes) = (Default::default(), self.notes.count());
+        let records = self.objects.records.lock().begin_savepoint();
         self.savepoints.lock().push(Savepoint { owner, images, woken, events, notes, removals });
         let result = code();
         let savepoint = self.savepoints.lock().pop();
         assert_eq!(self.savepoints.lock().depth(), depth, "inner savepoints end first");
-        if is_undone(&result)
-            && let Err(error) = self.undo(py, &savepoint, result.as_ref().err())
-        {
+        let is_undone = is_undone(&result);
+        self.objects.records.lock().end_savepoint(is_undone.then_some(records));
+        if is_undone && let Err(error) = self.undo(py, &savepoint, result.as_ref().err()) {
             self.host().fail_undo(py, &exception(py, &error))?;
         }
         for (key, image) in savepoint.images {

@@ -302,7 +302,7 @@ impl SessionEnds {
         }
         self.0.change(py, key)?.fields.lock().sessions_seen = ended;
         for &session in pending.iter().skip(pending.len().saturating_sub(unseen)) {
-            self.0.host().begin_unit(py, ("lost", key.names(), session))?;
+            self.0.begin_unit(py, ("lost", key.names(), session))?;
             call_hook(&self.0, key, LOST_HOOK, PyTuple::new(py, [session])?, Some(session))?;
         }
         Ok(())

@@ -13,6 +13,7 @@ use pyo3::types::{PyDict, PyString, PyTuple};
 use super::classes::Key;
 use super::errors::{ObjectCrashedError, describe, exit_if_out_of_memory};
 use super::frames::Frame;
+use super::method_ends;
 use super::methods::{report_failure, unblocked};
 use super::object::Object;
 use super::objects::set_aside::Unloaded;
@@ -30,7 +31,7 @@ pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) ->
         objects.units.lock().begin_next(UnitKind::Hook, key, LOAD);
         if objects.follow_verdict() {
             let (number, time_ms) =
-                (objects.timer_number(&key.class, 0), runner.context.lock().time_ms);
+                (objects.unique_number(&key.class, 0), runner.context.lock().time_ms);
             let unloaded = Unloaded { number, time_ms, ended: Vec::new() };
             objects
                 .headers
@@ -57,7 +58,7 @@ pub(super) fn fire(
     timer: Timer<'_>,
     session: Option<u64>,
 ) -> PyResult<()> {
-    runner.host().begin_unit(timer.method.py(), ("timer", key.names(), timer.number))?;
+    runner.begin_unit(timer.method.py(), ("timer", key.names(), timer.number))?;
     run(runner, key, timer, session)
 }
 
@@ -92,7 +93,9 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         Err(ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit"))
     } else {
         runner.frames.run(Frame::changing(&object), |_| {
-            unblocked(py, runner, instance.call_method(&name, &timer.args, Some(&timer.kwargs)))
+            let call = || instance.call_method(&name, &timer.args, Some(&timer.kwargs));
+            let atomicity = key.class.python.atomicity(py, &name)?;
+            unblocked(py, runner, method_ends::run(py, runner, &object, atomicity, call))
         })
     };
     runner.notes.end(py, &result);
@@ -119,7 +122,7 @@ fn keep(
 ) -> PyResult<()> {
     let (py, waits) = (args.py(), runner.waits(args.py(), object)?);
     if number == 0 {
-        number = runner.objects.timer_number(&object.key.class, waits.latest_number(py)?);
+        number = runner.objects.unique_number(&object.key.class, waits.latest_number(py)?);
     }
     runner.objects.wait_indexes.invalidate(object);
     waits.keep(py, (due, number), (method, args, kwargs), error)?;

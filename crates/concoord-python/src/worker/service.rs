@@ -23,6 +23,7 @@ use super::saving::{self, Writer, unpicklable};
 use super::version1::BlockHost;
 use crate::driver::codec::Wire;
 use crate::driver::exclusive::Exclusive;
+use crate::driver::migration::Duplicates;
 use crate::driver::objects::records::Records;
 use crate::driver::objects::saver::{Saver, Unsaved};
 use crate::driver::python::{Host, Rules};
@@ -53,6 +54,7 @@ pub(super) struct Service<'py> {
     /// The checkpoint whose changes one of these writes.
     open_checkpoint: Option<SnapshotId>,
     growth: Growth,
+    duplicates: Duplicates,
 }
 
 impl<'py> Service<'py> {
@@ -74,6 +76,7 @@ impl<'py> Service<'py> {
             writers,
             open_checkpoint,
             growth,
+            duplicates: Duplicates::default(),
         }
     }
 
@@ -151,7 +154,11 @@ impl<'py> Service<'py> {
             }
             ToWorker::MigratePage { id, time_ms, clock_ms, version } => {
                 let (driver, upgrade) = (self.driver(version)?, (id.0, time_ms, clock_ms));
-                self.restore(|pipe| migration::migrate(py, driver.objects(), pipe, upgrade))?;
+                let mut duplicates = std::mem::take(&mut self.duplicates);
+                self.restore(|pipe| {
+                    migration::migrate(py, driver.objects(), &mut duplicates, pipe, upgrade)
+                })?;
+                self.duplicates = duplicates;
             }
             ToWorker::Snapshot(id) => {
                 let host = self.block_host(self.version);
@@ -261,8 +268,7 @@ impl<'py> Service<'py> {
             Arc::clone(&self.units),
         )?);
         self.host.activate(self.py, driver.running())?;
-        (self.saver, self.holder) =
-            (Saver::new(driver.objects()), Holder::Driver(Arc::clone(&driver)));
+        (self.saver, self.holder) = (Saver::default(), Holder::Driver(Arc::clone(&driver)));
         self.growth.reset();
         Ok(driver)
     }
@@ -288,7 +294,7 @@ impl<'py> Service<'py> {
         {
             // Earlier calls must not wait for this.
             self.connection.flush(py)?;
-            self.saver.save_early(py, driver.objects(), is_skipped)?;
+            Saver::save_early(py, driver.objects(), is_skipped)?;
         }
         driver.begin_entry(py, entry, calls)?;
         self.connection.answer_all(
@@ -363,6 +369,7 @@ impl<'py> Service<'py> {
         self.connection.flush(py)?;
         self.units.lock().begin_checkpoint(number);
         let (driver, pipe) = (self.driver(version)?, self.connection.pipe()?);
+        let was_freeing = driver.objects().headers.lock().frees_at_ms().is_some();
         let begun = self.saver.begin(py, driver.objects(), self.rules, driver.clock_ms())?;
         let has_large = matches!(begun, Ok(true));
         let pickle = || match begun.and_then(|_| self.saver.changes(py, driver.objects())) {
@@ -382,6 +389,11 @@ impl<'py> Service<'py> {
         self.connection.send(&FromWorker::Checkpointed(id, Ok(())));
         if let Some(written) = ended {
             self.report(id, written);
+        }
+        // Saving may have dropped a mapping, and an idle cluster would not ask for the next entry.
+        if !was_freeing && driver.objects().headers.lock().frees_at_ms().is_some() {
+            self.connection
+                .send(&FromWorker::Done { done: Vec::new(), wake_at: driver.wake_at(py)? });
         }
         Ok(())
     }

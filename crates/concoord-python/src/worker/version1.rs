@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
 use crate::driver::codec::{Codec, DONE, Failure, Wire};
-use crate::driver::python::{Any, Contents, Host, python_class};
+use crate::driver::python::{Any, Host, Unstored, python_class};
 use crate::driver::{called, queries};
 
 const WIRE: Wire = Wire(Version::V1);
@@ -15,7 +15,7 @@ const WIRE: Wire = Wire(Version::V1);
 python_class! {
     BlockHost {
         fn follow_rules();
-        fn take_objects() -> Vec<(String, String, Contents)>;
+        fn take_objects() -> Vec<(String, String, Unstored<'py>)>;
         fn begin_entry(index: u64, time_ms: u64, clock_ms: u64, is_skipped: bool);
         fn begin_reads(time_ms: u64);
         fn begin_step(call: (u64, u64, u64, &str), object: Option<(&str, &str)>);

@@ -149,6 +149,7 @@ impl Authorizer {
         match self.replica.access(call) {
             Access::Public => {}
             Access::Read => self.check_right(Right::Read, &call.object, &call.method)?,
+            Access::ReadClass => self.check_class(&call.object)?,
             Access::Write => self.check_right(Right::Call, &call.object, &call.method)?,
             Access::Reset | Access::Inspect => {
                 self.check_right(Right::Admin, &call.object, &call.method)?;
@@ -189,15 +190,26 @@ impl Authorizer {
         object: &ObjectName,
         method: &str,
     ) -> Result<(), Denial> {
+        if method.len() > METHOD_BYTES_MAX {
+            return Err(Denial::LongMethod);
+        }
+        self.check_names(object, |class| self.identity.check(right, class, &object.name, method))
+    }
+
+    fn check_class(&self, object: &ObjectName) -> Result<(), Denial> {
+        self.check_names(object, |class| self.identity.check_class(class))
+    }
+
+    fn check_names(
+        &self,
+        object: &ObjectName,
+        check: impl Fn(&str) -> Result<(), MissingRight>,
+    ) -> Result<(), Denial> {
         // Limit the length of the names first: a denial copies them into the audit log.
         if object.name.len().max(object.class.len()) > NAME_BYTES_MAX {
             return Err(Denial::LongName);
         }
-        if method.len() > METHOD_BYTES_MAX {
-            return Err(Denial::LongMethod);
-        }
         // A right for any name of the class counts. A denial shows the present one.
-        let check = |class: &str| self.identity.check(right, class, &object.name, method);
         Ok(self.replica.with_names(&object.class, |names| {
             names.map(check).reduce(|first, other| other.or(first)).expect("a class has a name")
         })?)

@@ -207,6 +207,6 @@ async fn migrate_tables(
         Migrator::start(spec, (store.clone(), tables.clone()), exporter, migration, version)
             .await?;
     migrator.migrate_all().await?;
-    tables.extend(migrator.finish().tables.keep(&migration.code.classes()));
+    tables.extend(migrator.finish().await?.tables.keep(&migration.code.classes()));
     Ok(tables)
 }

@@ -4,14 +4,15 @@
 //! table ─▶ old worker ─ pickles with the names of fields ─▶ new worker ─ records ─▶ draft
 //! ```
 //!
-//! The migration of an object depends only on its record. So the table may change meanwhile: each
-//! object that a checkpoint writes is migrated again.
+//! The migration of an object or an item depends only on its record. So the table may change meanwhile:
+//! each one that a checkpoint writes is migrated again.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::code::{Migration, UpgradeError};
+use concoord_protocol::item_key::{ITEM_KEY, ItemKey};
 use concoord_protocol::message::{ExportPage, OBJECT_KEY};
 use concoord_protocol::version::Version;
 use concoord_store::{Follower, Store, StoreError, Table, Tables};
@@ -31,10 +32,15 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// A migration in progress.
 pub(crate) struct Migrator {
+    draft: Draft,
+    classes: Vec<MigratedClass>,
+}
+
+/// The worker with the new code, which writes the new tables.
+struct Draft {
     migration: Migration,
     version: Version,
     new: MigratedProcess,
-    classes: Vec<MigratedClass>,
 }
 
 struct MigratedClass {
@@ -66,36 +72,43 @@ impl Migrator {
         // The other classes keep their tables. Those of removed ones tell which calls are parked.
         let tables = WorkerTables::new(store, tables);
         let new = MigratedProcess::open(spec, Arc::clone(&migration.code), tables).await?;
-        Ok(Self { migration: migration.clone(), version, new, classes })
+        Ok(Self { draft: Draft { migration: migration.clone(), version, new }, classes })
     }
 
-    /// Migrates all objects once.
+    /// Migrates all objects and items once.
     pub(crate) async fn migrate_all(&mut self) -> Result<(), LoadError> {
-        for class in &self.classes {
-            let mut start = Vec::new();
-            loop {
-                let table = class.table.clone();
-                // It reads the values, since their sizes limit the page.
-                let page = move |store: &Store| store.reader()?.page(&table, OBJECT_KEY, &start);
-                let keys: Vec<Bytes> = with_store(&self.new.tables.store(), page)
-                    .await?
-                    .into_iter()
-                    .map(|it| it.0)
-                    .collect();
-                migrate_page(&mut self.new, class, &keys, &self.migration, self.version).await?;
-                let Some(last) = keys.last() else { break };
-                start = [last, &[0][..]].concat();
+        for prefix in [OBJECT_KEY, ITEM_KEY] {
+            for class in &self.classes {
+                self.draft.migrate_range(class, prefix).await?;
             }
         }
         Ok(())
     }
 
-    /// Migrates the objects again that were written since. Returns their number.
+    /// Migrates the records again that were written since. Returns their number.
     pub(crate) async fn catch_up(&mut self) -> Result<usize, LoadError> {
         let mut count = 0;
         for class in &self.classes {
-            // Each page includes the header of the class, so other keys count as well.
             let mut keys = Vec::from_iter(class.written.take());
+            keys.retain(|key| key.starts_with(OBJECT_KEY) || key.starts_with(ITEM_KEY));
+            if keys.is_empty() {
+                continue;
+            }
+            // The migration of an item also depends on its head.
+            let is_head =
+                |key: &mut Bytes| ItemKey::parse(key).is_some_and(|it| it.sort_key.is_empty());
+            let heads: Vec<_> = keys.extract_if(.., is_head).collect();
+            let table = class.table.clone();
+            let list = move |store: &Store| {
+                let reader = store.reader()?;
+                for head in heads {
+                    keys.extend(reader.keys(&table, &head, b"", usize::MAX)?);
+                }
+                keys.sort();
+                keys.dedup();
+                Ok(keys)
+            };
+            let mut keys = with_store(&self.draft.new.tables.store(), list).await?;
             count += keys.len();
             while !keys.is_empty() {
                 let (table, last) = (class.table.clone(), keys.len().saturating_sub(PAGE_OBJECTS));
@@ -104,17 +117,20 @@ impl Migrator {
                     let rest = page.split_off(fitting(store, &table, &page)?);
                     Ok((page, rest))
                 };
-                let (page, rest) = with_store(&self.new.tables.store(), split).await?;
+                let (page, rest) = with_store(&self.draft.new.tables.store(), split).await?;
                 keys.extend(rest);
-                migrate_page(&mut self.new, class, &page, &self.migration, self.version).await?;
+                self.draft.migrate_page(class, page, false).await?;
             }
         }
         Ok(count)
     }
 
-    /// Returns the worker with the new code.
-    pub(crate) fn finish(self) -> MigratedProcess {
-        self.new
+    /// Takes over the headers, and checks the unique indexes. Returns the worker with the new code.
+    pub(crate) async fn finish(mut self) -> Result<MigratedProcess, LoadError> {
+        for class in &self.classes {
+            self.draft.migrate_page(class, Vec::new(), true).await?;
+        }
+        Ok(self.draft.new)
     }
 }
 
@@ -130,30 +146,48 @@ fn fitting(store: &Store, table: &Table, keys: &[Bytes]) -> Result<usize, StoreE
     Ok(keys.len())
 }
 
-async fn migrate_page(
-    new: &mut MigratedProcess,
-    class: &MigratedClass,
-    keys: &[Bytes],
-    migration: &Migration,
-    version: Version,
-) -> Result<(), LoadError> {
-    let names = keys.iter().filter_map(|key| key.strip_prefix(OBJECT_KEY));
-    let names = names.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
-    let renamed = migration.changes.renamed.clone();
-    let exported = class.exporter.export(Some(ExportPage {
-        class: class.name.clone(),
-        names,
-        renamed,
-        version,
-    }));
-    // A page that takes so long would not fit into the pause either.
-    let migrated =
-        timeout(migration.timeout, new.migrate_page(migration, version, exported.await?)).await;
-    let late = |_| LoadError("it did not migrate its objects in time: raise --timeout".into());
-    let changes = migrated.map_err(late)??;
-    let drafts = changes.0.keys().map(|name| (name.clone(), new.tables.of(name))).collect();
-    with_store(&new.tables.store(), move |store| store.write_drafts(&drafts, &changes)).await?;
-    new.confirm_page().await
+impl Draft {
+    async fn migrate_range(
+        &mut self,
+        class: &MigratedClass,
+        prefix: &'static [u8],
+    ) -> Result<(), LoadError> {
+        let mut start = Vec::new();
+        loop {
+            let table = class.table.clone();
+            // It reads the values, since their sizes limit the page.
+            let page = move |store: &Store| store.reader()?.page(&table, prefix, &start);
+            let page = with_store(&self.new.tables.store(), page).await?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            start = [last, &[0][..]].concat();
+            self.migrate_page(class, page.into_iter().map(|it| it.0).collect(), false).await?;
+        }
+    }
+
+    async fn migrate_page(
+        &mut self,
+        class: &MigratedClass,
+        keys: Vec<Bytes>,
+        is_last: bool,
+    ) -> Result<(), LoadError> {
+        let &mut Self { ref mut new, ref migration, version } = self;
+        let renamed = migration.changes.renamed.clone();
+        let exported = class.exporter.export(Some(ExportPage {
+            class: class.name.clone(),
+            keys,
+            is_last,
+            renamed,
+            version,
+        }));
+        // A page that takes so long would not fit into the pause either.
+        let migrated =
+            timeout(migration.timeout, new.migrate_page(migration, version, exported.await?)).await;
+        let late = |_| LoadError("it did not migrate its objects in time: raise --timeout".into());
+        let changes = migrated.map_err(late)??;
+        let drafts = changes.0.keys().map(|name| (name.clone(), new.tables.of(name))).collect();
+        with_store(&new.tables.store(), move |store| store.write_drafts(&drafts, &changes)).await?;
+        new.confirm_page().await
+    }
 }
 
 /// Checks that a migration deletes no objects by accident.

@@ -356,7 +356,12 @@ impl Clients {
                     self.audit_call(identity, source, inner);
                 }
             }
-            Access::Public | Access::Read | Access::Inspect | Access::Write | Access::List => {}
+            Access::Public
+            | Access::Read
+            | Access::ReadClass
+            | Access::Inspect
+            | Access::Write
+            | Access::List => {}
         }
     }
 

@@ -207,7 +207,8 @@ fn export_that_a_checkpoint_overtakes_is_still_delivered() {
         let mut journal = Journal::new(MINUTE, MINUTE);
         let page = ExportPage {
             class: "class".into(),
-            names: Vec::new(),
+            keys: Vec::new(),
+            is_last: false,
             renamed: [].into(),
             version: Version::V2,
         };

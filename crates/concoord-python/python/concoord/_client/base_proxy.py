@@ -29,6 +29,7 @@ class BaseProxy(Subscriptable):
     __slots__ = ("__weakref__", "_client", "_ownership")
 
     _class: ClassVar[str] = ""
+    _is_explicit: ClassVar[bool] = False
 
     async def _awaited_result(self, sent: Any) -> Any:
         """Return the result of a call, given what `_call` or `_call_through` has returned."""
@@ -50,6 +51,8 @@ class BaseProxy(Subscriptable):
         if arguments:
             if (init := getattr(type(self), INIT, None)) is None:
                 raise TypeError(f"{type(self).__name__} takes no arguments")
+            if self._is_explicit:
+                raise TypeError(f"objects of {self._class} need concoord.create(proxy, ...)")
             signature_of(init).bind(None, **arguments)
         if session is None:
             self._own_session(self._new_client(*connection_arguments(bootstrap, timeout), name))

@@ -1,4 +1,4 @@
-"""Tests whether the object of a proxy exists, and removes it: for threads and for asyncio."""
+"""Tests whether the object of a proxy exists, creates it and removes it, also for asyncio."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from concoord._block import open_block, refuse_in_block
 from concoord._client.object_names import ObjectNames
 from concoord._client.proxy import Proxy
 from concoord._in_process import InProcess
-from concoord._interface import REMOVE
+from concoord._interface import CREATE, REMOVE
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -47,6 +47,34 @@ async def _awaited_exists(client: Client, class_name: str) -> bool:
 
 def _search(client: Client, class_name: str) -> ObjectNames:
     return ObjectNames._exact(client, class_name, client.name)  # noqa: SLF001 - of this package
+
+
+@overload
+def create(proxy: aio.Proxy, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+@overload
+def create(proxy: object, /, *args: Any, **kwargs: Any) -> bool: ...
+def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
+    """Create the object of a proxy with the arguments of its constructor. For asyncio, `await` it.
+
+    Return False and change nothing if the object exists. In an atomic method, it takes a result of
+    `concoord.get`. A class with `__concoord_explicit__ = True` gets objects in no other way.
+    """
+    block = open_block()
+    if isinstance(proxy, InProcess):
+        result = proxy._concoord_create(args, kwargs)  # noqa: SLF001 - of this package
+        return result is not False if block is None else result
+    client, _ = proxy_parts(proxy)
+    if block is not None:
+        return block.join(client, CREATE, args, kwargs)
+    if isinstance(proxy, Proxy):
+        return client.call(CREATE, *args, **kwargs) is not False
+    return _awaited_create(client, args, kwargs)
+
+
+async def _awaited_create(client: Client, args: Any, kwargs: Any) -> bool:
+    from concoord._client.loop_calls import call  # it imports asyncio
+
+    return await call(client, CREATE, args, kwargs) is not False
 
 
 @overload

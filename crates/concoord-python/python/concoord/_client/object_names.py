@@ -9,6 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._block import refuse_in_block
+from concoord._index import check_limit
 from concoord._interface import module_name
 from concoord.exception import RefusedError
 
@@ -48,13 +49,10 @@ class ObjectNames:
         if not isinstance(prefix, str) or not isinstance(after, str | None):
             message = "prefix and after must be str"
             raise TypeError(message)
-        if limit is not None and (not isinstance(limit, int) or limit < 0):
-            message = f"limit must be None or a whole number from 0 on, not {limit!r}"
-            raise ValueError(message)
+        check_limit(limit)
         self._class = _dotted_name(cls)
         self._is_model = hasattr(cls, "model_fields")
-        # The cluster refuses the call if it lacks this class.
-        self._client = client.object(_proxy_class(self._class), "")
+        self._client = class_client(client, cls)
         self._prefix, self._is_exact = prefix, False
         self._after = max(after or "", _before(prefix)) if prefix else after
         self._left = sys.maxsize if limit is None else min(limit, sys.maxsize)
@@ -130,6 +128,11 @@ class ObjectNames:
 
     def _matches(self, name: str) -> bool:
         return name == self._prefix if self._is_exact else name.startswith(self._prefix)
+
+
+def class_client(client: Client, cls: object) -> Client:
+    """Return a client for operations on a class. The cluster refuses them if it lacks the class."""
+    return client.object(_proxy_class(_dotted_name(cls)), "")
 
 
 def _dotted_name(cls: object) -> str:

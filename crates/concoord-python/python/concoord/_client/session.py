@@ -12,12 +12,15 @@ import weakref
 from typing import TYPE_CHECKING, Literal
 
 from concoord._argument_types import check_callable, check_type, wrong_type
+from concoord._client.blocking import finish
 from concoord._client.history_records import History
+from concoord._client.index_rows import Rows
 from concoord._client.object_names import ObjectNames, _dotted_name
 from concoord._client.transaction import Transaction
 from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
+from concoord._index import Index, Search
 from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
@@ -123,6 +126,39 @@ class Session:
         """
         return ObjectNames(self._client, cls, prefix, after, limit)
 
+    def find(
+        self,
+        index: Index | str,
+        /,
+        *values: object,
+        start: object = None,
+        stop: object = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        after: str | None = None,
+        call: str | None = None,
+    ) -> Rows:
+        """Return the objects with these values in an index, for `for` or `async for`.
+
+        >>> for row in session.find(Order.by_customer, "bob", reverse=True, limit=20):
+        ...     print(row.name, row.key)
+
+        The values are for the first attributes of the index, and `start <= value < stop` holds for
+        the next one. Rows come in the order of their keys, and then of their names. `after` is the
+        cursor of a row. `call` names a read-only method without arguments, which runs on each
+        object. With a `limit` of at most 1,000, all rows are read at one moment, if they fit 4 MiB.
+        """
+        return Rows(
+            self._client, index, Search("", values, start, stop, reverse, limit, after, call)
+        )
+
+    def count(
+        self, index: Index | str, /, *values: object, start: object = None, stop: object = None
+    ) -> int:
+        """Return how many rows `find` has. Each 100,000 are counted at one moment."""
+        rows = self.find(index, *values, start=start, stop=stop)
+        return finish(rows._count(is_awaited=False))  # noqa: SLF001 - of this package
+
     def history(
         self,
         cls: Callable[..., object] | str | None = None,
@@ -179,6 +215,19 @@ class Session:
     def __repr__(self) -> str:
         """Return the replicas and the state."""
         return f"<Session at {self._client.bootstrap}: {self.state}>"
+
+
+class AsyncSession(Session):
+    """A `Session` for asyncio, such as that of its proxies. Only `count` and `events` differ."""
+
+    __slots__ = ()
+
+    async def count(  # type: ignore[override]
+        self, index: Index | str, /, *values: object, start: object = None, stop: object = None
+    ) -> int:
+        """Return how many rows `find` has."""
+        rows = self.find(index, *values, start=start, stop=stop)
+        return await rows._count(is_awaited=True)  # noqa: SLF001 - of this package
 
 
 def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]:

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import gc
 import os
+import pickle
 import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback, _waits
 from concoord._host import rules
 from concoord._host.migration import pages
-from concoord._host.runtime import copies, determinism, scope
+from concoord._host.runtime import copies, determinism, scope, searches, sorted_dict
 from concoord._host.runtime.determinism import Apart, draws
-from concoord._host.state import inspection, layouts, records, undo
+from concoord._host.state import inspection, layouts, mappings, records, undo
 from concoord._host.state.serializer import describe
 from concoord._host.waits import Client, Command, ObjectWaits, PlainCommand, call_id
+from concoord._index import Search
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
@@ -27,7 +29,7 @@ if TYPE_CHECKING:
 
     from concoord._concoord import Running
     from concoord._host.code.classes import Classes, HostedClass
-    from concoord._host.state.records import Contents
+    from concoord._host.state.records import Unstored
     from concoord.exception import UnblockingReturn
 
 FRAMES_RESERVED = 200
@@ -54,6 +56,9 @@ class Host:
     dump_header = staticmethod(records.dump_header)
     load_header = staticmethod(records.load_header)
 
+    dump_pair = staticmethod(mappings.dump_pair)
+    load_pair = staticmethod(pickle.loads)
+    take_items = staticmethod(sorted_dict.take_items)
     json_result = staticmethod(plain)
     show_state = staticmethod(inspection.state)
     show_waits = staticmethod(inspection.waits)
@@ -63,7 +68,7 @@ class Host:
         """`failures` gets the exception of each timer or hook, after it was logged."""
         self.hosted, self._failures = hosted, failures
         self._json_by_rule: dict[bool, JsonMethods] = {}
-        self.first: Contents | None = None
+        self.first: Unstored | None = None
         """The object that was created with the first class, until it is taken."""
         self.default_class: str | None = None
         """The name of that class, if this is the default object."""
@@ -72,13 +77,14 @@ class Host:
         """Load the classes as `Classes.load` does. Add the warnings to its result."""
         separate = scope.Separate()
         with separate:
-            first, code = self.hosted.load(names, sources)
-        self.first = (first, separate.waits, 0) if names else None
-        self.default_class = default if names[:1] == [default] else None
+            (first, created), code = self.hosted.load(names, sources)
+        self.first = ((first, separate.waits, 0, None), created) if names else None
+        has_default = names[:1] == [default] and not self.hosted[default].is_explicit
+        self.default_class = default if has_default else None
         # Stored code got its warnings when it was deployed.
         return *code, self.hosted.warnings() if sources is None else []
 
-    def take_objects(self) -> list[tuple[str, str, Contents]]:
+    def take_objects(self) -> list[tuple[str, str, Unstored]]:
         """Return the default object with its class and name, if it is here."""
         first, self.first = self.first, None
         return [(self.default_class, "", first)] if first and self.default_class else []
@@ -163,6 +169,14 @@ class Host:
         with Apart(), scope.Separate():
             gc.collect()
 
+    def search(self, class_name: str, given: Any) -> Any:
+        """Return a page for the operation `Find`."""
+        hosted, search = self.hosted[class_name], Search(**given[1] or {})
+        if search.call in hosted.methods and hosted.methods[search.call].is_internal:
+            raise TypeError(f"{hosted.cls.__name__} has no read-only method {search.call!r}")
+        page = searches.read_page(searches.index_named(hosted.cls, search.index_name), search)
+        return plain(page) if search.is_plain else page
+
     def json_arguments(self, class_name: str, method: str, given: Any) -> tuple[Any, bool]:
         """Convert marked arguments, as `JsonMethod.convert` does."""
         return self._json.get(class_name, INIT if method == CREATE else method).convert(*given)
@@ -181,11 +195,11 @@ class Host:
                 self._json_by_rule[rule] = JsonMethods(classes)
         return self._json_by_rule[rule]
 
-    def export_page(self, page: pages.Page[bytes], renamed: dict[str, str]) -> bytes:
+    def export_page(self, page: pages.Page, renamed: dict[str, str]) -> bytes:
         """Pickle records for a worker with other code."""
         return pages.export_page(self.hosted, page, renamed)
 
-    def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.Page[Contents]:
+    def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.Page:
         """Read such a page, and adapt its objects to this code."""
         return pages.migrate_page(self.hosted, pipe, upgrade)
 

@@ -25,9 +25,11 @@ from concoord._host.host import Host
 from concoord._host.runtime import scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.copies import copy, detached
+from concoord._host.runtime.searches import AN_INDEX
 from concoord._host.state import pickling, sentinels
 from concoord._in_process import InProcess
-from concoord._interface import CREATE, REMOVE, module_name, needed_by
+from concoord._index import Index, Row, Search
+from concoord._interface import CREATE, FIND, REMOVE, is_explicit, module_name, needed_by
 from concoord._values.effort import call_budget
 from concoord._values.kinds import check_argument
 from concoord.exception import (
@@ -155,6 +157,8 @@ class LocalObjects:
     def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         key = self._key(cls, name)
+        if arguments and is_explicit(cls):
+            raise TypeError(f"objects of {key[0]} need concoord.create(proxy, ...)")
         if arguments:
             self._call(key, None, CREATE, **arguments)
         return cast("T", _Proxy(self, cls, key))
@@ -167,6 +171,37 @@ class LocalObjects:
         class_name, _ = self._key(cls, "")
         with _one_step:
             return self._driver.names(class_name, prefix, after)
+
+    def find(
+        self,
+        index: Index,
+        /,
+        *values: object,
+        start: object = None,
+        stop: object = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        after: str | None = None,
+        call: str | None = None,
+    ) -> list[Row]:
+        """Return the objects with these values in an index, as `Session.find` does."""
+        refuse_in_block("a search for objects")
+        check_type("index", index, Index, AN_INDEX)
+        rows: list[Row] = []
+        while True:
+            left = limit and limit - len(rows)
+            search = Search(index.name, values, start, stop, reverse, left, after, call)
+            read = Call(self._key(index.owner, ""), FIND, None, ((), search._asdict()))
+            page, after = self._result(self._driver.read, read)
+            rows += map(Row._make, page)
+            if after is None or len(rows) == limit:
+                return rows
+
+    def count(
+        self, index: Index, /, *values: object, start: object = None, stop: object = None
+    ) -> int:
+        """Return how many rows `find` has."""
+        return len(self.find(index, *values, start=start, stop=stop))
 
     def exists(self, cls: type, name: str = "") -> bool:
         """Return whether an object exists."""
@@ -269,8 +304,10 @@ class LocalObjects:
         pickling.dumps((args, kwargs), reducer_override=_check)
         if (block := open_block()) is not None:
             return block.join((self, key, guard), method, args, kwargs)
-        call = Call(key, method, guard, (args, kwargs))
-        _, step = self._run(lambda step: self._driver.call(step, call[:3]), [call])
+        return self._result(self._driver.call, Call(key, method, guard, (args, kwargs)))
+
+    def _result(self, run: Callable[..., Any], call: Call) -> Any:
+        _, step = self._run(lambda step: run(step, call[:3]), [call])
         if step.error is not None:
             raise step.error
         return step.results[0]
@@ -351,6 +388,9 @@ class _Proxy(InProcess):
 
     def _concoord_exists(self) -> bool:
         return self._objects.exists(self._class, self._key[1])
+
+    def _concoord_create(self, args: Any, kwargs: Any) -> Any:
+        return self._call(CREATE, *args, **kwargs)
 
     def _concoord_remove(self) -> bool:
         return cast("bool", self._call(REMOVE))

@@ -10,7 +10,8 @@ from inspect import Parameter
 from typing import Any
 
 from concoord._concoord import JSON_MARK
-from concoord._interface import INIT, callables_of, default_of, parameters_of
+from concoord._index import indexes_of
+from concoord._interface import INIT, callables_of, default_of, is_explicit, parameters_of
 from concoord._json.annotations import Shapes, scope_of
 from concoord._json.errors import MismatchError, Path, refusal
 from concoord._json.records import Field, object_schema, read_fields
@@ -163,7 +164,7 @@ class JsonMethods:
 
     def __init__(self, classes: dict[str, type]) -> None:
         """Examine all at once, so that no shape depends on the order of calls."""
-        self._shapes = Shapes()
+        self._shapes, self._classes = Shapes(), classes
         self._methods = {
             (class_name, name): JsonMethod(cls, name, attribute, self._shapes)
             for class_name, cls in classes.items()
@@ -187,7 +188,17 @@ class JsonMethods:
         classes: dict[str, dict[str, Any]] = {}
         for (class_name, name), each, result in zip(self._methods, described, results, strict=True):
             classes.setdefault(class_name, {})[name] = {**each, "result": result}
-        return json.dumps({"classes": classes, "components": components})
+        indexes = {
+            name: {
+                key: {"attributes": it.attributes, "unique": it.unique}
+                for key, it in indexes_of(cls).items()
+            }
+            for name, cls in self._classes.items()
+        }
+        explicit = [name for name, cls in self._classes.items() if is_explicit(cls)]
+        return json.dumps(
+            {"classes": classes, "components": components, "indexes": indexes, "explicit": explicit}
+        )
 
 
 def _is_decorated(function: Any) -> bool:

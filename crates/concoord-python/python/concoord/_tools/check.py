@@ -16,14 +16,17 @@ import linecache
 import os
 import re
 import sys
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._compat import Compat
 from concoord._host.code import signatures
 from concoord._host.code.classes import LOST_HOOK, lost_hook_replacement
+from concoord._host.code.index_keys import KeyReader
 from concoord._host.code.load import LoadError, load_class
 from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
+from concoord._index import indexes_of
+from concoord._interface import is_explicit
 from concoord._tools.check_get import Gets
 from concoord._tools.check_rules import (
     EFFECTS,
@@ -81,10 +84,10 @@ def check(cls: type, compat: Compat = Compat.V2_1) -> list[Finding]:
     if not program.classes:
         message = f"{cls.__qualname__} can't be checked: its `class` statement was not found"
         raise LoadError(message)
-    found = list(_in_source(program, cls))
+    found = [*_in_source(program, cls), *_in_indexes(program, cls, None)]
     # Skip the constructor if the class has side effects. Outside a worker, nothing would stop it
     # from writing a file or starting a thread.
-    if not any(each.rule in EFFECTS for each in found):
+    if not is_explicit(cls) and not any(each.rule in EFFECTS for each in found):
         with Separate():
             found += _try_snapshot(program, cls)
     return sorted({(each.file, each.line): each for each in reversed(found)}.values())
@@ -101,6 +104,14 @@ def _in_source(program: Program, cls: type) -> Iterator[Finding]:
     for method, rule, problem in signatures.faults(cls):
         node = [*program.members(program.classes, method), *program.classes][0]
         yield from _report(program, node, rule, problem)
+
+
+def _in_indexes(program: Program, cls: type, sample: Any) -> Iterator[Finding]:
+    for name, index in indexes_of(cls).items():
+        try:
+            KeyReader(name, index).check(sample)
+        except LoadError as error:
+            yield from _report(program, _definition(program, name), "index", str(error))
 
 
 def _notes(cls: type, compat: Compat) -> Iterator[Finding]:
@@ -137,6 +148,7 @@ def _try_snapshot(program: Program, cls: type) -> Iterator[Finding]:
         problem = f"{cls.__name__}() fails: {describe(error)}"
         yield from _report(program, _definition(program, "__init__"), "constructor", problem)
         return
+    yield from _in_indexes(program, cls, instance)
     try:
         ObjectSerializer(cls, lambda _: cls()).check(cls.__name__, instance)
     except LoadError as error:

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from concoord._tools.program import Program
 
 MARKS = {"concoord.atomic", "concoord.readonly"}
+USES = {"concoord.get", "concoord.find", "concoord.count"}
 TIMERS = {"concoord.call_at", "concoord.call_later", "concoord.call_when_lost"}
 
 
@@ -34,16 +35,20 @@ class Gets:
         """Yield the uses in plain methods that a timer or hook runs, each with its problem."""
         for start in sorted({LOST_HOOK, CANCELLED_HOOK, REMOVING_HOOK, *self._timers()}):
             for name in self._reached([start], only_self=True):
-                problem = f"concoord.get fails when a timer or hook runs {start}: it is not atomic"
-                yield from ((node, problem) for node in self._uses(name))
+                problem = f"fails when a timer or hook runs {start}: it is not atomic"
+                yield from ((node, f"{used} {problem}") for node, used in self._uses(name))
 
     def doubtful(self) -> Iterator[tuple[ast.AST, str]]:
         """Yield the other uses that no marked method reaches. Another class may still do so."""
         called = [it for name in self._marked for it in self._named_in(name, only_self=False)]
         failing = dict(self.failing())
         for name in self._methods.keys() - self._marked - self._reached(called, only_self=False):
-            problem = f"note: concoord.get fails in {name}, unless an atomic method calls that"
-            yield from ((node, problem) for node in self._uses(name) if node not in failing)
+            problem = f"fails in {name}, unless an atomic method calls that"
+            yield from (
+                (node, f"note: {used} {problem}")
+                for node, used in self._uses(name)
+                if node not in failing
+            )
 
     def _timers(self) -> Iterator[str]:
         for node in (node for method in self._methods.values() for node in ast.walk(method)):
@@ -66,6 +71,8 @@ class Gets:
         nodes = [it for it in ast.walk(self._methods[name]) if isinstance(it, ast.Attribute)]
         return [it.attr for it in nodes if not only_self or ast.unparse(it.value) == "self"]
 
-    def _uses(self, name: str) -> list[ast.AST]:
+    def _uses(self, name: str) -> list[tuple[ast.AST, str]]:
         calls = [it for it in ast.walk(self._methods[name]) if isinstance(it, ast.Call)]
-        return [it for it in calls if self._program.resolve(it.func) == "concoord.get"]
+        return [
+            (it, used) for it in calls if (used := self._program.resolve(it.func) or "") in USES
+        ]

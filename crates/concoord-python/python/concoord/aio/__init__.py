@@ -22,8 +22,9 @@ from concoord._client.builtin_objects import base_class, interface_by_name, role
 from concoord._client.class_modules import READY_MADE, ready_made_proxy
 from concoord._client.example_proxies import EXAMPLES, example, with_awaited_operators
 from concoord._client.pages import with_pages
+from concoord._client.session import AsyncSession as Session
 
-__all__ = ["Holder", "Proxy", "Watch", "proxy_for"]
+__all__ = ["Holder", "Proxy", "Session", "Watch", "proxy_for"]
 
 
 def __getattr__(name: str) -> Any:

@@ -24,7 +24,7 @@ const RELOADED_MAX: usize = 4;
 /// objects in constant use would cause one checkpoint after the other.
 const REST_FACTOR: u32 = 10;
 
-/// Limits for the objects that were saved early. A large commit writes fewer pages for each record,
+/// Limits for the records that were written between checkpoints. A large commit writes fewer pages for each record,
 /// but a restart repeats more calls.
 const SAVED_MAX: usize = 16_000;
 const SAVED_BYTES_MAX: usize = 16 << 20;
@@ -90,6 +90,11 @@ impl Backlog {
         let counts = &mut self.counts;
         counts.changed = counts.changed.saturating_sub(1);
         counts.changed_size = counts.changed_size.saturating_sub(size_in_cache);
+        self.add_record(old_bytes, bytes);
+    }
+
+    pub(super) const fn add_record(&mut self, old_bytes: usize, bytes: usize) {
+        let counts = &mut self.counts;
         counts.saved += 1;
         counts.saved_bytes += bytes;
         counts.replaced_bytes += old_bytes;

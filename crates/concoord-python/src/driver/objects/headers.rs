@@ -60,13 +60,15 @@ pub(crate) struct Header {
     pub(crate) last_token: u64,
     /// The strikes of the whole worker, in the class whose name sorts first.
     pub(crate) strikes: Strikes,
-    /// The last number that a timer of the class has got, from version 3 on.
-    pub(crate) last_timer: u64,
+    /// The last number that a timer or a mapping of the class has got, from version 3 on.
+    pub(crate) last_number: u64,
     /// The blocked methods, each for one object or for all.
     pub(crate) blocks: Vec<(String, Option<String>)>,
     /// Whether an entry has left due timers of any class. Only the first header holds it.
     pub(crate) has_overdue: bool,
     pub(crate) set_aside: SetAside,
+    /// The log time at which the next items of dropped mappings are freed.
+    pub(crate) frees_at_ms: Option<u64>,
 }
 
 /// The record is the pickle of this tuple, so the order is fixed.
@@ -83,7 +85,7 @@ type Stored = (
 );
 
 /// The fields from version 3 on.
-type Added = (u64, Vec<(String, Option<String>)>, bool, SetAside);
+type Added = (u64, Vec<(String, Option<String>)>, bool, SetAside, Option<u64>);
 
 impl Header {
     pub(crate) fn load(py: Python<'_>, host: &Host, record: Option<&[u8]>) -> PyResult<Self> {
@@ -91,7 +93,7 @@ impl Header {
         let (count, ending, muted, ended, pending, walk, last_token, (timers, sweep), added): Stored =
             host.load_header(py, record)?.extract()?;
         let strikes = Strikes { timers, sweep };
-        let (last_timer, blocks, has_overdue, set_aside) = added.unwrap_or_default();
+        let (last_number, blocks, has_overdue, set_aside, frees_at_ms) = added.unwrap_or_default();
         Ok(Self {
             count,
             ending,
@@ -101,10 +103,11 @@ impl Header {
             walk,
             last_token,
             strikes,
-            last_timer,
+            last_number,
             blocks,
             has_overdue,
             set_aside,
+            frees_at_ms,
         })
     }
 
@@ -123,7 +126,13 @@ impl Header {
             return Ok(None);
         }
         let Self { count, ending, muted, ended, pending, walk, last_token, .. } = self;
-        let added = Some((self.last_timer, self.blocks, self.has_overdue, self.set_aside));
+        let added = Some((
+            self.last_number,
+            self.blocks,
+            self.has_overdue,
+            self.set_aside,
+            self.frees_at_ms,
+        ));
         let added = added.filter(|it| *it != Added::default());
         let strikes = (self.strikes.timers, self.strikes.sweep);
         let stored: Stored =
@@ -203,8 +212,12 @@ impl Headers {
         self.of(&key.class).set_aside.objects.get_mut(&*key.name)
     }
 
-    pub(crate) fn last_timer(&self) -> u64 {
-        self.all.iter().map(|(header, _)| header.last_timer).max().unwrap_or(0)
+    pub(crate) fn frees_at_ms(&self) -> Option<u64> {
+        self.all.iter().filter_map(|(header, _)| header.frees_at_ms).min()
+    }
+
+    pub(crate) fn last_number(&self) -> u64 {
+        self.all.iter().map(|(header, _)| header.last_number).max().unwrap_or(0)
     }
 
     /// Returns by how much the numbers of objects differ from those of the last checkpoint.

@@ -8,6 +8,10 @@
 //! | `l` name | index: a session owns one of its locks |
 //! | `c` name | index: it has a pending call of `call_when_lost` |
 //! | `f` name | index: it has failed timers |
+//! | `i` index 0 sort keys name | an entry of an index that the class declares: the name and the key |
+//! | `m` name 255 id | the [head](concoord_protocol::item_key) of a `SortedDict`: its attribute |
+//! | head, sort key | an item: its key and its value |
+//! | `g` head | that mapping was dropped, and has items from this key on |
 //! | `h` | the header of the class |
 //! | `t` | the types in the records of its objects |
 //!
@@ -21,6 +25,8 @@ pub(crate) const SESSION: &[u8] = b"s";
 pub(crate) const LOCKED: &[u8] = b"l";
 pub(crate) const LOST_CALL: &[u8] = b"c";
 pub(crate) const FAILED: &[u8] = b"f";
+pub(crate) const DROPPED: &[u8] = b"g";
+const INDEX_ENTRY: &[u8] = b"i";
 pub(crate) const HEADER: &[u8] = b"h";
 pub(crate) const TYPES: &[u8] = b"t";
 
@@ -34,6 +40,10 @@ pub(crate) fn join(kind: &[u8], numbers: &[u64], name: &str) -> Vec<u8> {
 
 pub(crate) fn object(name: &str) -> Bytes {
     [OBJECT, name.as_bytes()].concat().into()
+}
+
+pub(crate) fn index_entry(index: &str, sort_keys: &[u8], name: &str) -> Bytes {
+    [INDEX_ENTRY, index.as_bytes(), &[0], sort_keys, name.as_bytes()].concat().into()
 }
 
 /// Returns the numbers and the name in a key.

@@ -83,7 +83,7 @@ impl RecordCache {
         Some(Versioned { version: rest.get_u64(), value: Bytes::copy_from_slice(rest) })
     }
 
-    /// Follows a record. Those of indexes have no value, and are only ever listed.
+    /// Follows a record. Those without a value are only ever listed.
     pub(super) fn set(&mut self, class: usize, key: &[u8], record: Option<&Versioned>) {
         let hash = self.hasher.hash_one((class, key));
         if let Ok(old) = self.records.find_entry(hash, |it| it.split().0 == (class, key)) {

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
-use concoord_store::{KeyRange, Overlay, Source, Versioned};
+use concoord_store::{KeyRange, Overlay, Replaced, Source, Versioned};
 use foldhash::HashMap;
 
 use super::record_cache::RecordCache;
@@ -31,12 +32,16 @@ pub(crate) struct Records {
     pub(super) cache: RecordCache,
     /// What was read ahead for the running request, by the number of the class and the key.
     fetched: HashMap<(usize, Bytes), Option<Versioned>>,
+    /// How many savepoints are open, and the changes since the first of them.
+    savepoints: usize,
+    undo_log: Vec<(Arc<Class>, Bytes, Replaced)>,
 }
 
 impl Records {
     pub(crate) fn new(store: Option<UnixStream>, limit: CacheLimit) -> Self {
         let overlay = Overlay::new(Store(store.map(Remote::new)));
-        Self { overlay, limit, cache: RecordCache::new(limit), fetched: HashMap::default() }
+        let (fetched, savepoints, undo_log) = Default::default();
+        Self { overlay, limit, cache: RecordCache::new(limit), fetched, savepoints, undo_log }
     }
 
     /// Forgets all that is not in the store.
@@ -46,7 +51,7 @@ impl Records {
         self.forget_fetched();
     }
 
-    pub(super) fn get(&mut self, class: &Class, key: Bytes) -> Option<Versioned> {
+    pub(crate) fn get(&mut self, class: &Class, key: Bytes) -> Option<Versioned> {
         if let Some(record) = self.cache.get(class.number, &key) {
             return Some(record);
         }
@@ -62,6 +67,16 @@ impl Records {
         keys.retain(|key| !self.cache.has(class.number, key));
         let found = or_exit(self.overlay.get(&class.name, &keys));
         self.fetched.extend(keys.into_iter().map(|key| (class.number, key)).zip(found));
+    }
+
+    /// The same for records that may never be used: only the cache keeps them.
+    pub(crate) fn fill_cache(&mut self, class: &Class, mut keys: Vec<Bytes>) {
+        keys.retain(|key| !self.cache.has(class.number, key));
+        if keys.len() > 1 {
+            for (key, record) in keys.iter().zip(or_exit(self.overlay.get(&class.name, &keys))) {
+                self.cache.set(class.number, key, record.as_ref());
+            }
+        }
     }
 
     pub(super) fn forget_fetched(&mut self) {
@@ -97,13 +112,52 @@ impl Records {
         found
     }
 
-    pub(super) fn set(&mut self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) {
+    pub(super) fn set(
+        &mut self,
+        class: &Class,
+        key: Bytes,
+        version: u64,
+        value: Option<Bytes>,
+    ) -> Replaced {
         let record = value.map(|value| Versioned { version, value });
         if !self.fetched.is_empty() {
             self.fetched.remove(&(class.number, key.clone()));
         }
         self.cache.set(class.number, &key, record.as_ref());
-        self.overlay.set(&class.name, key, record);
+        self.overlay.set(&class.name, key, record)
+    }
+
+    /// The same, so that a savepoint can undo it.
+    pub(super) fn change(
+        &mut self,
+        class: &Arc<Class>,
+        key: Bytes,
+        version: u64,
+        value: Option<Bytes>,
+    ) {
+        let replaced = self.set(class, key.clone(), version, value);
+        if self.savepoints > 0 {
+            self.undo_log.push((Arc::clone(class), key, replaced));
+        }
+    }
+
+    /// Returns the position to which the changes from now on can be undone.
+    pub(crate) const fn begin_savepoint(&mut self) -> usize {
+        self.savepoints += 1;
+        self.undo_log.len()
+    }
+
+    pub(crate) fn end_savepoint(&mut self, undone_to: Option<usize>) {
+        for (class, key, replaced) in
+            self.undo_log.drain(undone_to.unwrap_or(self.undo_log.len())..).rev()
+        {
+            self.cache.set(class.number, &key, None);
+            self.overlay.undo(&class.name, key, replaced);
+        }
+        self.savepoints -= 1;
+        if self.savepoints == 0 {
+            self.undo_log.clear();
+        }
     }
 
     pub(super) fn stop_replica(&mut self, reason: String) -> ! {

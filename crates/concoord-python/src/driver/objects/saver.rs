@@ -24,9 +24,9 @@ use pyo3::pybacked::PyBackedBytes;
 
 use super::backlog::CHANGED_MAX;
 use super::instance_cache::RESIDENT_BYTES;
-use super::keys;
 use super::table::{LARGE, Objects};
 use super::type_list::TypeList;
+use super::{keys, mappings};
 use crate::driver::classes::Key;
 use crate::driver::errors::describe;
 use crate::driver::object::Object;
@@ -66,8 +66,6 @@ pub(crate) enum Unsaved {
 
 #[derive(Default)]
 pub(crate) struct Saver {
-    /// By the numbers of the classes.
-    types: Vec<TypeList>,
     /// The large objects of the checkpoint that has not ended.
     large: Vec<Arc<Object>>,
     warned: HashSet<Key>,
@@ -86,13 +84,6 @@ struct Hung {
 }
 
 impl Saver {
-    pub(crate) fn new(objects: &Objects) -> Self {
-        let (mut headers, mut records) = (objects.headers.lock(), objects.records.lock());
-        let classes = objects.classes.as_loaded.iter();
-        let types = classes.map(|it| TypeList::load(it, headers.of(it).count > 0, &mut records));
-        Self { types: types.collect(), ..Self::default() }
-    }
-
     /// Call it after each request with steps, with the time that these have `taken`.
     pub(crate) fn take_checkpoint_due(
         py: Python<'_>,
@@ -126,19 +117,14 @@ impl Saver {
 
     /// Saves the small plain objects. If the first step of the entry `is_skipped`, this
     /// may be what has crashed the workers. The objects are then left to the next checkpoint.
-    pub(crate) fn save_early(
-        &mut self,
-        py: Python<'_>,
-        objects: &Objects,
-        is_skipped: bool,
-    ) -> PyResult<()> {
+    pub(crate) fn save_early(py: Python<'_>, objects: &Objects, is_skipped: bool) -> PyResult<()> {
         for object in take_recent(objects).into_iter().filter(|_| !is_skipped) {
             let size_in_cache = objects.cache.lock().size_of(&object);
             let old_bytes = object.fields.lock().size;
             // A forked process may still be writing a resident object.
             let is_resident = objects.cache.lock().is_resident(&object.key);
             if !is_resident
-                && let Some(bytes) = self.save_plain(py, objects, &object, EARLY_WEIGHT_MAX)?
+                && let Some(bytes) = Self::save_plain(py, objects, &object, EARLY_WEIGHT_MAX)?
             {
                 objects.changed.lock().all.swap_remove(&object.key);
                 objects.backlog.lock().saved_early(size_in_cache, old_bytes, bytes);
@@ -178,8 +164,11 @@ impl Saver {
         self.hung.retain(|hung| objects.changed.lock().all.contains_key(&hung.object.key));
         let (mut headers, mut records) = (objects.headers.lock(), objects.records.lock());
         headers.save(py, &objects.host, &objects.classes, &mut records)?;
-        for (class, types) in objects.classes.as_loaded.iter().zip(&mut self.types) {
-            types.save(class, headers.of(class).count > 0, rules.lists_types, &mut records);
+        for class in &objects.classes.as_loaded {
+            let has_objects = headers.of(class).count > 0;
+            objects.with_types(class, |it| {
+                it.save(class, has_objects, rules.lists_types, &mut records);
+            });
         }
         records.forget_fetched();
         objects.backlog.lock().clear(start, resident.into_iter());
@@ -228,7 +217,7 @@ impl Saver {
         }
         if object.fields.lock().is_large {
             self.large.push(Arc::clone(object));
-        } else if self.save_plain(py, objects, object, WEIGHT_MAX)?.is_some() {
+        } else if Self::save_plain(py, objects, object, WEIGHT_MAX)?.is_some() {
             return Ok(Ok(()));
         } else if let Some(hung) =
             self.hung.iter().find(|it| it.object.key.class.number == key.class.number)
@@ -238,6 +227,7 @@ impl Saver {
                 "pickling {object} hangs: change or remove it"
             ))));
         } else {
+            mappings::prepare_save(py, objects, object)?;
             let contents = object.contents(py).expect("an absent object counts as plain");
             match fatal_if_out_of_memory(
                 py,
@@ -251,37 +241,42 @@ impl Saver {
                 Err(error) => return Ok(Err(failure(py, object, &error))),
             }
         }
-        self.types_of(object).add_unknown();
+        objects.with_types(&key.class, TypeList::add_unknown);
         objects.wait_indexes.update(py, object).map(Ok)
     }
 
     /// Saves an object if it is absent, or plain and not too heavy. Returns the size of its record.
     fn save_plain(
-        &mut self,
         py: Python<'_>,
         objects: &Objects,
         object: &Object,
         weight_max: usize,
     ) -> PyResult<Option<usize>> {
         let (old_bytes, mut record) = (object.fields.lock().size, None);
-        if let Some(contents) = object.contents(py) {
+        if let Some(instance) = object.instance(py) {
             if old_bytes > RESIDENT_BYTES {
                 return Ok(None);
             }
-            let waits = contents.1.as_ref().map(|it| it.state(py)).transpose()?;
-            let roots = std::iter::once(contents.0.clone_ref(py)).chain(waits.map(Bound::unbind));
+            let waits = object.waits(py).map(|it| it.state(py)).transpose()?;
+            let roots = std::iter::once(instance.unbind()).chain(waits.map(Bound::unbind));
             let parts =
                 objects.layouts.take_apart(py, &objects.host, roots, Wanted::Plain { weight_max });
             let parts = fatal_if_out_of_memory(py, object, parts)?.ok().flatten();
             let Some(parts) = parts else { return Ok(None) };
+            mappings::prepare_save(py, objects, object)?;
+            let contents = object.contents(py).expect("it has an instance");
             let pickled =
                 fatal_if_out_of_memory(py, object, object.key.class.format.dump(py, &contents))?;
             let Some(pickled) = pickled.ok().filter(|it| it.len() <= RESIDENT_BYTES) else {
                 return Ok(None);
             };
-            self.types_of(object).add(py, &parts, object.ask(py, |it| it.signatures(py))?);
+            let timers = object.ask(py, |it| it.signatures(py))?;
+            objects.with_types(&object.key.class, |it| it.add(py, &parts, timers));
             // The buffer of a pickle may be much larger than its contents.
             record = Some(Bytes::copy_from_slice(&pickled));
+        } else {
+            // A constructor that has failed may have left some.
+            mappings::drop_all(objects, object);
         }
         let bytes = record.as_ref().map_or(0, Bytes::len);
         if bytes + old_bytes > 0 {
@@ -302,11 +297,18 @@ impl Saver {
         copy: Contents,
     ) -> PyResult<()> {
         let (key, size) = (&object.key, pickled.len());
-        let is_large = size > RESIDENT_BYTES && !key.class.format.has_sets(py, &copy)?;
+        let has_mappings = !object.fields.lock().owned.mappings.is_empty();
+        let is_large =
+            size > RESIDENT_BYTES && !has_mappings && !key.class.format.has_sets(py, &copy)?;
         if !is_large && size > PAUSE_BYTES && self.warned.insert(key.clone()) {
+            let (part, advice) = if has_mappings {
+                ("SortedDict", "move its other data into one")
+            } else {
+                ("set", "use a dict in place of the set")
+            };
             let warning = format!(
-                "{} has more than {} MiB and contains a set, so hosted calls wait whenever it is \
-                 saved: use a dict in place of the set, or split it",
+                "{} has more than {} MiB and contains a {part}, so hosted calls wait whenever it is \
+                 saved: {advice}, or split it",
                 key.described(py),
                 PAUSE_BYTES >> 20
             );
@@ -322,10 +324,6 @@ impl Saver {
         objects.cache.lock().drop_changed(key, size);
         objects.keep(py, object);
         Ok(())
-    }
-
-    fn types_of(&mut self, object: &Object) -> &mut TypeList {
-        self.types.get_mut(object.key.class.number).expect("each class has a list")
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 use pyo3::prelude::*;
@@ -12,6 +13,7 @@ use super::headers::Headers;
 use super::instance_cache::InstanceCache;
 use super::keys;
 use super::records::Records;
+use super::type_list::TypeList;
 use super::wait_indexes::WaitIndexes;
 use crate::driver::classes::{Class, Classes, Key};
 use crate::driver::errors::{describe, exit_if_out_of_memory};
@@ -61,7 +63,9 @@ pub(crate) struct Objects {
     pub(super) changed: Exclusive<Changed>,
     pub(super) cache: Exclusive<InstanceCache>,
     pub(super) backlog: Exclusive<Backlog>,
-    frames: Arc<Frames>,
+    /// By the numbers of the classes.
+    types: Exclusive<Vec<TypeList>>,
+    pub(crate) frames: Arc<Frames>,
 }
 
 impl Objects {
@@ -78,6 +82,11 @@ impl Objects {
         let headers = Exclusive::new(Headers::load(py, &host, &classes, &mut records.lock())?);
         let cache = Exclusive::new(InstanceCache::new(records.lock().limit));
         let wait_indexes = WaitIndexes::new(Arc::clone(&records));
+        let types = classes
+            .as_loaded
+            .iter()
+            .map(|it| TypeList::load(it, headers.lock().of(it).count > 0, &mut records.lock()));
+        let types = Exclusive::new(types.collect());
         let (layouts, changed, backlog) = Default::default();
         Ok(Self {
             host,
@@ -90,6 +99,7 @@ impl Objects {
             changed,
             cache,
             backlog,
+            types,
             frames,
         })
     }
@@ -104,12 +114,12 @@ impl Objects {
         (changed.index, changed.entry) = (index, changed.entry + 1);
     }
 
-    /// Returns a number that no timer has had. `last` is the highest one of the object.
-    pub(crate) fn timer_number(&self, class: &Class, last: u64) -> u64 {
+    /// Returns a number that no timer or mapping has had. It is greater than `last`.
+    pub(crate) fn unique_number(&self, class: &Class, last: u64) -> u64 {
         let least = FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY;
         let mut headers = self.headers.lock();
-        let number = least.max(last).max(headers.last_timer()) + 1;
-        headers.of(class).last_timer = number;
+        let number = least.max(last).max(headers.last_number()) + 1;
+        headers.of(class).last_number = number;
         number
     }
 
@@ -168,7 +178,7 @@ impl Objects {
 
     /// Returns an object or its absence, for a step that may change it.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
-        let object = self.keep_changed(key, || self.load(py, key));
+        let object = self.keep_changed(py, key);
         if self.headers.lock().of(&key.class).take_back(&key.name) {
             self.wait_indexes.take_back(&object);
         }
@@ -190,7 +200,12 @@ impl Objects {
         Ok(object)
     }
 
-    fn keep_changed(&self, key: &Key, load: impl FnOnce() -> Arc<Object>) -> Arc<Object> {
+    /// The same outside of a step.
+    pub(crate) fn keep_changed(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
+        self.keep_changed_with(key, || self.load(py, key))
+    }
+
+    fn keep_changed_with(&self, key: &Key, load: impl FnOnce() -> Arc<Object>) -> Arc<Object> {
         if let Some(object) = self.changed.lock().all.get(key) {
             return Arc::clone(object);
         }
@@ -223,22 +238,57 @@ impl Objects {
     }
 
     /// Takes over an object that has no record.
-    pub(crate) fn adopt(&self, py: Python<'_>, key: &Key, contents: Contents) {
-        self.keep_changed(key, || Object::absent(key.clone()));
-        self.overwrite(py, key, Some((0, contents)));
+    pub(crate) fn adopt(&self, py: Python<'_>, key: &Key, contents: Contents) -> Arc<Object> {
+        let object = self.keep_changed_with(key, || Object::absent(key.clone()));
+        self.overwrite(py, &object, Some((0, contents)));
+        object
     }
 
-    /// Replaces an object by a version and contents. `None` removes it.
-    pub(crate) fn overwrite(&self, py: Python<'_>, key: &Key, new: Option<(u64, Contents)>) {
-        let object = self.keep_changed(key, || self.load(py, key));
-        self.replace(&object, None);
+    /// Gives a changed object a version and contents from another table. `None` removes it.
+    pub(crate) fn overwrite(
+        &self,
+        py: Python<'_>,
+        object: &Arc<Object>,
+        new: Option<(u64, Contents)>,
+    ) {
+        self.replace(object, None);
         object.fields.lock().waits = None;
         if let Some((version, contents)) = new {
-            self.replace(&object, Some(contents.0.clone_ref(py)));
+            self.replace(object, Some(contents.0.clone_ref(py)));
             object.set_contents(contents);
-            object.fields.lock().version = version;
+            let mut fields = object.fields.lock();
+            fields.version = version;
+            // This table has neither its entries nor its heads.
+            fields.owned.keys.clear();
+            fields.owned.mappings.values_mut().for_each(|mapping| mapping.head = None);
         }
-        self.wait_indexes.invalidate(&object);
+        self.wait_indexes.invalidate(object);
+    }
+
+    /// Adds a record of an index or a mapping.
+    pub(crate) fn add_record(&self, class: &Arc<Class>, key: Bytes, version: u64, value: Bytes) {
+        self.backlog.lock().add_record(0, key.len() + value.len());
+        self.records.lock().change(class, key, version, Some(value));
+    }
+
+    pub(crate) fn replace_record(
+        &self,
+        class: &Arc<Class>,
+        key: Bytes,
+        version: u64,
+        value: Bytes,
+    ) {
+        self.backlog.lock().add_record(value.len(), value.len());
+        self.records.lock().change(class, key, version, Some(value));
+    }
+
+    pub(crate) fn delete_record(&self, class: &Arc<Class>, key: Bytes) {
+        self.backlog.lock().add_record(key.len(), 0);
+        self.records.lock().change(class, key, 0, None);
+    }
+
+    pub(super) fn with_types(&self, class: &Class, change: impl FnOnce(&mut TypeList)) {
+        change(self.types.lock().get_mut(class.number).expect("each class has a list"));
     }
 
     /// Returns the changed objects of a class.

@@ -8,9 +8,11 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 
 use crate::driver::object::Object;
 use crate::driver::objects::table::Objects;
+use crate::driver::owned::Owned;
 use crate::driver::parts::{Node, Parts, Wanted, is_scalar};
 use crate::driver::python::{Any, Host, Rules};
 
@@ -21,6 +23,8 @@ pub(super) struct BeforeImage {
     /// A shallow copy of the state of its waits.
     waits: Option<Py<PyAny>>,
     form: Form,
+    owned: Owned,
+    open_items: Option<Box<(Py<PyDict>, Form)>>,
 }
 
 enum Form {
@@ -49,21 +53,56 @@ impl BeforeImage {
         let layout = instance.as_ref().map(|it| layouts.of(host, it.bind(py))).transpose()?;
         let form = if rules.undoes_in_place && layout.is_none_or(|layout| layout.is_mutable) {
             let roots = instance.iter().chain(deep_waits).map(|it| it.clone_ref(py));
-            let parts = layouts.take_apart(py, host, roots, Wanted::Any)?;
-            Form::of(py, host, parts.expect("any state is wanted"))?
+            Form::of(py, objects, roots)?
         } else {
             Form::Pickled(object.key.class.format.pickle_for_undo(py, &instance, deep_waits)?)
         };
-        let sessions_seen = object.fields.lock().sessions_seen;
-        Ok(Self { object: Arc::clone(object), instance, sessions_seen, waits, form })
+        let open_items = objects
+            .frames
+            .open_items(py, &object.key)
+            .map(|open| {
+                Form::of(py, objects, [open.clone_ref(py).into_any()])
+                    .map(|form| Box::new((open, form)))
+            })
+            .transpose()?;
+        let fields = object.fields.lock();
+        let (sessions_seen, owned) = (fields.sessions_seen, fields.owned.clone());
+        Ok(Self {
+            object: Arc::clone(object),
+            instance,
+            sessions_seen,
+            waits,
+            form,
+            owned,
+            open_items,
+        })
     }
 
     /// Undoes all changes since. An outer savepoint may do so again.
     pub(super) fn restore(&self, py: Python<'_>, objects: &Objects) -> PyResult<()> {
-        let (object, host, name) = (&self.object, &objects.host, &self.object.key.name);
+        let (object, host) = (&self.object, &objects.host);
         objects.replace(object, self.instance.as_ref().map(|it| it.clone_ref(py)));
         object.fields.lock().sessions_seen = self.sessions_seen;
-        let copied_waits = match &self.form {
+        object.fields.lock().owned.clone_from(&self.owned);
+        objects
+            .frames
+            .replace_open_items(&object.key, self.open_items.as_ref().map(|it| it.0.clone_ref(py)));
+        if let Some((_, form)) = self.open_items.as_deref() {
+            self.restore_form(py, host, form)?;
+        }
+        let copied_waits = self.restore_form(py, host, &self.form)?;
+        object.ask(py, |waits| waits.restore(py, copied_waits.as_ref().or(self.waits.as_ref())))
+    }
+
+    /// Returns the copy of the waits, if they could not be restored in place.
+    fn restore_form(
+        &self,
+        py: Python<'_>,
+        host: &Host,
+        form: &Form,
+    ) -> PyResult<Option<Py<PyAny>>> {
+        let (object, name) = (&self.object, &self.object.key.name);
+        Ok(match form {
             Form::InPlace(parts) => refill(py, host, parts, &Copies::default()).map(|()| None)?,
             Form::WithCopies(kept, pickled) => {
                 // The copies may read the other parts while they are loaded.
@@ -77,13 +116,17 @@ impl BeforeImage {
                 let waits = object.key.class.format.undo(py, name, &self.instance, pickled)?;
                 Some(waits).filter(|waits| !waits.is_none(py))
             }
-        };
-        object.ask(py, |waits| waits.restore(py, copied_waits.as_ref().or(self.waits.as_ref())))
+        })
     }
 }
 
 impl Form {
-    fn of(py: Python<'_>, host: &Host, parts: Parts) -> PyResult<Self> {
+    fn of(
+        py: Python<'_>,
+        Objects { host, layouts, .. }: &Objects,
+        roots: impl IntoIterator<Item = Py<PyAny>>,
+    ) -> PyResult<Self> {
+        let parts = layouts.take_apart(py, host, roots, Wanted::Any)?.expect("any state is wanted");
         if !parts.nodes().any(|node| node.layout.is_opaque) {
             return Ok(Self::InPlace(parts));
         }

@@ -5,7 +5,8 @@
 //!
 //! 1. A transaction opens a savepoint. So does each atomic method.
 //! 2. Before a call may change an object, the innermost savepoint takes its before image.
-//! 3. If the method raises, the images are restored. The objects still count as changed.
+//! 3. If the method raises, the images are restored, and so are the records of items and indexes. The
+//!    objects still count as changed.
 //! 4. In any case, the savepoint around it takes over the images that it lacks.
 //!
 //! A crash needs no undo: the cluster skips the whole step, and the next worker never runs it.
@@ -21,6 +22,8 @@ pub(crate) enum Owner {
     /// It does not allow its calls to use other objects.
     Transaction,
     Method,
+    /// It surrounds a method of an indexed class, and changes nothing of what that may do.
+    Indexes,
 }
 
 pub(super) struct Savepoint {
@@ -42,12 +45,17 @@ pub(crate) struct Savepoints {
 }
 
 impl Savepoints {
-    pub(crate) const fn depth(&self) -> usize {
-        self.stack.len()
+    fn owners(&self) -> impl DoubleEndedIterator<Item = Owner> {
+        self.stack.iter().map(|savepoint| savepoint.owner).filter(|owner| *owner != Owner::Indexes)
+    }
+
+    /// Returns how many transactions and atomic methods are running.
+    pub(crate) fn depth(&self) -> usize {
+        self.owners().count()
     }
 
     pub(crate) fn is_in_atomic_method(&self) -> bool {
-        self.stack.last().is_some_and(|savepoint| savepoint.owner == Owner::Method)
+        self.owners().next_back() == Some(Owner::Method)
     }
 
     pub(super) fn push(&mut self, savepoint: Savepoint) {

@@ -119,7 +119,7 @@ impl Attempt {
         self.await_checkpoint(progress.last_checkpoint.get().unwrap_or_default()).await?;
         let Some(mut migrator) = migrator else { return Ok(Successor::NoWorker) };
         migrator.catch_up().await?;
-        Ok(Successor::Process(Box::new(migrator.finish())))
+        Ok(Successor::Process(Box::new(migrator.finish().await?)))
     }
 
     /// Waits until the store has that checkpoint of the old worker. Checks its objects then.

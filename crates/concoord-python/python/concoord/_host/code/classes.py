@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import hashlib
 import os
 import sys
@@ -12,19 +13,23 @@ from concoord._host import rules
 from concoord._host.code import signatures
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
 from concoord._host.code.importer import Importer
+from concoord._host.code.index_keys import KeyReader
 from concoord._host.code.lazy_imports import LazyImports
 from concoord._host.code.load import LoadError, add_current_folder, load_class
-from concoord._host.runtime import determinism
+from concoord._host.runtime import determinism, sorted_dict
 from concoord._host.runtime.determinism import Code
+from concoord._host.runtime.functions import without_atomic
 from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import model_state, pickling, sentinels
 from concoord._host.state.records import RecordFormat
 from concoord._host.state.serializer import ObjectSerializer, describe
+from concoord._index import indexes_of
 from concoord._interface import (
     ATOMIC,
     READ_ONLY,
     callables_of,
     interface_of,
+    is_explicit,
     module_name,
     needed_by,
     wants_command,
@@ -56,6 +61,23 @@ classes need this, since clusters of either version store their source.
 """
 
 
+class Atomicity(enum.IntEnum):
+    """How much of a method is atomic."""
+
+    PLAIN = 0
+    WRAPPED = 1
+    """Another decorator runs around `concoord.atomic`."""
+    WHOLE = 2
+
+    @classmethod
+    def of(cls, attribute: Any) -> Atomicity:
+        """Examine a method, as its class stores it."""
+        if not hasattr(attribute, ATOMIC):
+            return cls.PLAIN
+        is_whole = type(attribute) is FunctionType and without_atomic(attribute) is not attribute
+        return cls.WHOLE if is_whole else cls.WRAPPED
+
+
 class Method(NamedTuple):
     """A method that clients or other objects may call."""
 
@@ -65,7 +87,7 @@ class Method(NamedTuple):
     bind: Callable[[Any, type], Any]
     """Takes an instance and the class, and returns what to call."""
     is_read_only: bool
-    is_atomic: bool
+    atomicity: Atomicity
     is_internal: bool
     """Only other objects may call it."""
     wants_command: bool
@@ -91,20 +113,44 @@ class HostedClass:
                 attribute,
                 self._checking(attribute) if method in read_only else attribute.__get__,
                 is_read_only=method in read_only,
-                is_atomic=hasattr(attribute, ATOMIC),
+                atomicity=Atomicity.of(attribute),
                 is_internal=method in internal,
                 wants_command=wants_command(attribute),
                 refusal=str(lazy[method]) if method in lazy else None,
             )
             for method, attribute in (callables_of(cls) | internal).items()
         }
+        members = {key: it for base in reversed(cls.__mro__) for key, it in vars(base).items()}
+        functions = (key for key, it in members.items() if type(it) is FunctionType)
+        self._atomic = {key for key in functions if hasattr(members[key], ATOMIC)}
+        if shared := [key for key, it in members.items() if type(it) is sorted_dict.SortedDict]:
+            raise LoadError(f"{name}.{shared[0]} would not be stored: create it in __init__")
+        self.is_explicit = is_explicit(cls)
+        self.key_readers = [KeyReader(*each) for each in indexes_of(cls).items()]
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
         self.lost_hook_replacement = lost_hook_replacement(cls)
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
         self.format = RecordFormat(self.serializer)
 
+    def atomicity(self, method: str) -> Atomicity:
+        """Examine the method of a timer or hook. An attribute of the object may replace it."""
+        return Atomicity.WRAPPED if method in self._atomic else Atomicity.PLAIN
+
+    def check_sample(self, instance: Any) -> None:
+        """Raise `LoadError` if a new object can't be stored."""
+        if not self.is_explicit:
+            self.serializer.check(self.name, instance)
+            for reader in self.key_readers:
+                reader.check(instance)
+
     def create(self) -> Any:
-        """Create an object in its initial state, as before the first log entry."""
+        """Create an object in its initial state, as before the first log entry.
+
+        An explicit class gives an empty one, since its constructor may need arguments.
+        """
+        if self.is_explicit:
+            cls: Any = self.cls
+            return cls.__new__(cls)
         determinism.begin(0, 0)
         try:
             return self.cls()
@@ -171,8 +217,8 @@ class Classes(dict[str, HostedClass]):
     ) -> tuple[Any, tuple[list[Any], dict[str, str], dict[str, bytes]]]:
         """Import the classes from `sources` or from this host, and add those that they need.
 
-        Return an object of the first one. Also return their interfaces, the fingerprint of the
-        code, and its source files.
+        Return an object of the first one, with its mappings. Also return their interfaces, the
+        fingerprint of the code, and its source files.
         """
         add_current_folder()
         importer = Importer(names, sources)
@@ -203,7 +249,7 @@ class Classes(dict[str, HostedClass]):
         code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         interfaces = [hosted.interface for hosted in classes]
-        return next(iter(objects), None), (interfaces, code, importer.sources)
+        return next(iter(objects), (None, [])), (interfaces, code, importer.sources)
 
     def modules(self) -> set[ModuleType]:
         """Return the modules of the classes and their bases, unless they are Python's or ours."""
@@ -223,13 +269,14 @@ class Classes(dict[str, HostedClass]):
     def _add(self, name: str, cls: type) -> Any:
         hosted = HostedClass(name, cls)
         try:
-            instance = hosted.create_separate() if self else hosted.create()
+            with sorted_dict.collecting() as created:
+                instance = hosted.create_separate() if self else hosted.create()
         except (Exception, SystemExit) as error:
             message = f"{name}() can't be created without arguments: {describe(error)}"
             raise LoadError(message) from error
-        hosted.serializer.check(name, instance)
+        hosted.check_sample(instance)
         self[name] = hosted
-        return instance
+        return instance, created
 
 
 def lost_hook_replacement(cls: type) -> str | None:

@@ -30,7 +30,7 @@ from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingRet
 if TYPE_CHECKING:
     from concoord._host.host import Host
     from concoord._host.migration.pages import Upgrade
-    from concoord._host.state.records import Contents
+    from concoord._host.state.records import Unstored
     from concoord._host.waits import Command, Key, Timer
 
 SKIPS_MAX = 3
@@ -57,7 +57,7 @@ class BlockHost:
         self.json_schemas = host.json_schemas
         objects, waits = {}, None
         if host.first is not None:
-            (objects[FIRST], waits, _), host.first = host.first, None
+            ((objects[FIRST], waits, *_), _), host.first = host.first, None
             self._classes[""] = host.classes()[0]
         self._set_state((objects, Waits(waits.state() if waits else None)))
         self._waits.key = FIRST
@@ -74,10 +74,13 @@ class BlockHost:
         self._waits.change_keys(new_key)
         self._objects = {new: it for key, it in self._objects.items() if (new := new_key(key))}
 
-    def take_objects(self) -> list[tuple[str, str, Contents]]:
+    def take_objects(self) -> list[tuple[str, str, Unstored]]:
         """Return all objects for the driver, each with its own waits."""
         objects, self._objects, waits = self._objects, {}, self._waits.split()
-        return [(*key, (instance, waits(key), 0)) for key, instance in reversed(objects.items())]
+        return [
+            (*key, ((instance, waits(key), 0, None), []))
+            for key, instance in reversed(objects.items())
+        ]
 
     def begin_entry(self, index: int, time_ms: int, clock_ms: int, is_skipped: bool) -> None:
         """Begin a log entry, or a further part of it. Timers fire with the first part only."""
@@ -169,7 +172,9 @@ class BlockHost:
         if key not in self._objects:
             return None
         own.pending = [timer for timer in self._waits.pending if timer.key == key]
-        return self._host.show_state((self._objects[key], own, 0), clock_start_ms, path, offset)
+        return self._host.show_state(
+            (self._objects[key], own, 0, None), clock_start_ms, path, offset
+        )
 
     def snapshot(self) -> tuple[bytes, bool]:
         """Return the block, and whether it has sets. This runs in a forked process.

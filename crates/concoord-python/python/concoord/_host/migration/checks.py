@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
+from concoord._host.code.index_keys import assigned_in
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -12,6 +14,8 @@ if TYPE_CHECKING:
     from concoord._host.waits import ObjectWaits
 
 MIGRATE = "__concoord_migrate__"
+MIGRATE_ITEM = "__concoord_migrate_item__"
+"""A static method for `(attribute, key, value)`. It changes the value, or returns another one."""
 
 
 class MigrationError(Exception):
@@ -31,7 +35,27 @@ def migrate(instance: Any, name: str) -> None:
 
 def check_attributes(old: Any, new: Any) -> None:
     """Raise an error if the migrated object `old` lacks an attribute of the fresh object `new`."""
-    missing = [name for name in getattr(new, "__dict__", ()) if not hasattr(old, name)]
+    _refuse_missing(old, [name for name in getattr(new, "__dict__", ()) if not hasattr(old, name)])
+
+
+def lacked_attributes(instance: Any) -> set[str]:
+    """Return the attributes that an object lacks, although its constructor may set them."""
+    cls: Any = type(instance)
+    own = object.__getattribute__(instance, "__dict__") if cls.__dictoffset__ else ()
+    return {it for it in _set_by_constructor(cls) if it not in own and not hasattr(cls, it)}
+
+
+def check_assigned(old: Any, lacked_before: set[str]) -> None:
+    """As `check_attributes`, for a class whose constructor needs arguments."""
+    _refuse_missing(old, sorted(lacked_attributes(old) - lacked_before))
+
+
+@functools.cache
+def _set_by_constructor(cls: Any) -> set[str]:
+    return {name for base in cls.__mro__ for name in assigned_in(vars(base).get("__init__"))}
+
+
+def _refuse_missing(old: Any, missing: list[str]) -> None:
     if missing:
         message = (
             f"existing objects of {type(old).__name__} lack the attribute '{missing[0]}', which "

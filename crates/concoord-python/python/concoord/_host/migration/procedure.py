@@ -4,11 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import io
+import pickle
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
+from concoord._concoord import sort_key
 from concoord._host.migration import by_name
-from concoord._host.migration.checks import MigrationError, check_attributes, check_waits, migrate
+from concoord._host.migration.checks import (
+    MIGRATE,
+    MIGRATE_ITEM,
+    MigrationError,
+    check_attributes,
+    check_waits,
+    migrate,
+)
 from concoord._host.runtime import determinism
 
 if TYPE_CHECKING:
@@ -69,3 +78,28 @@ def migrate_all(
         check_attributes(instance, new)
     named = {key_in_waits: (key[1], instance) for key, key_in_waits, instance, _ in objects}
     check_waits(waits, named, lacked, can_wake=can_wake)
+
+
+def migrate_item(cls: type, name: str, attribute: str, stored_key: bytes, pickled: bytes) -> Any:
+    """Return the key and the value of an exported item, which belongs to the object `name`."""
+    which = f"an item in '{attribute}' of the {cls.__name__} object {name!r:.200}"
+    with restoring(which), determinism.unguarded():
+        key, value = pickle.loads(pickled)  # noqa: S301 - from this replica
+    try:
+        if hasattr(cls, MIGRATE_ITEM):
+            replacement = getattr(cls, MIGRATE_ITEM)(attribute, key, value)
+            value = value if replacement is None else replacement
+        by_name.set_defaults()
+        determinism.end()
+        by_name.check(lambda: (key, value))
+        is_in_place = sort_key(key) == stored_key
+    except MigrationError as error:
+        raise MigrationError(f"{which}: {str(error).replace(MIGRATE, MIGRATE_ITEM)}") from None
+    except BaseException as error:
+        raise MigrationError(
+            f"{which} can't be migrated:\n{_traceback.user_text(error)}"
+        ) from error
+    if not is_in_place:
+        message = f"{which} has the key {key!r:.200}, which the new code would sort elsewhere"
+        raise MigrationError(message)
+    return key, value

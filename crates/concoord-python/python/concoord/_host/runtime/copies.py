@@ -8,6 +8,7 @@ from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
 from concoord._host import rules
+from concoord._host.runtime import sorted_dict
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
@@ -26,9 +27,12 @@ def copy(value: T) -> T:
     parts: Any = value if type(value) is tuple else (value,)
     if IMMUTABLE.issuperset(map(type, parts)):
         return value
+    before = sorted_dict.pickle_count
     # A deep value is pickled by a thread.
     with unguarded():
         pickled = pickling.dumps(value)
+    if sorted_dict.pickle_count != before:
+        raise TypeError(sorted_dict.NOT_SENT)
     copied: T = pickle.loads(pickled)  # noqa: S301 - pickled here
     return copied
 

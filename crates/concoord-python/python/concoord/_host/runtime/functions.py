@@ -26,7 +26,8 @@ NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and
 NOT_WITHOUT_CALL = "a constructor also runs without a call of a client: use {} in a method"
 
 
-def _current(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Running:
+def running_for(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Running:
+    """Return the driver, or raise the error for a function that needs it."""
     if scope.running is not None:
         return scope.running
     if determinism.is_version_1():
@@ -53,7 +54,7 @@ def atomic(method: F) -> F:
         # Outside of a replicated state there is nothing to undo.
         if scope.running is None and not determinism.is_version_1():
             return method(*args, **kwargs)
-        return _current("concoord.atomic").run_atomic(run, method, args, kwargs)
+        return running_for("concoord.atomic").run_atomic(run, method, args, kwargs)
 
     setattr(run, ATOMIC, True)
     return cast("F", run)
@@ -70,13 +71,13 @@ def get(cls: type[T], name: str = "") -> T:
     An atomic method may call any method of it, and a read-only method only read-only ones.
     Arguments and results are copies. The first call that may change the object creates it.
     """
-    _current("concoord.get").check_get(cls, name)
+    running_for("concoord.get").check_get(cls, name)
     return cast("T", Reference(cls, name))
 
 
 def hosted_class(name: str, function: str) -> type[Any]:
     """Return a ready-made class in the version that the cluster has stored, for that function."""
-    cls = _current(function).hosted_class(name)
+    cls = running_for(function).hosted_class(name)
     if cls is None:
         message = f"{function} needs the class {name}: add it with `concoord upgrade {name}`"
         raise RuntimeError(message)
@@ -86,13 +87,13 @@ def hosted_class(name: str, function: str) -> type[Any]:
 def object_name() -> str:
     """Return the name of the object whose method is running. The default object has the name ""."""
     if determinism.is_version_1():
-        _current("concoord.object_name")
+        running_for("concoord.object_name")
     return scope.current.name
 
 
 def remove_self() -> None:
     """Remove the current object when its method ends, with its timers and waiting calls."""
-    _current("concoord.remove_self").remove_self()
+    running_for("concoord.remove_self").remove_self()
 
 
 def caller() -> Caller:
@@ -101,7 +102,7 @@ def caller() -> Caller:
     Timers, hooks and the calls of `call_when_lost` have no caller, so there it raises
     `RuntimeError`. Pass them the caller as an argument.
     """
-    fields = _current("concoord.caller", NOT_WITHOUT_CALL).caller()
+    fields = running_for("concoord.caller", NOT_WITHOUT_CALL).caller()
     if fields is None:
         raise RuntimeError(
             "concoord.caller needs the call of a client. Timers, hooks and the calls of "
@@ -116,7 +117,7 @@ def fencing_token() -> int:
     Clients guard calls with it: `proxy.guarded_by(this_object, token)`. Such a call runs only if
     the method `__concoord_guards__(self, token)` of this object returns True.
     """
-    return _current("concoord.fencing_token", NOT_WITHOUT_CALL).fencing_token()
+    return running_for("concoord.fencing_token", NOT_WITHOUT_CALL).fencing_token()
 
 
 def emit(value: object, /) -> None:
@@ -126,7 +127,7 @@ def emit(value: object, /) -> None:
     the call, timer or hook ends, unless that raises an exception. One call may emit 10,000 events,
     of 4 MiB together. Constructors, read-only methods and migrations can't emit.
     """
-    _current("concoord.emit", NOT_WITHOUT_CALL).emit(value)
+    running_for("concoord.emit", NOT_WITHOUT_CALL).emit(value)
 
 
 def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> int:
@@ -161,10 +162,14 @@ class Reference(InProcess):
         return functools.partial(_call, self, method)
 
     def _concoord_exists(self) -> bool:
-        return _current("concoord.get").exists(self._concoord_class, self._concoord_name)
+        return running_for("concoord.get").exists(self._concoord_class, self._concoord_name)
+
+    def _concoord_create(self, args: Any, kwargs: Any) -> bool:
+        running = running_for("concoord.get")
+        return running.create(self._concoord_class, self._concoord_name, args, kwargs)
 
     def _concoord_remove(self) -> bool:
-        return _current("concoord.get").remove(self._concoord_class, self._concoord_name)
+        return running_for("concoord.get").remove(self._concoord_class, self._concoord_name)
 
     def __len__(self) -> int:
         """Call the method of the object."""
@@ -201,7 +206,7 @@ class Reference(InProcess):
 
 def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
     cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
-    return _current("concoord.get").call(cls, name, method, args, kwargs)
+    return running_for("concoord.get").call(cls, name, method, args, kwargs)
 
 
 keep_old_name(__name__)

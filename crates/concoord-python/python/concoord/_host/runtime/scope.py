@@ -29,6 +29,8 @@ class Separate:
         self.sees_session_ends = False
         self.last_timer_number: int | None = None
         """If it is set, timers get the numbers after it."""
+        self.lengths: dict[object, int] = {}
+        """In a migration: the length of each `SortedDict` of the object, by its number."""
 
     @property
     def waits(self) -> ObjectWaits:

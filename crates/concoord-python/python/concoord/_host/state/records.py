@@ -1,7 +1,8 @@
 """The records of hosted objects. `src/driver/objects/keys.rs` has their keys.
 
 A record is the pickle of a tuple: the object, the state of its waits, and how many ends of sessions
-it has seen. Bytes after the pickle are ignored.
+it has seen. One with entries in indexes or with mappings has a fourth part: `src/driver/owned.rs`.
+Bytes after the pickle are ignored.
 """
 
 from __future__ import annotations
@@ -12,14 +13,17 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
-from concoord._host.state import model_state, pickling, undo
+from concoord._host.state import mappings, model_state, pickling, undo
 from concoord._host.waits import ObjectWaits
 
 if TYPE_CHECKING:
     from concoord._host.state.serializer import ObjectSerializer
 
-Contents = tuple[Any, "ObjectWaits | None", int]
-"""The three parts of a record in memory."""
+Contents = tuple[Any, "ObjectWaits | None", int, Any]
+"""The parts of a record in memory."""
+
+Unstored = tuple[Contents, list[Any]]
+"""The same, with each `SortedDict` that was created for the object and has its items in memory."""
 
 RECORD_BYTES_MAX = (1 << 32) - 1
 
@@ -35,13 +39,15 @@ class RecordFormat:
 
     def to_value(self, contents: Contents) -> tuple[Any, ...]:
         """Return the tuple to pickle."""
-        instance, waits, sessions_seen = contents
-        return self._serializer.to_value(instance), waits and waits.state(), sessions_seen
+        instance, waits, sessions_seen, owned = contents
+        value = self._serializer.to_value(instance), waits and waits.state(), sessions_seen
+        return value if owned is None else (*value, owned)
 
     def unpickle(self, name: str, pickled: bytes) -> Contents:
         """Return the contents of a record, in the current scope."""
-        value, waits, sessions_seen = pickle.loads(pickled)  # noqa: S301 - from a replica
-        return self._serializer.from_value(value, name), waits and ObjectWaits(waits), sessions_seen
+        value, waits, sessions_seen, *rest = pickle.loads(pickled)  # noqa: S301 - from a replica
+        instance = self._serializer.from_value(value, name)
+        return instance, waits and ObjectWaits(waits), sessions_seen, rest[0] if rest else None
 
     def load(self, name: str, pickled: bytes) -> Contents:
         """Return the same, so that no step can notice it."""
@@ -60,6 +66,11 @@ class RecordFormat:
         if len(pickled) >= RECORD_BYTES_MAX:
             raise OverflowError("it has more than 4 GiB")
         return pickled, self.load(name, pickled)
+
+    def find_mappings(self, name: str, contents: Contents) -> dict[int, str]:
+        """Return the number and the attribute of each `SortedDict` that an object still has."""
+        numbers = contents[3]["mappings"]
+        return mappings.find(contents[0], numbers, name, lambda: self.to_value(contents))
 
     def has_sets(self, contents: Contents) -> bool:
         """Return whether an object contains a set, whose order would depend on its history."""

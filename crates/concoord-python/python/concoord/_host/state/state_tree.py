@@ -4,7 +4,7 @@ This runs on one replica only, so it must change nothing. It reads values throug
 built-in classes, and never through those that a user's class may override: no property, `__repr__`,
 `__getattr__`, `__iter__` or `__missing__` runs. Even `isinstance` would read `__class__`. The one
 exception: a lookup in a dict, or a walk through an `OrderedDict`, runs `__hash__` and `__eq__` of
-its keys.
+its keys. The items of a `SortedDict` are loaded, as the object itself is.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ import pathlib
 import types
 import uuid
 from typing import TYPE_CHECKING, Any
+
+from concoord._host.runtime.sorted_dict import SortedDict, pairs_at
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -43,7 +45,7 @@ BRIEF_ITEMS, BRIEF_LEVELS = 5, 2
 INT_BITS_MAX = 300
 """Larger integers are hexadecimal. The conversion to decimal digits takes quadratic time."""
 
-CONTAINERS = (dict, list, tuple, set, frozenset, collections.deque, array.array)
+CONTAINERS = (dict, list, tuple, set, frozenset, collections.deque, array.array, SortedDict)
 
 PYDANTIC_SLOTS = ("__pydantic_extra__", "__pydantic_private__")
 
@@ -56,13 +58,13 @@ _MISSING = object()
 def show(value: Any, added: dict[str, Any], path: Sequence[str | int], offset: int) -> Node | None:
     """Return the node at a path, or `None`. `added` are further attributes of the root."""
     tree = _Tree()
-    parts = _Parts(value, tree.slots, added)
+    parts = Parts(value, tree.slots, added)
     for step in path:
         tree.ancestors.append(id(value))
         value = parts.find(step)
         if value is _MISSING:
             return None
-        parts = _Parts(value, tree.slots)
+        parts = Parts(value, tree.slots)
     return tree.node(value, 0, offset, parts)
 
 
@@ -74,10 +76,10 @@ class _Tree:
         self.slots: dict[int, list[Any]] = {}
         self._budget = NESTED_MAX
 
-    def node(self, value: Any, level: int, offset: int = 0, parts: _Parts | None = None) -> Node:
+    def node(self, value: Any, level: int, offset: int = 0, parts: Parts | None = None) -> Node:
         node: Node = {"type": _class_name(type(value)), "truncated": False}
         count = TEXT_CHARS if level else OPENED_CHARS
-        parts = parts or _Parts(value, self.slots)
+        parts = parts or Parts(value, self.slots)
         if (piece := _piece(value, offset, count)) is not None:
             node["text"], node["size"] = piece
         elif (text := _scalar(value)) is not None:
@@ -94,7 +96,7 @@ class _Tree:
             node["truncated"], node["next"] = True, offset + count
         return node
 
-    def _children(self, parts: _Parts, level: int, offset: int) -> list[Node]:
+    def _children(self, parts: Parts, level: int, offset: int) -> list[Node]:
         width = WIDTHS[level] if level < len(WIDTHS) else 0
         if level:
             width = min(width, self._budget, parts.size)
@@ -102,7 +104,7 @@ class _Tree:
         children = []
         for position, (key, is_key, child) in enumerate(parts.page(offset, width), offset):
             label = self._brief(key, BRIEF_LEVELS) if is_key else _cut(str(key))
-            is_step = type(key) is str and _cut(key) == key and parts.find(key) is child
+            is_step = type(key) is str and _cut(key) == key and parts.names(key, child)
             step = key if is_step else position
             children.append({"key": label, "step": step, **self.node(child, level + 1)})
         return children
@@ -112,7 +114,7 @@ class _Tree:
             return _cut(piece[0])
         if (text := _scalar(value)) is not None:
             return text
-        parts, texts = _Parts(value, self.slots), []
+        parts, texts = Parts(value, self.slots), []
         for key, is_key, child in parts.page(0, BRIEF_ITEMS if levels else 0):
             label = f"{key:.{TEXT_CHARS}}=" if type(key) is str and not is_key else ""
             label = f"{self._brief(key, levels - 1)}: " if is_key else label
@@ -128,17 +130,20 @@ class _Tree:
         return _cut(f"{_class_name(cls)}({inner})")
 
 
-class _Parts:
+class Parts:
     """The attributes of a value, followed by its items."""
 
     def __init__(
         self, value: Any, slots: dict[int, list[Any]], added: dict[str, Any] | None = None
     ) -> None:
+        """`slots` is a cache, by the ids of classes. `added` are further attributes."""
         cls = type(value)
         self._value = value
-        self._base: Any = next((base for base in CONTAINERS if issubclass(cls, base)), None)
+        self._base: Any = next(
+            (base for base in CONTAINERS if type.__subclasscheck__(base, cls)), None
+        )
         if id(cls) not in slots:
-            slots[id(cls)] = list(_slots(cls))
+            slots[id(cls)] = [] if cls is SortedDict else list(_slots(cls))
         self._attributes = [*_attributes(value, slots[id(cls)]), added or {}]
         self._items = 0 if self._base is None else self._base.__len__(value)
         fields = _class_attribute(cls, "_fields") if self._base is tuple else None
@@ -163,6 +168,8 @@ class _Parts:
         elif self._base is dict:
             for key, value in itertools.islice(dict.items(self._value), start, start + count):
                 yield key, True, value
+        elif self._base is SortedDict:
+            yield from ((key, True, value) for key, value in pairs_at(self._value, start, count))
         elif self._base is not None:
             if self._base in (list, tuple):
                 items = self._base.__getitem__(self._value, slice(start, start + count))
@@ -171,10 +178,18 @@ class _Parts:
             for index, value in enumerate(items, start):
                 yield index, False, value
 
+    def names(self, step: str, part: Any) -> bool:
+        """Return whether the name or key of a part leads to it, and not to another one."""
+        return self._base is SortedDict or self.find(step) is part
+
     def find(self, step: str | int) -> Any:
         """Return the part at a position, or with a name, a key or an index."""
         if isinstance(step, int):
             return next((value for _, _, value in self.page(step, 1)), _MISSING)
+        if self._base is SortedDict:
+            with contextlib.suppress(KeyError, ValueError):
+                return self._value[step if step in self._value else int(step)]
+            return _MISSING
         is_dict = self._base is dict
         for named in [*self._attributes, *([self._value] if is_dict else [])]:
             if (found := dict.get(named, step, _MISSING)) is not _MISSING:
@@ -251,7 +266,7 @@ def _scalar(value: Any) -> str | None:
     if value is None or cls is bool or cls is range or cls is pathlib.PosixPath:
         return _cut(repr(value)) if cls is not range or _is_short(value) else "range(…)"
     if issubclass(cls, enum.Enum):
-        name = _Parts(value, {}).find("_name_")
+        name = Parts(value, {}).find("_name_")
         return _cut(f"{_class_name(cls)}.{name}") if type(name) is str else None
     if issubclass(cls, (datetime.datetime, datetime.time)):
         return _time(value)

@@ -18,6 +18,7 @@ from concoord._host.runtime.scope import Separate
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
 from concoord._host.state.serializer import RESTORE
+from concoord._interface import is_explicit
 
 if TYPE_CHECKING:
     from concoord._concoord import KeptParts
@@ -70,7 +71,9 @@ def load_whole(instance: Any, pickled: bytes) -> Any:
     _restored[:] = [instance]
     value, waits = pickle.loads(pickled)  # noqa: S301 - pickled here
     if type(value) is tuple:
-        _emptied().__init__()
+        _emptied()
+        if not is_explicit(type(instance)):
+            instance.__init__()
         getattr(instance, RESTORE)(*value)
     elif value is not instance:
         # The `__reduce__` of the class has created another one.

@@ -1,0 +1,166 @@
+"""Reads the key of an index from an object, and checks beforehand that this can work."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import difflib
+import dis
+import functools
+import inspect
+import sys
+import types
+import typing
+from typing import TYPE_CHECKING, Any
+
+from concoord._concoord import sort_key
+from concoord._host.code.load import LoadError
+from concoord._host.state.model_state import slots_of
+from concoord._values.adapter import annotations_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from concoord._index import Index
+
+NAME_CHARS_MAX = 100
+
+
+class KeyReader:
+    """An index of a hosted class."""
+
+    def __init__(self, name: str, index: Index) -> None:
+        """Raise `LoadError` if the source of the class shows that it lacks an attribute."""
+        self.name, self.is_unique, self._index = name, index.unique, index
+        self._paths = [it.split(".") for it in index.attributes]
+        with self._checking():
+            if name != index.name or len(name) > NAME_CHARS_MAX:
+                raise ValueError("it needs one short name, in the body of its class")
+            for path in self._paths:
+                _check_path(index.owner, path)
+
+    def check(self, sample: Any) -> None:
+        """Raise `LoadError` if a new object has an invalid key."""
+        with self._checking():
+            for path in self._paths:
+                if (value := _follow(sample, path)) is not None:
+                    sort_key(value)
+
+    def read(self, instance: Any) -> tuple[Any, ...] | None:
+        """Return the values of the attributes; `None` if one of them is `None`."""
+        values = []
+        for path in self._paths:
+            try:
+                value = _follow(instance, path)
+            except (AttributeError, TypeError) as error:
+                raise self.refusal(error) from None
+            if value is None:
+                return None
+            values.append(value)
+        return tuple(values)
+
+    def refusal(self, error: BaseException) -> BaseException:
+        """Return the exception of a call that has left an invalid key."""
+        for cls in (AttributeError, TypeError, ValueError):
+            if isinstance(error, cls):
+                return cls(f"the index {self} can't take the object: {error}")
+        return error
+
+    def __str__(self) -> str:
+        """Return the class and the name."""
+        return f"{self._index.owner.__name__}.{self.name}"
+
+    @contextlib.contextmanager
+    def _checking(self) -> Iterator[None]:
+        try:
+            yield
+        except (AttributeError, TypeError, ValueError) as error:
+            raise LoadError(f"the index {self} is invalid: {error}") from None
+
+
+def _follow(value: Any, path: list[str]) -> Any:
+    """Return a nested attribute, without running code of a class."""
+    for name in path:
+        cls: Any = type(value)
+        if value is None:
+            break
+        if _is_dict_key(cls, name):
+            value = dict.get(value, name)
+            continue
+        try:
+            value = object.__getattribute__(value, name)
+        except AttributeError:
+            # A later call may set it.
+            _check_known(cls, name)
+            return None
+    return value
+
+
+@functools.cache
+def _is_dict_key(cls: Any, name: str) -> bool:
+    """Return False if the name is that of an attribute. Raise an error if that is not stored."""
+    if cls in {dict, collections.OrderedDict, collections.defaultdict}:
+        return True
+    member = next((vars(it)[name] for it in cls.__mro__ if name in vars(it)), None)
+    is_field = name in slots_of(cls) or name in getattr(cls, "_fields", ())
+    if hasattr(type(member), "__get__") and not is_field:
+        message = (
+            f"{cls.__name__}.{name} is computed, and an index runs no code: store the value in an "
+            "attribute"
+        )
+        raise TypeError(message)
+    return False
+
+
+def _check_path(cls: Any, path: list[str]) -> None:
+    """Follow a path as far as annotations tell the classes."""
+    for name in path:
+        if cls is None or _is_dict_key(cls, name):
+            return
+        _check_known(cls, name)
+        cls = _annotated_class(cls, name)
+
+
+@functools.cache
+def _check_known(cls: Any, name: str) -> None:
+    known: set[str] = set()
+    for base in cls.__mro__:
+        known.update(vars(base), annotations_of(base), *map(assigned_in, vars(base).values()))
+    if name not in known:
+        similar = difflib.get_close_matches(name, sorted(known), 1)
+        advice = (
+            f"did you mean '{similar[0]}'?" if similar else "set it in __init__, or annotate it"
+        )
+        raise AttributeError(f"{cls.__name__} has no attribute '{name}': {advice}")
+
+
+def _annotated_class(cls: type, name: str) -> type | None:
+    """Return the class of an attribute, if only one is possible beside `None`."""
+    owner = next((base for base in cls.__mro__ if name in annotations_of(base)), object)
+    alone = types.SimpleNamespace(__annotations__={name: annotations_of(owner).get(name)})
+    try:
+        hint = typing.get_type_hints(alone, vars(sys.modules[owner.__module__]))[name]
+    except Exception:
+        return None
+    is_union = typing.get_origin(hint) in {typing.Union, types.UnionType}
+    match [it for it in (typing.get_args(hint) if is_union else [hint]) if it is not type(None)]:
+        case [type() as only] if only is not Any and not type.__subclasses__(only):
+            return only
+    return None
+
+
+def assigned_in(function: Any) -> set[str]:
+    """Return the attributes that a method assigns to its first parameter."""
+    function = function.fset if type(function) is property else function
+    is_function = type(function) is types.FunctionType
+    code = getattr(inspect.unwrap(function), "__code__", None) if is_function else None
+    if code is None or not code.co_argcount:
+        return set()
+    found, loaded = set(), None
+    for each in dis.get_instructions(code):
+        if each.opname == "STORE_ATTR" and loaded == code.co_varnames[0]:
+            found.add(each.argval)
+        if each.opname != "EXTENDED_ARG":
+            # One instruction may load two variables.
+            loaded = each.argval[-1] if type(each.argval) is tuple and each.argval else each.argval
+    return found

@@ -1,0 +1,128 @@
+"""Searches an index: for a method, and for a client."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from typing import TYPE_CHECKING, Any
+
+from concoord._argument_types import check_type
+from concoord._concoord import sort_key
+from concoord._host.runtime import key_texts
+from concoord._host.runtime.functions import running_for
+from concoord._host.runtime.sorted_dict import END, Span, after
+from concoord._index import COUNTED_MAX, PAGE_ROWS_MAX, Index, Row, Search, indexes_of
+from concoord._interface import READ_ONLY
+from concoord.exception import ObjectCrashedError, TooLargeError
+
+if TYPE_CHECKING:
+    from concoord._concoord import RecordRange
+
+AN_INDEX = "an index, such as Order.by_customer"
+
+
+def find(
+    index: Index,
+    /,
+    *values: object,
+    start: object = None,
+    stop: object = None,
+    reverse: bool = False,
+    limit: int | None = None,
+    after: str | None = None,
+    call: str | None = None,
+) -> list[Row]:
+    """Search an index in an atomic or read-only method, as `Session.find` does for a client.
+
+    It returns at most 1,000 rows, and raises `TooLargeError` if more are wanted. An object whose
+    method is running still has the key from before that method.
+    """
+    check_type("index", index, Index, AN_INDEX)
+    rows, cursor = read_page(
+        index, Search(index.name, values, start, stop, reverse, limit, after, call)
+    )
+    if cursor and len(rows) != limit:
+        message = f"a method finds at most {PAGE_ROWS_MAX:,} rows at a time: use limit= and after="
+        raise TooLargeError(message)
+    return [Row(*it) for it in rows]
+
+
+def count(index: Index, /, *values: object, start: object = None, stop: object = None) -> int:
+    """Return how many objects `find` would find. Raise `TooLargeError` above 100,000."""
+    check_type("index", index, Index, AN_INDEX)
+    number, cursor = read_page(index, Search(index.name, values, start, stop, counts=True))
+    if cursor:
+        message = f"a method counts at most {COUNTED_MAX:,} objects: keep a total in an object"
+        raise TooLargeError(message)
+    return int(number)
+
+
+def index_named(cls: type, name: str) -> Index:
+    """Return the index that a client has named."""
+    indexes = indexes_of(cls)
+    if name not in indexes:
+        known = ", ".join(indexes) or "none"
+        raise LookupError(f"{cls.__name__} has no index {name!r:.200}; it has {known}")
+    return indexes[name]
+
+
+def read_page(index: Index, search: Search) -> tuple[Any, str | None]:
+    """Return the fields of the rows or their number, and the last cursor if more rows follow."""
+    search.check()
+    entries = running_for("concoord.find").index_entries(index.owner, index.name)
+    size_max = COUNTED_MAX if search.counts else PAGE_ROWS_MAX
+    size = size_max if search.limit is None else min(search.limit, size_max)
+    found = entries.scan(_span(index, search, entries), size + 1)
+    page = found[:size]
+    cursor = _cursor(page[-1]) if page and len(found) > size else None
+    if search.counts:
+        return len(page), cursor
+    entries.read_ahead(page)
+    pairs = [entries.peek(it) for it in page]
+    results = _call(index.owner, [name for name, _ in pairs], search.call)
+    rows = zip(pairs, results, page, strict=True)
+    return [(*pair, result, _cursor(key)) for pair, result, key in rows], cursor
+
+
+def _span(index: Index, search: Search, entries: RecordRange) -> Span:
+    has_bound = search.start is not None or search.stop is not None
+    if len(search.values) + has_bound > len(index.attributes):
+        message = (
+            f"{index} has only the attributes {', '.join(index.attributes)}: give values for the "
+            "first ones, and start or stop for the next one"
+        )
+        raise TypeError(message)
+    if search.has_texts:
+        search = key_texts.convert(index, search, entries)
+    prefix = b"".join(map(sort_key, search.values))
+    start = b"" if search.start is None else sort_key(search.start)
+    stop = END if search.stop is None else sort_key(search.stop)
+    span = prefix + start, prefix + stop, search.reverse
+    return span if search.after is None else after(span, _key_of(search.after, prefix))
+
+
+def _call(cls: type, names: list[str], method: str | None) -> list[Any]:
+    if method is None:
+        return [None] * len(names)
+    if not hasattr(getattr(cls, method, None), READ_ONLY):
+        raise TypeError(f"{cls.__name__} has no read-only method {method!r:.200}")
+    running = running_for("concoord.find")
+    if not running.prepare_calls(cls, names, method):
+        raise ObjectCrashedError(f"{cls.__name__}.{method} is blocked")
+    return [running.call(cls, name, method, (), {}) for name in names]
+
+
+def _cursor(key: bytes) -> str:
+    # The checksum reveals a cursor that was cut, or a name in its place.
+    checked = key + binascii.crc_hqx(key, 1).to_bytes(2, "big")
+    return base64.urlsafe_b64encode(checked).rstrip(b"=").decode()
+
+
+def _key_of(cursor: str, prefix: bytes) -> bytes:
+    try:
+        key = base64.urlsafe_b64decode(cursor + "==")[:-2]
+    except ValueError:
+        key = b""
+    if _cursor(key) != cursor or not key.startswith(prefix):
+        raise ValueError(f"{cursor!r:.80} is no cursor of this search")
+    return key

@@ -1,0 +1,381 @@
+"""A mapping with a record for each item. `src/driver/items.rs` has those of a hosted object."""
+
+# ruff: noqa: SLF001 - the functions of this module are not for users, so they are no methods
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import copy
+import itertools
+import reprlib
+import sys
+from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
+from typing import TYPE_CHECKING, Any, TypeVar, final, overload
+
+from concoord._concoord import sort_key
+from concoord._host.runtime import scope
+from concoord._index import check_limit
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from concoord._concoord import StoredItems
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+Span = tuple[bytes, bytes, bool]
+"""The least sort key, one that all are less than, and whether the greatest comes first."""
+
+END = b"\xff"
+"""No sort key and no name begins with this byte."""
+
+PAGE_MIN, PAGE_MAX = 16, 1024
+"""A loop reads ever larger pages, since it may end early."""
+
+NOT_SENT = "a SortedDict stays in its object. Send dict(it), or a list such as it.items(limit=100)"
+
+pickle_count = 0
+"""How often any `SortedDict` was pickled. It tells whether a pickle contains one."""
+
+_created: list[SortedDict[Any, Any]] | None = None
+
+
+@final
+class SortedDict(MutableMapping[K, V]):
+    """A dict in the order of its keys. In a hosted object, a call costs only the items it touches.
+
+    >>> self.messages = concoord.SortedDict()
+    >>> self.messages[7].seen = True
+    >>> self.messages.values(reverse=True, limit=20)
+
+    Keys are texts, bytes, numbers, dates, times, UUIDs, members of enums, or tuples of these. A
+    change of a fetched value is saved when the outermost method of the object ends. After that, a
+    reference to the value is a copy. Outside of a hosted object, the items are in memory.
+    """
+
+    __slots__ = ("_place",)
+    _place: int | _Memory
+
+    def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = (), /, **named: V) -> None:
+        """Take the arguments of `dict`."""
+        running = scope.running
+        number = running.create_mapping() if running and scope.current is running else None
+        self._place = number or _Memory()
+        if _created is not None:
+            _created.append(self)
+        self.update(items, **named)
+
+    def __init_subclass__(cls) -> None:
+        """Refuse it: nothing would store its attributes."""
+        raise TypeError("SortedDict can't be a base class: keep one in an attribute")
+
+    def __len__(self) -> int:
+        """Return the stored length."""
+        current = scope.current
+        if isinstance(current, scope.Separate) and self._place in current.lengths:
+            return current.lengths[self._place]
+        return items_of(self).length()
+
+    def __contains__(self, key: object) -> bool:
+        """Return whether there is such an item, without loading it."""
+        return key is not None and items_of(self).has(sort_key(key))
+
+    def __getitem__(self, key: K) -> V:
+        """Return the value of an item."""
+        pair: tuple[K, V] | None = None if key is None else items_of(self).get(sort_key(key))
+        if pair is None:
+            raise KeyError(key)
+        return pair[1]
+
+    def __setitem__(self, key: K, value: V) -> None:
+        """Add or replace an item."""
+        items_of(self).put(sort_key(key), (key, value))
+
+    def __delitem__(self, key: K) -> None:
+        """Delete an item."""
+        if not items_of(self).delete(sort_key(key)):
+            raise KeyError(key)
+
+    def __iter__(self) -> Iterator[K]:
+        """Yield the keys in order. The loop may change the mapping."""
+        return iter(self.keys())
+
+    def __reversed__(self) -> Iterator[K]:
+        """Yield the keys, the greatest first."""
+        return iter(self.keys(reverse=True))
+
+    @overload
+    def keys(
+        self, *, start: Any = None, stop: Any = None, reverse: bool = False
+    ) -> KeysView[K]: ...
+    @overload
+    def keys(
+        self, *, start: Any = None, stop: Any = None, reverse: bool = False, limit: int
+    ) -> list[K]: ...
+    def keys(
+        self,
+        *,
+        start: Any = None,
+        stop: Any = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Any:
+        """Return the keys of the same `items`."""
+        return _Keys(self, start, stop, reverse).limited(limit)
+
+    @overload
+    def values(
+        self, *, start: Any = None, stop: Any = None, reverse: bool = False
+    ) -> ValuesView[V]: ...
+    @overload
+    def values(
+        self, *, start: Any = None, stop: Any = None, reverse: bool = False, limit: int
+    ) -> list[V]: ...
+    def values(
+        self,
+        *,
+        start: Any = None,
+        stop: Any = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Any:
+        """Return the values of the same `items`."""
+        return _Values(self, start, stop, reverse).limited(limit)
+
+    @overload
+    def items(
+        self, *, start: Any = None, stop: Any = None, reverse: bool = False
+    ) -> ItemsView[K, V]: ...
+    @overload
+    def items(
+        self, *, start: Any = None, stop: Any = None, reverse: bool = False, limit: int
+    ) -> list[tuple[K, V]]: ...
+    def items(
+        self,
+        *,
+        start: Any = None,
+        stop: Any = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Any:
+        """Return the items with `start <= key < stop`. With `reverse`, the greatest comes first.
+
+        With a `limit`, this is a list. Otherwise it is a view, which loads items on demand.
+        """
+        return _Items(self, start, stop, reverse).limited(limit)
+
+    def popitem(self, last: bool = True) -> tuple[K, V]:
+        """Remove and return the item with the greatest key, or with the least one."""
+        for key, value in self.items(reverse=last, limit=1):
+            del self[key]
+            return key, value
+        raise KeyError("the SortedDict is empty")
+
+    def clear(self) -> None:
+        """Remove all items at once."""
+        items_of(self).clear()
+
+    def copy(self) -> SortedDict[K, V]:
+        """Return another mapping with the same items."""
+        return SortedDict(self.items())
+
+    __copy__ = copy
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> SortedDict[K, V]:
+        """Return another mapping with copies of the items."""
+        copied = memo[id(self)] = SortedDict[K, V]()
+        copied.update(copy.deepcopy(pair, memo) for pair in self.items())
+        return copied
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return only the number, if the items are records."""
+        global pickle_count
+        pickle_count += 1
+        return {"items": list(self.items())} if number_of(self) is None else {"number": self._place}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Take the result of `__getstate__`."""
+        self._place = state.get("number") or _Memory(state["items"])
+
+    @reprlib.recursive_repr()
+    def __repr__(self) -> str:
+        """Return the items, unless they are records."""
+        return f"SortedDict({dict(self.items()) if number_of(self) is None else '...'})"
+
+
+# Records have this name.
+SortedDict.__module__ = "concoord"
+
+
+class _View:
+    """The items in a span, as they are whenever it is used."""
+
+    def __init__(self, mapping: SortedDict[Any, Any], start: Any, stop: Any, reverse: bool) -> None:
+        self._mapping, self._is_reverse = mapping, bool(reverse)
+        self._start = b"" if start is None else sort_key(start)
+        self._stop = END if stop is None else sort_key(stop)
+        self._limit: int | None = None
+
+    def limited(self, limit: int | None) -> Any:
+        check_limit(limit)
+        self._limit = limit
+        return self if limit is None else list(iter(self))
+
+    def __iter__(self) -> Iterator[Any]:
+        for page in pages(self._mapping, (self._start, self._stop, self._is_reverse), self._limit):
+            items_of(self._mapping).read_ahead(page)
+            for key in page:
+                # The loop may have deleted it.
+                if pair := self._load(key):
+                    yield self._part(pair)
+
+    def __reversed__(self) -> Iterator[Any]:
+        view = copy.copy(self)
+        view._is_reverse = not self._is_reverse
+        return iter(view)
+
+    def __len__(self) -> int:
+        if (self._start, self._stop) == (b"", END):
+            return len(self._mapping)
+        return sum(map(len, pages(self._mapping, (self._start, self._stop, False))))
+
+    def _has(self, key: Any) -> bool:
+        return key in self._mapping and self._start <= sort_key(key) < self._stop
+
+    def _load(self, key: bytes) -> Any:
+        return items_of(self._mapping).get(key)
+
+    def _part(self, pair: Any) -> Any:
+        return pair
+
+
+class _Keys(_View, KeysView[Any]):
+    def __contains__(self, key: object) -> bool:
+        return self._has(key)
+
+    def _load(self, key: bytes) -> Any:
+        return items_of(self._mapping).peek(key)
+
+    def _part(self, pair: Any) -> Any:
+        return pair[0]
+
+
+class _Values(_View, ValuesView[Any]):
+    def __contains__(self, value: object) -> bool:
+        return value in iter(self)
+
+    def _part(self, pair: Any) -> Any:
+        return pair[1]
+
+
+class _Items(_View, ItemsView[Any, Any]):
+    def __contains__(self, item: Any) -> bool:
+        return self._has(item[0]) and super().__contains__(item)
+
+
+class _Memory:
+    """The items of a mapping that no hosted object has. It has the methods of `StoredItems`."""
+
+    def __init__(self, pairs: Iterable[tuple[Any, Any]] = ()) -> None:
+        self._pairs = {sort_key(pair[0]): pair for pair in pairs}
+        self._order = sorted(self._pairs)
+
+    def length(self) -> int:
+        return len(self._pairs)
+
+    def has(self, key: bytes) -> bool:
+        return key in self._pairs
+
+    def get(self, key: bytes) -> Any:
+        return self._pairs.get(key)
+
+    peek = get
+
+    def put(self, key: bytes, pair: tuple[Any, Any]) -> None:
+        if key not in self._pairs:
+            bisect.insort(self._order, key)
+        self._pairs[key] = pair
+
+    def delete(self, key: bytes) -> bool:
+        if existed := key in self._pairs:
+            del self._pairs[key], self._order[bisect.bisect_left(self._order, key)]
+        return existed
+
+    def clear(self) -> None:
+        self._pairs, self._order = {}, []
+
+    def scan(self, span: Span, count: int) -> list[bytes]:
+        places = range(*(bisect.bisect_left(self._order, it) for it in span[:2]))
+        return [self._order[at] for at in places[:: -1 if span[2] else 1][:count]]
+
+    def read_ahead(self, keys: list[bytes]) -> None:
+        pass
+
+
+def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
+    """Return the items of a mapping, for one operation."""
+    place, current = mapping._place, scope.current
+    if not isinstance(place, int):
+        return place
+    if not isinstance(current, scope.Separate):
+        return current.items(place)
+    if place in current.lengths:
+        raise RuntimeError(
+            "items migrate apart from their object: change them in __concoord_migrate_item__, or "
+            "read them in a method that call_later(0, ...) calls"
+        )
+    raise RuntimeError("the items of a SortedDict can be used only in methods of its object")
+
+
+def number_of(mapping: SortedDict[Any, Any]) -> int | None:
+    """Return the number of a mapping whose items are records."""
+    return mapping._place if isinstance(mapping._place, int) else None
+
+
+def after(span: Span, key: bytes) -> Span:
+    """Return the part of a span that comes after a key."""
+    start, stop, is_reverse = span
+    return (start, min(stop, key), True) if is_reverse else (max(start, key + b"\0"), stop, False)
+
+
+def pages(
+    mapping: SortedDict[Any, Any], span: Span, limit: int | None = None
+) -> Iterator[list[bytes]]:
+    """Yield the sort keys in a span."""
+    size, left = limit or PAGE_MIN, sys.maxsize if limit is None else limit
+    while size := min(size, left, PAGE_MAX):
+        yield (page := items_of(mapping).scan(span, size))
+        if len(page) < size:
+            return
+        span, size, left = after(span, page[-1]), 4 * size, left - size
+
+
+def pairs_at(mapping: SortedDict[Any, Any], start: int, count: int) -> list[tuple[Any, Any]]:
+    """Return the items from a position on. It counts keys from the nearer end."""
+    size = len(mapping)
+    stop = min(start + count, size)
+    if start >= stop:
+        return []
+    if is_reverse := size - start < stop:
+        start, stop = size - stop, size - start
+    keys = itertools.chain.from_iterable(pages(mapping, (b"", END, is_reverse), stop))
+    return [items_of(mapping).get(key) for key in sorted(itertools.islice(keys, start, None))]
+
+
+@contextlib.contextmanager
+def collecting() -> Iterator[list[SortedDict[Any, Any]]]:
+    """List the mappings that the block creates, for an object that the driver does not have yet."""
+    global _created
+    outer, _created = _created, []
+    try:
+        yield _created
+    finally:
+        _created = outer
+
+
+def take_items(mapping: SortedDict[Any, Any], number: int) -> list[tuple[bytes, Any]]:
+    """Give such a mapping its number. Return its sort keys in order, each with its pair."""
+    items, mapping._place = items_of(mapping), number
+    return [(key, items.get(key)) for key in items.scan((b"", END, False), items.length())]

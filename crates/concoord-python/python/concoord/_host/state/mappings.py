@@ -1,0 +1,83 @@
+"""Finds each `SortedDict` in the state of an object, and pickles items."""
+
+from __future__ import annotations
+
+import collections
+import pickle
+from types import FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any
+
+from concoord._host.runtime import sorted_dict
+from concoord._host.runtime.copies import IMMUTABLE
+from concoord._host.runtime.determinism import Apart
+from concoord._host.runtime.scope import Separate
+from concoord._host.runtime.sorted_dict import SortedDict, number_of
+from concoord._host.state import pickling
+from concoord._host.state.state_tree import Parts
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+PATH_CHARS_MAX = 1000
+
+
+def dump_pair(pair: Any, is_plain: bool) -> bytes:
+    """Return the record of an item or of an entry. Raise an error unless it can be loaded."""
+    before = sorted_dict.pickle_count
+    with Apart():
+        pickled = pickling.dumps(pair)
+        if sorted_dict.pickle_count != before:
+            raise TypeError(
+                "an item can't contain a SortedDict: use one mapping with tuples as its keys, or "
+                "an object for each"
+            )
+        if not is_plain:
+            pickle.loads(pickled)  # noqa: S301 - pickled here
+    return pickled
+
+
+def find(
+    instance: Any, numbers: Collection[int], name: str, state: Callable[[], Any]
+) -> dict[int, str]:
+    """Return those of these mappings that the `state` contains, each with its dotted attribute."""
+    found = _paths(instance, set(numbers))
+    if len(found) == len(numbers):
+        return found
+
+    def visit(value: Any) -> Any:
+        if type(value) is SortedDict and (number := number_of(value)):
+            found.setdefault(number, "")
+        return NotImplemented
+
+    # Only pickle sees all places, such as the arguments of timers.
+    try:
+        with Apart(), Separate(name):
+            pickling.dumps(state(), reducer_override=visit)
+    except MemoryError:
+        raise
+    except BaseException:
+        return dict.fromkeys(numbers, "") | found
+    return found
+
+
+def _paths(instance: Any, wanted: set[int]) -> dict[int, str]:
+    """Search level by level, since most mappings are attributes of the object itself."""
+    found: dict[int, str] = {}
+    slots: dict[int, list[Any]] = {}
+    pending, seen = collections.deque([("", instance)]), {id(instance)}
+    while pending and len(found) < len(wanted):
+        prefix, value = pending.popleft()
+        parts = Parts(value, slots)
+        for at, (key, _, part) in enumerate(parts.page(0, parts.size)):
+            if type(part) in IMMUTABLE or id(part) in seen:
+                continue
+            seen.add(id(part))
+            is_shown = type(key) is str or (type(key) is int and key.bit_length() < PATH_CHARS_MAX)
+            path = f"{prefix}{key if is_shown else at}"[:PATH_CHARS_MAX]
+            if type(part) is SortedDict:
+                if (number := number_of(part) or 0) in wanted:
+                    found.setdefault(number, path.encode(errors="replace").decode())
+            # The order of a set may differ between replicas.
+            elif not issubclass(type(part), (set, frozenset, type, FunctionType, ModuleType)):
+                pending.append((f"{path}.", part))
+    return found
