@@ -1,4 +1,4 @@
-//! Lists objects, tests whether one exists, and removes it.
+//! Lists objects, tests whether one exists, creates it and removes it.
 
 use std::vec;
 
@@ -116,6 +116,15 @@ impl Client {
         Ok(found.next().transpose()?.is_some())
     }
 
+    /// Creates an object with the arguments of its constructor. Returns false if it exists.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn create(&self, object: &ObjectName, arguments: &Arguments) -> Result<bool, Error> {
+        Ok(self.call_operation(&options_for(object), Operation::Create, arguments)?
+            != Value::Bool(false))
+    }
+
     /// Removes an object, and returns whether it existed. Calls that wait there raise
     /// `ObjectRemovedError`.
     ///
@@ -126,7 +135,7 @@ impl Client {
         Ok(self.call_operation(&options, Operation::Remove, &arguments)? == Value::Bool(true))
     }
 
-    fn call_operation(
+    pub(crate) fn call_operation(
         &self,
         options: &CallOptions,
         operation: Operation,

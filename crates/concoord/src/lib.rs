@@ -114,6 +114,7 @@ mod events;
 mod finding;
 pub mod history;
 mod idle_buffer;
+mod indexes;
 mod names;
 mod origin;
 pub mod proxy;
@@ -145,6 +146,7 @@ pub use concoord_protocol::value::{
 pub use error::{Attempts, Error};
 pub use events::{Event, EventKeys, EventOptions, Events, EventsError};
 pub use finding::Objects;
+pub use indexes::{Find, Page, Row};
 #[doc(hidden)]
 pub use names::message as dns_message;
 pub use reply::ReleasableReply;

@@ -6,6 +6,7 @@
 mod async_driver;
 mod async_events;
 mod async_finding;
+mod async_indexes;
 mod async_resource;
 
 use std::net::SocketAddr;

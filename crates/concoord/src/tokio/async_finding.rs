@@ -1,4 +1,4 @@
-//! Lists objects, tests whether one exists, and removes it, for tokio.
+//! Lists objects, tests whether one exists, creates it and removes it, for tokio.
 
 use std::time::Duration;
 
@@ -66,6 +66,16 @@ impl Client {
         };
         let mut found = self.search(Search::exact(class, name), self.options.timeout);
         Ok(found.next().await.transpose()?.is_some())
+    }
+
+    /// Creates an object, as [`crate::Client::create`] does.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn create(&self, object: &ObjectName, arguments: &Arguments) -> Result<bool, Error> {
+        let (options, method) = (options_for(object), Operation::Create.method());
+        Ok(self.call_as(&options, method, arguments, self.options.timeout).await?
+            != Value::Bool(false))
     }
 
     /// Removes an object, as [`crate::Client::remove`] does.
