@@ -23,6 +23,7 @@ mod console;
 mod endpoint;
 mod event_stream;
 mod history_route;
+mod index_routes;
 mod inventory;
 mod job_metrics;
 mod known_cluster;

@@ -5,7 +5,8 @@
 
 use concoord::{Interface, Method, Parameter, ParameterKind};
 use concoord_protocol::builtin::{self, Role, SessionRule};
-use concoord_protocol::interface::is_callable;
+use concoord_protocol::interface::{INIT, is_callable};
+use concoord_protocol::operation::Operation;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
@@ -37,12 +38,33 @@ pub(crate) async fn document(token_client: &TokenClient) -> Result<Json, Problem
     let mut tags = Vec::new();
     for interface in classes.all() {
         let class = classes.name_of(interface);
+        let indexes = hosted["indexes"][&interface.class].as_object().cloned().unwrap_or_default();
         tags.push(json!({
             "name": class,
             "description": interface.doc,
             "x-class": interface.class,
             "x-built-in": builtin::interface(&interface.class).is_some(),
+            "x-indexes": indexes,
         }));
+        for (name, index) in &indexes {
+            for kind in ["find", "count"] {
+                let general =
+                    document["paths"][format!("/v1/{kind}/{{class}}/{{index}}")]["get"].clone();
+                document["paths"][format!("/v1/{kind}/{class}/{name}")]["get"] =
+                    search(general, class, name, index);
+            }
+        }
+        if hosted["explicit"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|it| *it == interface.class))
+            && let Ok(schemas) = Schemas::deserialize(&hosted["classes"][&interface.class][INIT])
+            && let Some(init) = interface.method(INIT)
+        {
+            let create = Method { name: Operation::Create.method().into(), ..init.clone() };
+            let result = json!({ "type": "boolean", "description": "Whether the object is new." });
+            document["paths"][format!("/v1/call/{class}/{}", create.name)]["post"] =
+                operation(class, interface, &create, &Schemas { result, ..schemas });
+        }
         for method in interface.methods.iter().filter(|method| is_callable(&method.name)) {
             let path = format!("/v1/call/{class}/{}", method.name);
             let schemas = Schemas::deserialize(&hosted["classes"][&interface.class][&method.name]);
@@ -119,6 +141,19 @@ fn read(mut post: Json, schemas: &Schemas) -> Json {
     post["parameters"] = parameters.into();
     post.as_object_mut().and_then(|fields| fields.shift_remove("requestBody"));
     post
+}
+
+/// Turns the `GET` for any index into that of one.
+#[expect(clippy::indexing_slicing, reason = "these are objects, and a missing key gives null")]
+fn search(mut get: Json, class: &str, name: &str, index: &Json) -> Json {
+    let kind = get["operationId"].as_str().unwrap_or_default();
+    get["operationId"] = format!("{kind}.{}_{name}", class.replace('.', "_")).into();
+    get["tags"] = json!([class]);
+    get["summary"] = format!("The index has the attributes {}.", index["attributes"]).into();
+    if let Some(parameters) = get["parameters"].as_array_mut() {
+        parameters.retain(|it| !["class", "index"].map(parameter).contains(it));
+    }
+    get
 }
 
 fn parameter(name: &str) -> Json {

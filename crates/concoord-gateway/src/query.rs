@@ -48,12 +48,7 @@ impl CallQuery {
 impl ResultForm {
     /// Parses the value of the parameter `plain`.
     pub(crate) fn parse(plain: Option<&str>) -> Result<Self, Problem> {
-        // Python's HTTP clients write `True`.
-        match plain.map(str::to_ascii_lowercase).as_deref() {
-            None | Some("false" | "0") => Ok(Self::Tagged),
-            Some("" | "true" | "1") => Ok(Self::Plain),
-            Some(_) => Err(ProblemKind::BadRequest.with("write plain=true or plain=false")),
-        }
+        Ok(if flag("plain", plain)? { Self::Plain } else { Self::Tagged })
     }
 
     /// Returns a result as JSON.
@@ -62,6 +57,16 @@ impl ResultForm {
             Self::Tagged => AsJson(result).to_string(),
             Self::Plain => AsPlainJson(result).to_string(),
         }
+    }
+}
+
+/// Parses a parameter that is true or false.
+pub(crate) fn flag(name: &str, text: Option<&str>) -> Result<bool, Problem> {
+    // Python's HTTP clients write `True`.
+    match text.map(str::to_ascii_lowercase).as_deref() {
+        None | Some("false" | "0") => Ok(false),
+        Some("" | "true" | "1") => Ok(true),
+        Some(_) => Err(ProblemKind::BadRequest.with(format!("write {name}=true or {name}=false"))),
     }
 }
 

@@ -20,8 +20,8 @@ use crate::request::{header, integers, parameters};
 use crate::sessions::{HttpSessions, SessionInUse};
 use crate::tokens::{TokenClient, Tokens};
 use crate::{
-    FaultInjection, GatewayConfig, ReplicaFault, console, event_stream, history_route, inventory,
-    objects, openapi, overview, site, watch,
+    FaultInjection, GatewayConfig, ReplicaFault, console, event_stream, history_route,
+    index_routes, inventory, objects, openapi, overview, site, watch,
 };
 
 pub(crate) struct Gateway {
@@ -108,6 +108,9 @@ impl Gateway {
                 self.call(head, None, token_client, (class, method)).await?
             }
             Endpoint::Transaction => self.transaction(head, body, token_client).await?,
+            Endpoint::Find(class, index) => {
+                index_routes::find(head, token_client, (class, index), timeout).await?
+            }
             Endpoint::Json(endpoint) => {
                 format!("{}\n", self.route_json(head, endpoint, body, token_client, peer).await?)
             }
@@ -151,6 +154,9 @@ impl Gateway {
                 Ok(json!({}))
             }
             JsonEndpoint::Objects => objects::list(head, token_client, timeout).await,
+            JsonEndpoint::Count(class, index) => {
+                index_routes::count(head, token_client, (class, index), timeout).await
+            }
             JsonEndpoint::Exists(class) => {
                 objects::exists(head, token_client, class, timeout).await
             }
