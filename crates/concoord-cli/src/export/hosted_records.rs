@@ -8,16 +8,20 @@ use std::io;
 use concoord::{ObjectName, Value};
 use concoord_core::saved_objects::Records;
 use concoord_json::pickle::{Id, Pickle, Tree};
+use concoord_protocol::item_key::ItemKey;
 
 use super::lines::{ExportError, Lines, as_object, time};
 
 /// The first byte of the key of an object. Its name follows.
 const OBJECT: u8 = b'o';
 
+/// The same for the records of a `SortedDict`.
+const ITEM: u8 = b'm';
+
 /// A timer of `call_at` is due at this number plus its milliseconds since 1970.
 const WALL_CLOCK: u64 = 1 << 63;
 
-/// Exports the objects of a class from its table.
+/// Exports the objects of a class from its table, and then their items.
 pub(super) fn of_table<'a>(
     class: &str,
     section: impl Fn(&str, u8) -> Records<'a, ExportError>,
@@ -31,6 +35,40 @@ pub(super) fn of_table<'a>(
         let pickle = Pickle::read(&value).map_err(unreadable)?;
         let [state, waits, ..] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
         object(&pickle, &name, state, timers_in(&pickle, waits), lines)?;
+    }
+    items(class, section(class, ITEM), lines)
+}
+
+fn items(
+    class: &str,
+    records: Records<'_, ExportError>,
+    lines: &mut Lines<'_>,
+) -> Result<(), ExportError> {
+    let (mut head, mut attribute) = (Vec::new(), Value::None);
+    for record in records {
+        let (key, value) = record?;
+        let key = ItemKey::parse(&key).ok_or_else(unknown_form)?;
+        if key.sort_key.is_empty() {
+            (head, attribute) =
+                (key.head.into(), Value::Str(String::from_utf8_lossy(&value).into()));
+        } else if key.head == head {
+            let name = ObjectName { class: class.into(), name: key.name.into() };
+            let pickle = Pickle::read(&value).map_err(ExportError::Read)?;
+            let [key, value] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
+            let mut tree = Tree::new(&pickle, &lines.class_forms);
+            let [key, value] = [key, value].map(|it| Some(tree.value(it)));
+            let references =
+                Some(tree.into_references()).filter(|it| !it.is_empty()).map(Value::List);
+            lines.item(
+                &name,
+                vec![
+                    ("attribute", Some(attribute.clone())),
+                    ("key", key),
+                    ("value", value),
+                    ("refs", references),
+                ],
+            )?;
+        }
     }
     Ok(())
 }

@@ -96,6 +96,10 @@ impl<'a> Lines<'a> {
                 ("encoded", Some(Value::Bytes(value.into()))),
             ],
         };
+        self.item(name, keys)
+    }
+
+    pub(super) fn item(&mut self, name: &ObjectName, keys: Keys) -> Result<(), ExportError> {
         self.items += 1;
         self.write("item", [keys_of(name), keys].into_iter().flatten().collect())
     }
