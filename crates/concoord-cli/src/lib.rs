@@ -29,6 +29,7 @@ mod etcd_options;
 mod events_command;
 mod exit;
 mod export;
+mod find_command;
 mod force_solo;
 #[cfg(feature = "gateway")]
 mod gateway;

@@ -15,6 +15,7 @@ use super::cluster_classes::{self, dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::events_command;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
+use super::find_command;
 use super::history_command;
 use super::holders;
 use super::output::{IntegerOptions, say_result, table, text};
@@ -42,6 +43,8 @@ pub(crate) struct Options {
 enum Action {
     /// List objects (the default)
     List(Selection),
+    /// Find objects through an index of their class
+    Find(find_command::Options),
     /// Print the events of an object as they come, each in one line
     Events(events_command::Options),
     /// Test whether an object exists: the exit code is 0 if it does, and 15 if not
@@ -114,6 +117,7 @@ pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
         None => list(&client, options, &Selection::default(), compat),
         Some(Action::List(selection)) => list(&client, options, selection, compat),
         Some(Action::Events(events)) => events_command::run(&client, events, options.json),
+        Some(Action::Find(find)) => find_command::run(&client, find, options.json),
         Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
