@@ -15,6 +15,10 @@ pub(crate) struct Options {
     /// Name of the object [default: the one without a name]
     #[arg(default_value = "", hide_default_value = true)]
     name: String,
+    /// Read all objects of a hosted class, and print the name with each event
+    #[arg(long, conflicts_with_all = ["name", "map_key", "prefix"])]
+    all: bool,
+
     /// Start after this position [default: now]
     #[arg(long, value_name = "POSITION")]
     after: Option<u64>,
@@ -34,17 +38,25 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
     let object = ObjectName { class, name: options.name.clone() };
     let prefix = options.prefix.clone().map(|prefix| EventKeys::Prefix(Value::Str(prefix)));
     let keys = options.map_key.clone().map(EventKeys::Key).or(prefix).unwrap_or_default();
-    let events = client.events(&object, &EventOptions { after: options.after, keys })?;
+    let (events, source) = if options.all {
+        (client.class_events(&object.class, options.after)?, object.class)
+    } else {
+        (client.events(&object, &EventOptions { after: options.after, keys })?, object.to_string())
+    };
     // A script may wait for this line before it makes calls.
-    note(escape::line(&format!("reading the events of {object} after {}", events.position())));
+    note(escape::line(&format!("reading the events of {source} after {}", events.position())));
     for event in events.take(options.limit.unwrap_or(usize::MAX)) {
         let event = event?;
         let (position, value) = (event.position, AsJson(&event.value));
-        let is_read = if as_json {
-            say_json_line(&format_args!("{{\"position\":{position},\"value\":{value}}}"))
-        } else {
-            say_json_line(&format_args!("{position} {value}"))
-        };
+        let name = AsJson(&Value::Str(event.name));
+        let is_read = say_json_line(&match (as_json, options.all) {
+            (true, true) => {
+                format!("{{\"position\":{position},\"name\":{name},\"value\":{value}}}")
+            }
+            (true, false) => format!("{{\"position\":{position},\"value\":{value}}}"),
+            (false, true) => format!("{position} {name} {value}"),
+            (false, false) => format!("{position} {value}"),
+        });
         if !is_read {
             break;
         }

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use crate::problem::{Problem, ProblemKind};
-use crate::query::{ResultForm, json_or_text};
+use crate::query::{ResultForm, flag, json_or_text};
 use crate::reply::{self, HttpReply};
 use crate::request::{header, integers, is_for_events, parameters};
 use crate::tokens::{TOKEN_PARAMETER, TokenClient, unavailable};
@@ -39,6 +39,8 @@ struct HttpReader {
     form: ResultForm,
     integers: Integers,
     is_built_in: bool,
+    /// Whether it reads all objects of a class.
+    is_class: bool,
     text_tx: mpsc::Sender<Bytes>,
 }
 
@@ -48,8 +50,8 @@ pub(crate) async fn start(
     token_client: &Rc<TokenClient>,
     class: &str,
 ) -> Result<HttpReply, Problem> {
-    let [name, after, key, prefix, plain, _] =
-        parameters(head, ["name", "after", "key", "prefix", "plain", TOKEN_PARAMETER])?;
+    let [name, all, after, key, prefix, plain, _] =
+        parameters(head, ["name", "all", "after", "key", "prefix", "plain", TOKEN_PARAMETER])?;
     // A browser repeats the URL, and adds the header.
     let after = header(head, LAST_EVENT_ID)?.or(after.as_deref()).map(str::parse).transpose();
     let after = after.map_err(|_| ProblemKind::BadRequest.with("a position is a whole number"))?;
@@ -59,16 +61,30 @@ pub(crate) async fn start(
         (None, Some(prefix)) => EventKeys::Prefix(prefix.into()),
         (Some(_), Some(_)) => return Err(ProblemKind::BadRequest.with("give key or prefix")),
     };
+    let is_class = flag("all", all.as_deref())?;
+    if is_class && (name.is_some() || keys != EventKeys::All) {
+        return Err(ProblemKind::BadRequest.with("all=true takes no name, key or prefix"));
+    }
     let (form, integers) = (ResultForm::parse(plain.as_deref())?, integers(head)?);
     let class = token_client.classes_with(class).await?.find(class)?.class.clone();
     let object = ObjectName { class, name: name.unwrap_or_default() };
-    let events = token_client.client.events(&object, &EventOptions { after, keys }).await;
+    let events = if is_class {
+        token_client.client.class_events(&object.class, after).await
+    } else {
+        token_client.client.events(&object, &EventOptions { after, keys }).await
+    };
     let events = events.map_err(problem_of)?;
 
     let (text_tx, text_rx) = mpsc::channel(1);
     let is_built_in = builtin::interface(&object.class).is_some();
-    let reader =
-        HttpReader { token_client: Rc::clone(token_client), form, integers, is_built_in, text_tx };
+    let reader = HttpReader {
+        token_client: Rc::clone(token_client),
+        form,
+        integers,
+        is_built_in,
+        is_class,
+        text_tx,
+    };
     spawn_local(async move {
         tokio::select! {
             () = reader.text_tx.closed() => {}
@@ -118,10 +134,13 @@ impl HttpReader {
         }
     }
 
-    fn write(&self, Event { position, mut value, .. }: Event, to: &mut String) {
+    fn write(&self, Event { position, mut value, name, .. }: Event, to: &mut String) {
         // As in a watch: most changes are tuples, which are simpler to read as arrays.
         if let (Value::Tuple(items), true) = (&mut value, self.is_built_in) {
             value = Value::List(std::mem::take(items));
+        }
+        if self.is_class {
+            value = Value::Map(vec![("name".into(), name.into()), ("value".into(), value)]);
         }
         let data = self.integers.apply(self.form.write(&value));
         *to += &format!("id: {position}\ndata: {data}\n\n");

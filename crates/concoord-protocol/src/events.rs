@@ -34,6 +34,9 @@ pub enum EventFilter {
     Key(Bytes),
     /// Those of the keys that begin with this encoded `str` or `bytes`.
     Prefix(Bytes),
+    /// Those of all objects of its hosted class, from version 3 on. The value of each is a pair: the name
+    /// of its object, and the encoded value.
+    Class,
 }
 
 /// The next events of an object.

@@ -18,6 +18,8 @@ pub struct Event {
     pub position: u64,
     /// What the method has emitted, or the change of a built-in object.
     pub value: Value,
+    /// The name of the object.
+    pub name: String,
 }
 
 /// Which events of an object to read.
@@ -71,6 +73,8 @@ impl From<Error> for EventsError {
 pub struct EventReader {
     pub(crate) object: CallOptions,
     keyword: Vec<(String, Value)>,
+    /// `None` if it reads all objects of a class.
+    name: Option<String>,
     /// The position up to which the caller has all events.
     position: Option<u64>,
     /// The events after it that have arrived, and the cursor of their page.
@@ -87,8 +91,15 @@ impl EventReader {
             EventKeys::Key(key) => vec![("key".into(), key.clone())],
             EventKeys::Prefix(prefix) => vec![("prefix".into(), prefix.clone())],
         };
+        let name = Some(object.name.clone());
         let (object, page) = (options_for(object), vec::IntoIter::default());
-        Self { object, keyword, position: options.after, page, cursor: 0 }
+        Self { object, keyword, name, position: options.after, page, cursor: 0 }
+    }
+
+    pub(crate) fn of_class(class: &str, after: Option<u64>) -> Self {
+        let object = ObjectName { class: class.into(), name: String::new() };
+        let reader = Self::new(&object, &EventOptions { after, keys: EventKeys::All });
+        Self { keyword: vec![("all".into(), true.into())], name: None, ..reader }
     }
 
     /// Returns the arguments of the next poll, which waits for at most this time.
@@ -106,7 +117,6 @@ impl EventReader {
     /// # Errors
     /// [`Error::Decode`].
     pub fn add(&mut self, page: Value) -> Result<bool, Error> {
-        let malformed = || Error::Decode(ValueError::Malformed("events were expected".into()));
         let (EventPage { events, cursor }, has_more) =
             read_event_page(page).ok_or_else(malformed)?;
         if events.is_empty() {
@@ -123,7 +133,15 @@ impl EventReader {
     pub fn take(&mut self) -> Result<Option<Event>, Error> {
         let Some(events::Event { position, value }) = self.page.next() else { return Ok(None) };
         self.position = Some(if self.page.len() == 0 { self.cursor } else { position });
-        Ok(Some(Event { position, value: Value::decode(&value).map_err(Error::Decode)? }))
+        let value = Value::decode(&value).map_err(Error::Decode)?;
+        if let Some(name) = self.name.clone() {
+            return Ok(Some(Event { position, value, name }));
+        }
+        let Value::Tuple(pair) = value else { return Err(malformed()) };
+        let Ok([Value::Str(name), Value::Bytes(value)]) = <[Value; 2]>::try_from(pair) else {
+            return Err(malformed());
+        };
+        Ok(Some(Event { position, value: Value::decode(&value).map_err(Error::Decode)?, name }))
     }
 
     /// Returns the position up to which the caller has all events.
@@ -131,6 +149,10 @@ impl EventReader {
     pub fn position(&self) -> u64 {
         self.position.unwrap_or_default()
     }
+}
+
+fn malformed() -> Error {
+    Error::Decode(ValueError::Malformed("events were expected".into()))
 }
 
 /// The events of an object, from [`Client::events`]. As an iterator, it waits for the next event,
@@ -214,7 +236,19 @@ impl Client {
         object: &ObjectName,
         options: &EventOptions,
     ) -> Result<Events<'_>, EventsError> {
-        let reader = EventReader::new(object, options);
+        self.start_reader(EventReader::new(object, options))
+    }
+
+    /// Starts to read the events of all objects of a hosted class, in one order. The token must be allowed to
+    /// read the whole class.
+    ///
+    /// # Errors
+    /// See [`EventsError`].
+    pub fn class_events(&self, class: &str, after: Option<u64>) -> Result<Events<'_>, EventsError> {
+        self.start_reader(EventReader::of_class(class, after))
+    }
+
+    fn start_reader(&self, reader: EventReader) -> Result<Events<'_>, EventsError> {
         let mut events = Events { client: self, reader, has_failed: false };
         events.poll(Duration::ZERO)?;
         Ok(events)

@@ -33,6 +33,7 @@ mod publishing;
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::events::{EventUsage, KEPT_BYTES_DEFAULT};
 use concoord_protocol::message::Emitted;
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use self::event_log::EventLog;
@@ -53,11 +54,21 @@ pub(super) struct Rules {
     limit: u64,
     /// Further positions are greater than this.
     start: u64,
+    /// Whether the hosted log notes the last event that it has dropped of each class. That follows from the
+    /// cluster version.
+    #[serde(skip)]
+    marks_classes: bool,
+}
+
+impl Rules {
+    pub(super) fn at(self, version: Version) -> Self {
+        Self { marks_classes: version >= Version::V3, ..self }
+    }
 }
 
 impl Default for Rules {
     fn default() -> Self {
-        Self { limit: KEPT_BYTES_DEFAULT, start: 0 }
+        Self { limit: KEPT_BYTES_DEFAULT, start: 0, marks_classes: false }
     }
 }
 

@@ -163,7 +163,7 @@ impl HostedSteps {
             last.is_none_or(|(_, last)| last.step < unfinished.step),
             "steps stay in order"
         );
-        let (number, rules) = (self.next_number(), at.state.events.rules);
+        let (number, rules) = (self.next_number(), at.state.events.rules.at(at.state.view.version));
         if self.event_rules.back().is_none_or(|(_, last)| *last != rules) {
             self.event_rules.push_back((number, rules));
         }

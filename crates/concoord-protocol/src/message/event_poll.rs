@@ -17,7 +17,7 @@ use crate::events::{Event, EventFilter, EventPage};
 use crate::value::{Arguments, Collection, Exception, SizeLimit, Value, ValueWriter};
 
 /// The method of a poll. Its arguments are [`EventPoll::after`] and the milliseconds to wait, and
-/// perhaps one of the keywords `key` and `prefix`.
+/// perhaps one of the keywords `key`, `prefix` and `all`.
 pub const EVENTS: &str = "__concoordevents__";
 
 /// The name of the exception for a reader whose position the cluster does not have.
@@ -56,6 +56,7 @@ impl EventPoll {
         };
         let filter = match &keyword[..] {
             [] => EventFilter::All,
+            [(name, Value::Bool(true))] if name == "all" => EventFilter::Class,
             [(name, key)] if name == "key" => EventFilter::Key(key.encode().ok()?),
             [(name, prefix)] if name == "prefix" => EventFilter::Prefix(prefix.encode().ok()?),
             _ => return None,

@@ -13,11 +13,12 @@ import os
 import sys
 from typing import Any
 
-from concoord._client.event_readers import AsyncEvents, Event, Events, events
+from concoord._client.event_readers import AsyncEvents, Event, Events
 from concoord._client.existence import create, exists, remove
 from concoord._client.history_records import History, HistoryCaller, HistoryRecord
 from concoord._client.index_rows import Rows
 from concoord._client.later import AsyncProxy, BatchProxy
+from concoord._client.object_events import events
 from concoord._client.object_history import history
 from concoord._client.object_names import ObjectNames
 from concoord._client.proxy import (

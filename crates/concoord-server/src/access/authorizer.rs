@@ -6,6 +6,7 @@ use concoord_auth::{Identity, MissingRight, Right, SessionPasswords};
 use concoord_protocol::call::{
     Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword,
 };
+use concoord_protocol::events::EventFilter;
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::{AdminResponse, Answer, EVENTS, Request};
 use concoord_protocol::operation::Operation;
@@ -116,6 +117,9 @@ impl Authorizer {
             | Request::Disk
             | Request::Quotas => Ok(()),
             Request::Activity => Ok(self.identity.check_all(Right::Read)?),
+            Request::Events(_, poll) if poll.filter == EventFilter::Class => {
+                self.check_class(&poll.object)
+            }
             Request::Events(_, poll) => self.check_right(Right::Read, &poll.object, EVENTS),
             Request::Call(call) => {
                 self.check_session(call.session)?;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::events::EventFilter;
 use concoord_protocol::message::{EventPoll, Request, write_frame};
 use concoord_protocol::version::Version;
 
@@ -70,8 +71,8 @@ impl Session {
         };
         let end = now + poll.wait();
         if matches!(self.link, Link::Up(_)) {
-            if self.polls.version < Version::V2 {
-                return self.done.push_back((ticket, Err(lacks_events())));
+            if let Some(error) = refusal(&poll, self.polls.version) {
+                return self.done.push_back((ticket, Err(error)));
             }
             write(ticket, &poll, poll.wait(), &mut self.output);
         }
@@ -83,9 +84,14 @@ impl Session {
     pub(super) fn resend_polls(&mut self, now: Duration, version: Version) {
         self.polls.version = version;
         self.polls.progressed(now);
-        // Release 2.0 would close the connection.
-        if version < Version::V2 {
-            return self.fail_polls(&lacks_events());
+        let refused = self
+            .polls
+            .open
+            .iter()
+            .filter_map(|(ticket, (poll, _))| Some((*ticket, refusal(poll, version)?)));
+        for (ticket, error) in refused.collect::<Vec<_>>() {
+            self.polls.remove(ticket);
+            self.done.push_back((ticket, Err(error)));
         }
         for (ticket, (poll, end)) in &self.polls.open {
             write(*ticket, poll, end.saturating_sub(now), &mut self.output);
@@ -123,6 +129,16 @@ impl Session {
 fn write(ticket: Ticket, poll: &EventPoll, wait: Duration, to: &mut BytesMut) {
     let wait_ms = wait.as_millis().try_into().unwrap_or(u64::MAX);
     write_frame(&Request::Events(ticket.0, EventPoll { wait_ms, ..poll.clone() }), to);
+}
+
+/// An older replica would close the connection at a poll that it does not know.
+fn refusal(poll: &EventPoll, version: Version) -> Option<Error> {
+    if poll.filter == EventFilter::Class && version < Version::V3 {
+        return Some(Error::Refused(
+            "the events of a class need ConCoord 2.2 or later on all replicas".into(),
+        ));
+    }
+    (version < Version::V2).then(lacks_events)
 }
 
 fn lacks_events() -> Error {

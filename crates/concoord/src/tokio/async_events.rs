@@ -72,7 +72,23 @@ impl Client {
         object: &ObjectName,
         options: &EventOptions,
     ) -> Result<Events, EventsError> {
-        let mut events = Events { client: self.clone(), reader: EventReader::new(object, options) };
+        self.start_reader(EventReader::new(object, options)).await
+    }
+
+    /// Starts to read the events of a hosted class, as [`crate::Client::class_events`] does.
+    ///
+    /// # Errors
+    /// See [`EventsError`].
+    pub async fn class_events(
+        &self,
+        class: &str,
+        after: Option<u64>,
+    ) -> Result<Events, EventsError> {
+        self.start_reader(EventReader::of_class(class, after)).await
+    }
+
+    async fn start_reader(&self, reader: EventReader) -> Result<Events, EventsError> {
+        let mut events = Events { client: self.clone(), reader };
         events.poll(Duration::ZERO).await?;
         Ok(events)
     }

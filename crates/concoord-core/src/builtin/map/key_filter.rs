@@ -19,7 +19,7 @@ impl KeyFilter {
     /// If the filter has no key or prefix.
     pub(crate) fn of(filter: &EventFilter) -> Result<Option<Self>, Exception> {
         Ok(Some(match filter {
-            EventFilter::All => return Ok(None),
+            EventFilter::All | EventFilter::Class => return Ok(None),
             EventFilter::Key(key) => Self::Key(id(&decode(key)?)?),
             EventFilter::Prefix(prefix) => Self::prefix(decode(prefix)?).map_err(|other| {
                 let words = format!("a prefix is a str or bytes, not {}", other.kind());

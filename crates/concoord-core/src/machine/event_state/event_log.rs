@@ -20,6 +20,10 @@ const EVENT_BYTES: usize = 256;
 /// for each object would have no limit.
 const GROUPS: u64 = 4096;
 
+/// After the groups of objects come as many of classes, and then this one. It has the last event that was
+/// dropped before classes had marks.
+const UNMARKED: u16 = 2 * GROUPS as u16;
+
 /// Maximum gaps that a log tells apart. Beyond it, the positions between the oldest two count as lost.
 const GAPS_MAX: usize = 64;
 
@@ -27,7 +31,7 @@ const GAPS_MAX: usize = 64;
 pub(super) struct EventLog {
     /// By position. An object has the name that its class had at that time.
     events: Tracked<u64, (Arc<ObjectName>, Bytes)>,
-    /// The last position that was dropped, by the [`group`] of its object.
+    /// The last position that was dropped, by the [`group`] of its object, and by that of its class.
     dropped: Tracked<u16, u64>,
     /// A single record, once there is a position.
     numbering: Tracked<(), Numbering>,
@@ -46,7 +50,7 @@ struct Numbering {
 /// Writing.
 impl EventLog {
     /// Follows rules that may have changed. Returns whether that has changed the log.
-    pub(super) fn follow(&mut self, Rules { limit, start }: Rules) -> bool {
+    pub(super) fn follow(&mut self, rules @ Rules { start, .. }: Rules) -> bool {
         let skips = start > self.last();
         if skips {
             let Numbering { last, gaps } =
@@ -57,7 +61,7 @@ impl EventLog {
                 gaps.iter_mut().take(1).for_each(|gap| gap.0 = first);
             }
         }
-        self.trim(limit) || skips
+        self.trim(rules) || skips
     }
 
     /// Assigns a position.
@@ -70,7 +74,7 @@ impl EventLog {
     pub(super) fn append(&mut self, object: &ObjectName, value: Bytes, rules: Rules) {
         let position = self.next_position();
         self.insert(position, object, value);
-        self.trim(rules.limit);
+        self.trim(rules);
     }
 
     fn insert(&mut self, position: u64, object: &ObjectName, value: Bytes) {
@@ -82,12 +86,18 @@ impl EventLog {
     }
 
     /// Drops the oldest events beyond the limit, but not the last one. Returns whether there were any.
-    fn trim(&mut self, limit: u64) -> bool {
+    fn trim(&mut self, Rules { limit, marks_classes, .. }: Rules) -> bool {
         let before = self.bytes;
         while self.bytes > limit && self.events.len() > 1 {
             let position = *self.events.keys().next().expect("there are events");
             let (object, value) = self.events.remove(&position).expect("it was just found");
             self.bytes -= size(&object, &value);
+            if marks_classes {
+                if self.dropped.get(&UNMARKED).is_none() {
+                    self.dropped.insert(UNMARKED, self.last_unmarked());
+                }
+                self.dropped.insert(class_group(&object.class), position);
+            }
             self.dropped.insert(group(&object), position);
             let positions = self.of_object.get_mut(&object).expect("each event is listed");
             positions.pop_front();
@@ -114,9 +124,29 @@ impl EventLog {
 
     /// Whether the log has all events of an object after that position.
     pub(super) fn has_all(&self, object: &ObjectName, after: u64) -> bool {
+        self.has_group(group(object), after)
+    }
+
+    /// The same for all objects of a class.
+    pub(super) fn has_class(&self, class: &str, after: u64) -> bool {
+        self.last_unmarked() <= after && self.has_group(class_group(class), after)
+    }
+
+    fn has_group(&self, group: u16, after: u64) -> bool {
         let mut gaps = self.numbering.values().flat_map(|numbering| &numbering.gaps);
-        self.dropped.get(&group(object)).is_none_or(|dropped| *dropped <= after)
+        self.dropped.get(&group).is_none_or(|dropped| *dropped <= after)
             && !gaps.any(|(from, to)| *from < after && after < *to)
+    }
+
+    fn last_unmarked(&self) -> u64 {
+        self.dropped.get(&UNMARKED).or_else(|| self.dropped.values().max()).copied().unwrap_or(0)
+    }
+
+    /// Returns the events of all objects after a position.
+    pub(super) fn all(&self, after: u64) -> impl Iterator<Item = (u64, &ObjectName, &Bytes)> {
+        self.events
+            .range(after + 1..)
+            .map(|(position, (object, value))| (*position, &**object, value))
     }
 
     /// Returns the events of an object after a position.
@@ -174,4 +204,8 @@ fn size(object: &ObjectName, value: &Bytes) -> u64 {
 
 fn group(object: &ObjectName) -> u16 {
     (xxh3_64_with_seed(object.name.as_bytes(), xxh3_64(object.class.as_bytes())) % GROUPS) as u16
+}
+
+fn class_group(class: &str) -> u16 {
+    (GROUPS + xxh3_64(class.as_bytes()) % GROUPS) as u16
 }

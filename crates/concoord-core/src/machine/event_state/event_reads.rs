@@ -1,8 +1,9 @@
 //! What the readers of events ask the state machine. None of it changes the state.
 
+use bytes::Bytes;
 use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::events::{Event, EventFilter, EventPage};
-use concoord_protocol::value::Exception;
+use concoord_protocol::value::{Exception, Value};
 
 use super::event_log::EventLog;
 use crate::builtin::map::{self, KeyFilter};
@@ -80,6 +81,16 @@ impl Machine {
         }
         // The log has an event under the name that its class had at that time.
         let names = self.state.catalog.names(&object.class);
+        if *filter == EventFilter::Class {
+            let classes: Vec<_> = names.collect();
+            if !classes.iter().all(|class| log.has_class(class, after)) {
+                return Err(NoEvents::Lost);
+            }
+            let events = log.all(after).map(|(position, object, value)| {
+                (position, classes.contains(&&*object.class).then(|| named(object, value)))
+            });
+            return Ok(page(events, after, log.last(), bytes_max));
+        }
         let names =
             names.map(|class| ObjectName { class: class.into(), name: object.name.clone() });
         let names: Vec<_> = names.collect();
@@ -88,24 +99,15 @@ impl Machine {
         }
         let mut of_names: Vec<_> =
             names.iter().map(|name| log.of(name, after).peekable()).collect();
-        let (mut page, mut bytes) = (EventPage { events: Vec::new(), cursor: after }, 0);
-        for _ in 0..SCANNED_MAX {
+        let events = std::iter::from_fn(|| {
             let next = of_names.iter_mut().filter_map(|it| Some((it.peek()?.0, it)));
-            let Some((position, value)) = next.min_by_key(|it| it.0).and_then(|it| it.1.next())
-            else {
-                page.cursor = log.last();
-                break;
-            };
-            if keys.as_ref().is_none_or(|keys| keys.matches(value)) {
-                bytes += value.len();
-                if bytes > bytes_max && !page.events.is_empty() {
-                    break;
-                }
-                page.events.push(Event { position, value: value.clone() });
-            }
-            page.cursor = position;
-        }
-        Ok(page)
+            let (position, value) = next.min_by_key(|it| it.0)?.1.next()?;
+            Some((
+                position,
+                keys.as_ref().is_none_or(|keys| keys.matches(value)).then(|| value.clone()),
+            ))
+        });
+        Ok(page(events, after, log.last(), bytes_max))
     }
 
     pub(crate) fn event_marks(&self) -> EventMarks {
@@ -136,7 +138,15 @@ impl Machine {
             NoEvents::UnknownClass(self.state.catalog.refuse_unknown(&object.class, self.classes()))
         })?;
         let short = class.interface.class_name();
-        if *filter != EventFilter::All && class.name() != map::CLASS {
+        if *filter == EventFilter::Class && !class.is_hosted() {
+            return Err(invalid(
+                "TypeError",
+                format!("{short} is no hosted class: read the events of one object"),
+            ));
+        }
+        if matches!(filter, EventFilter::Key(_) | EventFilter::Prefix(_))
+            && class.name() != map::CLASS
+        {
             return Err(invalid("TypeError", format!("only a Map has keys, and no {short}")));
         }
         let keys = KeyFilter::of(filter).map_err(NoEvents::Invalid)?;
@@ -151,4 +161,35 @@ impl Machine {
             None => Err(invalid("TypeError", format!("{short} publishes no events"))),
         }
     }
+}
+
+/// Fills a page from the events after a position, up to the `last` one. Unwanted events have no value.
+fn page(
+    mut events: impl Iterator<Item = (u64, Option<Bytes>)>,
+    after: u64,
+    last: u64,
+    bytes_max: usize,
+) -> EventPage {
+    let (mut page, mut bytes) = (EventPage { events: Vec::new(), cursor: after }, 0);
+    for _ in 0..SCANNED_MAX {
+        let Some((position, value)) = events.next() else {
+            return EventPage { cursor: last, ..page };
+        };
+        if let Some(value) = value {
+            bytes += value.len();
+            if bytes > bytes_max && !page.events.is_empty() {
+                break;
+            }
+            page.events.push(Event { position, value });
+        }
+        page.cursor = position;
+    }
+    page
+}
+
+/// Returns a value for [`EventFilter::Class`].
+fn named(object: &ObjectName, value: &[u8]) -> Bytes {
+    Value::Tuple(vec![object.name.as_str().into(), Value::Bytes(value.into())])
+        .encode()
+        .expect("it is flat")
 }

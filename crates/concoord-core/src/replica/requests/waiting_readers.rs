@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_protocol::call::ConnectionId;
+use concoord_protocol::events::EventFilter;
 use concoord_protocol::message::EventPoll;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -53,7 +54,8 @@ impl WaitingReaders {
     ) {
         debug_assert_eq!(self.marks, machine.event_marks());
         let class = machine.class(&poll.object.class).expect("the machine has checked the poll");
-        let object = hash(class.name(), &poll.object.name);
+        let object =
+            hash(class.name(), (poll.filter != EventFilter::Class).then_some(&poll.object.name));
         let topic = KeyFilter::of(&poll.filter).ok().flatten().map(KeyFilter::topic);
         let topic = topic.unwrap_or_default();
         self.objects.entry(object).or_default().entry(topic.clone()).or_default().insert(id);
@@ -104,8 +106,10 @@ impl WaitingReaders {
     fn concerned(&self, machine: &Machine) -> Option<Vec<ReaderId>> {
         // Many events may have the same readers.
         let mut found = BTreeMap::<(u64, &[u8]), &BTreeSet<ReaderId>>::new();
-        for (class, name, change) in machine.events_after(self.marks)? {
-            let object = hash(class, name);
+        let events = machine.events_after(self.marks)?;
+        for (object, change) in events.flat_map(|(class, name, change)| {
+            [Some(name), None].map(|it| (hash(class, it), change))
+        }) {
             let Some(topics) = self.objects.get(&object) else { continue };
             let has_keys = topics.last_key_value().is_some_and(|(topic, _)| !topic.is_empty());
             let matching: Vec<_> = match change.filter(|_| has_keys) {
@@ -124,8 +128,10 @@ impl WaitingReaders {
     }
 }
 
-fn hash(class: &str, name: &str) -> u64 {
-    xxh3_64_with_seed(name.as_bytes(), xxh3_64(class.as_bytes()))
+/// Without a name, it stands for all objects of the class.
+fn hash(class: &str, name: Option<&str>) -> u64 {
+    let class = xxh3_64(class.as_bytes());
+    name.map_or(class, |name| xxh3_64_with_seed(name.as_bytes(), class))
 }
 
 /// Returns the entries whose keys are prefixes of `text`, without looking at most others.

@@ -5,24 +5,22 @@ from __future__ import annotations
 import collections
 import math
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple, overload
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._block import refuse_in_block
-from concoord._client.existence import proxy_parts
-from concoord._client.proxy import Proxy
 from concoord._concoord import POLL_WAIT_SECONDS, decode_event
 from concoord._duration import Duration, optional_seconds
 from concoord.exception import ClosedError
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
-
     from typing_extensions import Self
 
-    from concoord._client import aio
     from concoord._concoord import Client
 
 EVENTS = "__concoordevents__"
+
+OF_CLASS = {"all": True}
+"""The keyword arguments of a poll for all objects of a class."""
 
 POSITION_END = 1 << 53
 """All positions are less."""
@@ -30,13 +28,18 @@ POSITION_END = 1 << 53
 Page = tuple[int, list[Any], bool]
 
 
-class Event(NamedTuple):
-    """Something that an object has published."""
-
+class _EventFields(NamedTuple):
     position: int
     """The same on all replicas, and greater than that of the object's earlier events."""
     value: Any
     """What the method has emitted, or the change of a built-in object."""
+
+
+class Event(_EventFields):
+    """Something that an object has published. It unpacks to its position and its value."""
+
+    name = ""
+    """The name of the object."""
 
 
 class _Reader:
@@ -45,6 +48,12 @@ class _Reader:
     __slots__ = ("_client", "_cursor", "_is_closed", "_keys", "_page", "_position")
 
     def __init__(self, client: Client, after: int | None, keys: dict[str, Any]) -> None:
+        if after is not None and (not isinstance(after, int) or isinstance(after, bool)):
+            message = f"after must be None or the position of an event, not {type(after).__name__}"
+            raise TypeError(message)
+        if after is not None and not 0 <= after < POSITION_END:
+            message = f"{after} is no position of an event"
+            raise ValueError(message)
         self._client, self._position, self._keys = client, after, keys
         self._page: collections.deque[tuple[int, bytes]] = collections.deque()
         self._cursor = 0
@@ -78,8 +87,12 @@ class _Reader:
 
     def _take(self) -> Event:
         position, encoded = self._page[0]
+        name, encoded = (
+            decode_event(encoded) if self._keys is OF_CLASS else (self._client.name, encoded)
+        )
         try:
             event = Event(position, decode_event(encoded))
+            event.name = name
         except Exception:
             # It would fail again. After a `KeyboardInterrupt`, the event stays.
             self._skip()
@@ -132,6 +145,10 @@ class Events(_Reader):
     def _read(self, end: float) -> bool:
         poll = self._poll(end)
         return self._add(poll, self._client.call(EVENTS, *poll, **self._keys))
+
+    def _start(self) -> Self:
+        self._read(0)
+        return self
 
     def __iter__(self) -> Self:
         """Return the reader itself."""
@@ -205,50 +222,3 @@ class AsyncEvents(_Reader):
     async def __aexit__(self, *_: object) -> None:
         """Close the reader."""
         await self.aclose()
-
-
-@overload
-def events(  # type: ignore[overload-overlap]
-    proxy: aio.Proxy,
-    after: int | None = None,
-    *,
-    key: object = ...,
-    prefix: str | bytes | None = None,
-) -> Coroutine[Any, Any, AsyncEvents]: ...
-@overload
-def events(
-    proxy: object, after: int | None = None, *, key: object = ..., prefix: str | bytes | None = None
-) -> Events: ...
-def events(
-    proxy: object, after: int | None = None, *, key: object = ..., prefix: str | bytes | None = None
-) -> Events | Coroutine[Any, Any, AsyncEvents]:
-    """Start to read the events of a proxy's object. For a proxy of `concoord.aio`, `await` it.
-
-    >>> for event in concoord.events(alice):
-    ...     print(event.position, event.value)
-
-    The reader gets each event once and in order, also if replicas fail or the session ends. It
-    starts after the position `after`. Without one, it gets the events of all calls that begin
-    after this function has returned. For a `Map`, `key` or `prefix` selects the keys.
-
-    This function and the reader raise `EventsLostError` if the cluster has deleted events that the
-    reader would get.
-    """
-    client, _ = proxy_parts(proxy)
-    if after is not None and (not isinstance(after, int) or isinstance(after, bool)):
-        message = f"after must be None or the position of an event, not {type(after).__name__}"
-        raise TypeError(message)
-    if after is not None and not 0 <= after < POSITION_END:
-        message = f"{after} is no position of an event"
-        raise ValueError(message)
-    keys = {} if key is ... else {"key": key}
-    if prefix is not None:
-        if keys or not isinstance(prefix, str | bytes):
-            message = "give either a key, or a prefix that is str or bytes"
-            raise TypeError(message)
-        keys = {"prefix": prefix}
-    if not isinstance(proxy, Proxy):
-        return AsyncEvents(client, after, keys)._start()  # noqa: SLF001 - of this module
-    reader = Events(client, after, keys)
-    reader._read(0)  # noqa: SLF001 - of this module
-    return reader

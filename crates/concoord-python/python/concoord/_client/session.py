@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING, Literal
 
 from concoord._argument_types import check_callable, check_type, wrong_type
 from concoord._client.blocking import finish
+from concoord._client.event_readers import OF_CLASS, AsyncEvents, Events
 from concoord._client.history_records import History
 from concoord._client.index_rows import Rows
-from concoord._client.object_names import ObjectNames, _dotted_name
+from concoord._client.object_names import ObjectNames, _dotted_name, class_client
 from concoord._client.transaction import Transaction
 from concoord._compat import Compat
 from concoord._concoord import Client
@@ -159,6 +160,13 @@ class Session:
         rows = self.find(index, *values, start=start, stop=stop)
         return finish(rows._count(is_awaited=False))  # noqa: SLF001 - of this package
 
+    def events(self, cls: Callable[..., object] | str, after: int | None = None) -> Events:
+        """Start to read the events of all objects of a hosted class, as `concoord.events` does.
+
+        They have one order and one position. Each has the `name` of its object.
+        """
+        return Events(class_client(self._client, cls), after, OF_CLASS)._start()  # noqa: SLF001
+
     def history(
         self,
         cls: Callable[..., object] | str | None = None,
@@ -228,6 +236,12 @@ class AsyncSession(Session):
         """Return how many rows `find` has."""
         rows = self.find(index, *values, start=start, stop=stop)
         return await rows._count(is_awaited=True)  # noqa: SLF001 - of this package
+
+    async def events(  # type: ignore[override]
+        self, cls: Callable[..., object] | str, after: int | None = None
+    ) -> AsyncEvents:
+        """Start to read the events of all objects of a hosted class."""
+        return await AsyncEvents(class_client(self._client, cls), after, OF_CLASS)._start()  # noqa: SLF001
 
 
 def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]:
