@@ -45,7 +45,9 @@ impl RecordRange {
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
         let (start, stop, is_reverse) = span;
-        let range = KeyRange { start: self.key(&start), stop: self.key(&stop), is_reverse };
+        // The prefix itself may be the key of a head.
+        let start = (&*start).max(&[0]);
+        let range = KeyRange { start: self.key(start), stop: self.key(&stop), is_reverse };
         let keys =
             self.runner.objects.records.lock().keys_in(&self.owner.class.name, &range, count);
         keys.iter().map(|key| PyBytes::new(py, key.split_at(self.prefix.len()).1)).collect()

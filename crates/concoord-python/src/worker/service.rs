@@ -371,6 +371,11 @@ impl<'py> Service<'py> {
         let (driver, pipe) = (self.driver(version)?, self.connection.pipe()?);
         let was_freeing = driver.objects().headers.lock().frees_at_ms().is_some();
         let begun = self.saver.begin(py, driver.objects(), self.rules, driver.clock_ms())?;
+        // Saving may have dropped a mapping, and an idle cluster would not ask for the next entry.
+        if !was_freeing && driver.objects().headers.lock().frees_at_ms().is_some() {
+            self.connection
+                .send(&FromWorker::Done { done: Vec::new(), wake_at: driver.wake_at(py)? });
+        }
         let has_large = matches!(begun, Ok(true));
         let pickle = || match begun.and_then(|_| self.saver.changes(py, driver.objects())) {
             Ok(changes) => Ok((changes, false)),
@@ -389,11 +394,6 @@ impl<'py> Service<'py> {
         self.connection.send(&FromWorker::Checkpointed(id, Ok(())));
         if let Some(written) = ended {
             self.report(id, written);
-        }
-        // Saving may have dropped a mapping, and an idle cluster would not ask for the next entry.
-        if !was_freeing && driver.objects().headers.lock().frees_at_ms().is_some() {
-            self.connection
-                .send(&FromWorker::Done { done: Vec::new(), wake_at: driver.wake_at(py)? });
         }
         Ok(())
     }

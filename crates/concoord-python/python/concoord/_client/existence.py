@@ -50,7 +50,7 @@ def _search(client: Client, class_name: str) -> ObjectNames:
 
 
 @overload
-def create(proxy: aio.Proxy, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+def create(proxy: aio.Proxy, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, bool]: ...
 @overload
 def create(proxy: object, /, *args: Any, **kwargs: Any) -> bool: ...
 def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:

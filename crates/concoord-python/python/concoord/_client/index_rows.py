@@ -84,7 +84,7 @@ class Rows:
         while True:
             search = self._search._replace(counts=True, after=cursor)
             number, cursor = await self._read(search, is_awaited)
-            total += number
+            total += int(number)
             if cursor is None:
                 return total
 

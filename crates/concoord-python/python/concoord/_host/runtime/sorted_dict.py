@@ -166,7 +166,7 @@ class SortedDict(MutableMapping[K, V]):
         """
         return _Items(self, start, stop, reverse).limited(limit)
 
-    def popitem(self, last: bool = True) -> tuple[K, V]:
+    def popitem(self, *, last: bool = True) -> tuple[K, V]:
         """Remove and return the item with the greatest key, or with the least one."""
         for key, value in self.items(reverse=last, limit=1):
             del self[key]
