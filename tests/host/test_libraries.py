@@ -184,7 +184,7 @@ def test_long_chain_is_saved_under_a_memory_limit(tmp_path: Path) -> None:
         resource.prlimit(worker.process.pid, resource.RLIMIT_DATA, (1 << 30, 1 << 30))
         worker.call("grow", 20_000)
         worker.snapshot()
-        worker.snapshot(lambda number: frames.export_page(number, "chain.Chain", [""]))
+        worker.snapshot(lambda number: frames.export_page(number, "chain.Chain", [b"o"]))
         # From 3.14 on, Python uses all of a stack.
         worker.call("grow", 100_000 if sys.version_info < (3, 14) else 600_000)
         assert "for the memory limit" in str(worker.checkpoint().error)

@@ -249,13 +249,22 @@ def skip(number: int, places: list[int]) -> bytes:
     return frame(varint(14) + varint(number) + varint(len(places)) + units)
 
 
-def export_page(number: int, of: str, names: list[str], version: int = VERSION) -> StateRequest:
-    page = text(of) + varint(len(names)) + b"".join(map(text, names)) + varint(0)
-    return _state_request(11, number, page + bytes([version]))
+def export_page(
+    number: int, of: str, keys: list[bytes], version: int = VERSION, *, is_last=False
+) -> StateRequest:
+    page = text(of) + varint(len(keys)) + b"".join(map(text, keys)) + bytes([is_last, 0, version])
+    return _state_request(11, number, page)
 
 
-def migrate_page(page: bytes, version: int = VERSION) -> Restore:
-    made = Restore(frame(varint(12) + varint(1) + varint(0) + varint(0) + bytes([version])))
+def export_objects(number: int, worker: WorkerProcess, of: str, names) -> StateRequest:
+    if not worker.is_of_2_1:
+        return export_page(number, of, [b"o" + it.encode() for it in names], worker.version)
+    page = text(of) + varint(len(names)) + b"".join(map(text, names)) + bytes([0, worker.version])
+    return _state_request(11, number, page)
+
+
+def migrate_page(page: bytes, version: int = VERSION, upgrade: int = 1) -> Restore:
+    made = Restore(frame(varint(12) + varint(upgrade) + bytes([0, 0, version])))
     made.state = page
     return made
 
@@ -462,8 +471,12 @@ class Store:
             self.failure = request.text()
             return None
         else:
-            prefix, start, count = request.bytes(), request.bytes(), request.varint()
-            keys = sorted(key for key in table if key.startswith(prefix) and key >= start)
+            first, second, count = request.bytes(), request.bytes(), request.varint()
+            if request.data:
+                is_reverse, count = count, request.varint()
+                keys = sorted((key for key in table if first <= key < second), reverse=is_reverse)
+            else:  # release 2.1 sends a prefix and a start
+                keys = sorted(key for key in table if key.startswith(first) and key >= second)
             parts = [text(key) for key in keys[:count]]
         return varint(len(parts)) + b"".join(parts)
 
@@ -481,6 +494,8 @@ def start_as_a_replica_does(command: list[str], env: dict[str, str], **options) 
 
 class WorkerProcess:
     """A worker, with the test in the role of its replica."""
+
+    is_of_2_1 = False
 
     def __init__(
         self,
@@ -629,11 +644,10 @@ class WorkerProcess:
     def checkpoint(self, *, is_stored: bool = True):
         """Return the changes of a checkpoint; `None` if it is incomplete, or why it has failed."""
         self.number += 1
-        assert self.ask(save_changes(self.number, self.version)) == (
-            "normalized",
-            self.number,
-            None,
-        )
+        answer = self.ask(save_changes(self.number, self.version))
+        if answer[:2] == ("done", []):
+            self.wake_at, answer = answer[2], self.answer()
+        assert answer == ("normalized", self.number, None)
         _, _, changes = self.answer()
         if isinstance(changes, Raised) or self.has_sets:
             return changes if isinstance(changes, Raised) else None
@@ -646,7 +660,7 @@ class WorkerProcess:
     def migrate_from(self, old: WorkerProcess, names=("",)) -> Raised | None:
         """Migrate objects of another worker, as an upgrade does."""
         old.snapshot()
-        page = old.snapshot(lambda number: export_page(number, old.of, list(names), old.version))
+        page = old.snapshot(lambda number: export_objects(number, old, old.of, names))
         assert self.ask(restore(self.store.tables)) == ("restored", None)
         _, result = self.ask(migrate_page(page, self.version))
         if result is None:

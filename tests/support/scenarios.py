@@ -205,7 +205,9 @@ class Workers(contextlib.ExitStack):
             return frames.start_as_a_replica_does(command, env, **options, **quiet)
 
         cache = self._cached_objects
-        return WorkerProcess(*CLASSES, version=version, cached_objects=cache, start=start)
+        worker = WorkerProcess(*CLASSES, version=version, cached_objects=cache, start=start)
+        worker.is_of_2_1 = self._python != sys.executable
+        return worker
 
     def reuse(self, version, *, is_edited=False):
         """Return a worker in its first state."""
@@ -322,7 +324,7 @@ class Scenario:
         new.ask(frames.restore({}))
         for cls, table in sorted(state.items()):
             names = sorted(key[1:].decode() for key in table if key[:1] == b"o")
-            page = old.ask(frames.export_page(7, cls, names, old.version))[2]
+            page = old.ask(frames.export_objects(7, old, cls, names))[2]
             assert new.ask(frames.migrate_page(page, old.version)) == ("restored", None)
         new.number = old.number
         self.checkpoint(is_stored=True)
