@@ -182,12 +182,15 @@ fn calls_continue_and_stay_in_the_log_while_the_store_has_no_space() {
 #[test]
 fn newcomer_keeps_its_snapshot_until_the_disk_has_space() {
     let fake = Fake::new();
-    let first = fake.one();
-    let boot = first.replica.address.to_string();
     // The second attempt has the space of the reserve.
-    let second = fake.start("storage::commit-store=2*return(ENOSPC)", &["-b", &boot]);
-    second.await_log("the disk has space again");
-    second.check(1);
+    for (failures, line) in [(1, "only from the reserve"), (2, "the disk has space again")] {
+        let first = fake.one();
+        let boot = first.replica.address.to_string();
+        let second =
+            fake.start(&format!("storage::commit-store={failures}*return(ENOSPC)"), &["-b", &boot]);
+        second.await_log(line);
+        second.check(1);
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use concoord_os::preallocate;
 use rustix::process::{Resource, getrlimit};
@@ -17,17 +18,21 @@ const BYTES_MAX: u64 = 64 << 20;
 /// The reserve leaves this much, for the small writes that don't borrow it.
 const SLACK_BYTES: u64 = 256 << 10;
 
+/// The log says at most this often that the reserve is in use.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+
 /// A preallocated file. It has no name, since older releases refuse a folder with an unknown file.
 #[derive(Debug)]
 pub(crate) struct Reserve {
     folder: PathBuf,
     file: Mutex<Option<File>>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Reserve {
     /// It is empty until the first [`Reserve::refill`].
     pub(super) fn new(folder: &Path) -> Self {
-        Self { folder: folder.into(), file: Mutex::default() }
+        Self { folder: folder.into(), file: Mutex::default(), warned_at: Mutex::default() }
     }
 
     pub(super) fn folder(&self) -> &Path {
@@ -61,7 +66,17 @@ impl Reserve {
         }
         let result = write();
         drop(self.grow(&mut file));
-        result
+        result.inspect(|_| self.warn())
+    }
+
+    fn warn(&self) {
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(
+                "a write found no space; the disk has space again, but only from the reserve"
+            );
+        }
     }
 
     fn grow(&self, file: &mut Option<File>) -> io::Result<u64> {
