@@ -48,10 +48,12 @@ pub(crate) enum Kind {
     Etcd,
     /// Readers of events: see [`crate::event_load`].
     Events,
+    /// Races for the values of a unique index: see [`crate::claims`].
+    Claims,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Register,
         Self::Counter,
         Self::FetchAdd,
@@ -63,6 +65,7 @@ impl Kind {
         Self::Lists,
         Self::Etcd,
         Self::Events,
+        Self::Claims,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -78,6 +81,7 @@ impl Kind {
             Self::Lists => "lists",
             Self::Etcd => "etcd",
             Self::Events => "events",
+            Self::Claims => "claims",
         }
     }
 
@@ -94,11 +98,12 @@ impl Kind {
             Self::Lists => "transactions.List",
             Self::Etcd => "concoord.object.keyspace.Keyspace",
             Self::Events => "objects.Feed",
+            Self::Claims => "transactions.Member",
         }
     }
 
     pub(crate) const fn has_transactions(self) -> bool {
-        matches!(self, Self::Bank | Self::Lists)
+        matches!(self, Self::Bank | Self::Lists | Self::Claims)
     }
 
     /// How many calls a key gets before the clients use the next one. Queues have short histories,
@@ -120,6 +125,7 @@ impl Kind {
             | Self::Holders
             | Self::Bank
             | Self::Lists
+            | Self::Claims
             | Self::Etcd
             | Self::Events => Call::Read,
             Self::FetchAdd | Self::Gateway => Call::Add(0),
@@ -150,6 +156,7 @@ pub(crate) fn grow_log(kind: Kind, bootstrap: &str) {
         Kind::Lists => "fail",
         Kind::Etcd => "compact",
         Kind::Events => "post",
+        Kind::Claims => "claim",
     };
     for _ in 0..CALLS {
         let result = client.call(method, &arguments);
@@ -351,7 +358,10 @@ impl<'a> Caller<'a> {
             (Kind::Queue, _) => Call::Dequeue,
             (Kind::Lock, _) if self.holds == Some(key) => Call::Release(self.owner),
             (Kind::Lock, _) => Call::Acquire(self.owner),
-            (Kind::Holders | Kind::Bank | Kind::Lists | Kind::Etcd | Kind::Events, _) => {
+            (
+                Kind::Holders | Kind::Bank | Kind::Lists | Kind::Claims | Kind::Etcd | Kind::Events,
+                _,
+            ) => {
                 unreachable!("it has its own clients")
             }
         }

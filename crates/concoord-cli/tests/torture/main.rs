@@ -21,6 +21,7 @@
 
 mod backup_load;
 mod bank;
+mod claims;
 mod cluster;
 mod etcd_client;
 mod etcd_load;
@@ -154,6 +155,7 @@ fn torture(options: &Options) -> ExitCode {
         for (run, anomalies) in [
             (lossy, &["not linearizable"][..]),
             (one_by_one(Kind::Bank), &["WrongTotal"]),
+            (one_by_one(Kind::Claims), &["WrongClaim"]),
             (one_by_one(Kind::Lists), &["AbortedRead", "Cycle"]),
         ] {
             *(if detects(&run, anomalies) { &mut good } else { &mut bad }) += 1;

@@ -11,6 +11,7 @@ use concoord_test::{Random, checker};
 
 use crate::backup_load::Backups;
 use crate::bank::Bank;
+use crate::claims::Claims;
 use crate::cluster::{Cluster, Setup};
 use crate::etcd_load::EtcdLoad;
 use crate::event_load::EventLoad;
@@ -92,6 +93,7 @@ impl Run {
             Kind::Holders => self.hold_locks(&mut cluster, &mut random),
             Kind::Bank => self.transact::<Bank>(&mut cluster, &mut random),
             Kind::Lists => self.transact::<Lists>(&mut cluster, &mut random),
+            Kind::Claims => self.transact::<Claims>(&mut cluster, &mut random),
             Kind::Etcd => self.use_etcd(&mut cluster, &mut random),
             Kind::Events => self.read_events(&mut cluster, &mut random),
             _ => self.call(&mut cluster, &mut random),

@@ -17,8 +17,8 @@ use crate::load::{CLIENTS, Kind, PAUSE_MS, TIMEOUTS};
 /// A run lasts until so many transactions were recorded, even on a slow machine.
 const TRANSACTIONS_MIN: usize = 200;
 
-/// The exception with which the classes abort a transaction.
-const ABORTED: &str = "AbortedError";
+/// The exceptions with which the classes or their indexes abort a transaction.
+const ABORTED: [&str; 2] = ["AbortedError", "DuplicateError"];
 
 /// A kind of transactions.
 pub(crate) trait Workload: 'static {
@@ -217,7 +217,9 @@ impl<W: Workload> Shared<W> {
             let end = self.now();
             let outcome = match &result {
                 Ok(Value::List(results)) => W::reply(&request, results).map(Outcome::Committed),
-                Err(Error::Raised(error)) if error.name == ABORTED => Some(Outcome::Aborted),
+                Err(Error::Raised(error)) if ABORTED.contains(&&*error.name) => {
+                    Some(Outcome::Aborted)
+                }
                 Err(error) if *may_fail && error.outcome_unknown() => Some(Outcome::Unknown),
                 // It has not run. If it has any effect, the checkers find that without a record.
                 Err(Error::Unreachable { .. }) if *may_fail => continue,

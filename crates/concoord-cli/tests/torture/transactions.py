@@ -104,3 +104,50 @@ class List:
 
 def _run(steps: tuple[Step, ...]) -> list[Any]:
     return [getattr(concoord.get(List, name), method)(*args) for name, method, args in steps]
+
+
+class Member:
+    """Holds a value that no other member has, and remembers each of its claims."""
+
+    by_value = concoord.Index("value", unique=True)
+    by_claim = concoord.Index("last_claim")
+
+    def __init__(self) -> None:
+        """Begin without a value."""
+        self.value: int | None = None
+        self.last_claim: int | None = None
+        self.claims = concoord.SortedDict[int, int]()
+
+    def claim(self, number: int, value: int) -> list[None]:
+        """Take a value. Only the index can undo this plain method."""
+        self.value = self.claims[number] = value
+        self.last_claim = number
+        return []
+
+    @concoord.readonly
+    def read(self) -> tuple[int | None, int | None]:
+        """Return the attributes of both indexes."""
+        return self.value, self.last_claim
+
+    @concoord.readonly
+    def numbers(self) -> list[int]:
+        """Return the numbers of its claims."""
+        return list(self.claims)
+
+    @concoord.readonly
+    def scan(self, count: int, at: int) -> list[int]:
+        """Return what an index must have: each key in order, followed by its member."""
+        pairs = [(concoord.get(Member, str(it)).read()[at], it) for it in range(count)]
+        held = sorted((key, member) for key, member in pairs if key is not None)
+        return [number for pair in held for number in pair]
+
+    @concoord.readonly
+    def search(self, at: int) -> list[int]:
+        """Return the same from the index."""
+        rows = concoord.find([Member.by_value, Member.by_claim][at])
+        return [number for row in rows for number in (row.key[0], int(row.name))]
+
+    @concoord.readonly
+    def compare(self, count: int, at: int) -> list[list[int]]:
+        """Return both."""
+        return [self.scan(count, at), self.search(at)]
