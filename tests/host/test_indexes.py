@@ -10,7 +10,9 @@ from support.cluster import Cluster
 import concoord
 from concoord import Index, aio
 from concoord._host.code.load import LoadError
+from concoord._interface import interface_of
 from concoord._tools.check import check
+from concoord._tools.generate import Kinds, sources
 from concoord.exception import DuplicateError, EventsLostError, NoSuchObjectError
 from concoord.testing import LocalObjects
 
@@ -214,3 +216,17 @@ def test_wrong_index_is_reported_when_its_class_is_loaded_or_checked(cls, error)
 def test_check_tries_the_keys_of_a_new_object():
     assert [it.rule for it in check(NoKey)] == ["index"]
     assert check(Topic) == check(User) == []
+
+
+def test_creation_has_a_result_in_a_transaction(users):
+    with users.transaction() as transaction:
+        concoord.create(users.get(User, "ann"), "other")
+        concoord.create(users.get(Topic, "created"))
+    assert transaction.results == [False, True]
+
+
+def test_arguments_of_a_generated_proxy_create_no_explicit_object(forum):
+    module = {}
+    exec(sources({User: interface_of(User)}, Kinds(*[False] * len(Kinds._fields)))[0], module)
+    with pytest.raises(TypeError, match=r"concoord\.create"):
+        module["User"](forum.bootstrap, name="new", email="x")

@@ -5,7 +5,7 @@
 
 use concoord::{Interface, Method, Parameter, ParameterKind};
 use concoord_protocol::builtin::{self, Role, SessionRule};
-use concoord_protocol::interface::{INIT, is_callable};
+use concoord_protocol::interface::is_callable;
 use concoord_protocol::operation::Operation;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
@@ -54,18 +54,9 @@ pub(crate) async fn document(token_client: &TokenClient) -> Result<Json, Problem
                     search(general, class, name, index);
             }
         }
-        if hosted["explicit"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(|it| *it == interface.class))
-            && let Ok(schemas) = Schemas::deserialize(&hosted["classes"][&interface.class][INIT])
-            && let Some(init) = interface.method(INIT)
-        {
-            let create = Method { name: Operation::Create.method().into(), ..init.clone() };
-            let result = json!({ "type": "boolean", "description": "Whether the object is new." });
-            document["paths"][format!("/v1/call/{class}/{}", create.name)]["post"] =
-                operation(class, interface, &create, &Schemas { result, ..schemas });
-        }
-        for method in interface.methods.iter().filter(|method| is_callable(&method.name)) {
+        let is_public =
+            |it: &&Method| is_callable(&it.name) || it.name == Operation::Create.method();
+        for method in interface.methods.iter().filter(is_public) {
             let path = format!("/v1/call/{class}/{}", method.name);
             let schemas = Schemas::deserialize(&hosted["classes"][&interface.class][&method.name]);
             let schemas = schemas.unwrap_or_else(|_| Schemas {

@@ -155,15 +155,17 @@ class Block(abc.ABC):
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         """Add a call, or raise an error if it can't be part of this transaction."""
 
-    def _add(self, call: Any, target: tuple[str, str], method: str) -> Placeholder:
-        """Add a call. The creation of an object has no result."""
+    def _add(
+        self, call: Any, target: tuple[str, str], method: str, *, has_result: bool = True
+    ) -> Placeholder:
+        """Add a call. The creation for the arguments of a proxy has no result."""
         if self._owner != _caller():
             message = (
                 "a task or thread that was started in the block of a transaction can't make calls "
                 "until the block ends: make them in the block itself"
             )
             raise TransactionError(message)
-        position = None if method == CREATE else self._count
+        position = self._count if has_result else None
         self._count += position is not None
         self._calls.append(call)
         self._described.append((position, target, method))
@@ -185,7 +187,11 @@ class Block(abc.ABC):
     def _finish(self, ended: list[Any] | FailedCall) -> None:
         if not isinstance(ended, FailedCall):
             pairs = zip(self._described, ended, strict=True)
-            self._results = [result for (position, *_), result in pairs if position is not None]
+            self._results = [
+                result is not False if method == CREATE else result
+                for (position, _, method), result in pairs
+                if position is not None
+            ]
             return
         at, error = ended.args
         self.failed, (class_name, name), method = self._described[at]

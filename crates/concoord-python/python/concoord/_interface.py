@@ -93,6 +93,9 @@ class Interface(NamedTuple):
 def interface_of(cls: type) -> Interface:
     """Return the interface of a class: its public methods, in order of definition."""
     methods = [_method(cls, INIT, inspect.getattr_static(cls, "__init__"))]
+    if is_explicit(cls):
+        # This tells all proxies that their own arguments must create no object.
+        methods.append(methods[0]._replace(name=CREATE, returns="bool"))
     methods += [_method(cls, name, attribute) for name, attribute in callables_of(cls).items()]
     return Interface(f"{module_name(cls)}.{cls.__qualname__}", _doc(cls), methods)
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Protocol, overload
 
 from concoord._client.aio import Proxy
 from concoord._client.proxy import check_class, class_from
-from concoord._interface import interface_of, is_explicit
+from concoord._interface import interface_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -48,9 +48,7 @@ def proxy_for(cls: type) -> Any:
     `concoord object --aio` has written.
     """
     check_class(cls)
-    proxy = awaited_class(interface_of(cls), Proxy)
-    proxy._is_explicit = is_explicit(cls)  # noqa: SLF001 - of this package
-    return proxy
+    return awaited_class(interface_of(cls), Proxy)
 
 
 def awaited_class(interface: Interface, base: type) -> Any:

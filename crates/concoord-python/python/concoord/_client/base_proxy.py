@@ -14,7 +14,7 @@ from concoord._client.session import Session, connection_arguments, lending_clie
 from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import Client
 from concoord._duration import Duration
-from concoord._interface import INIT, signature_of
+from concoord._interface import CREATE, INIT, signature_of
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
@@ -29,7 +29,6 @@ class BaseProxy(Subscriptable):
     __slots__ = ("__weakref__", "_client", "_ownership")
 
     _class: ClassVar[str] = ""
-    _is_explicit: ClassVar[bool] = False
 
     async def _awaited_result(self, sent: Any) -> Any:
         """Return the result of a call, given what `_call` or `_call_through` has returned."""
@@ -51,7 +50,7 @@ class BaseProxy(Subscriptable):
         if arguments:
             if (init := getattr(type(self), INIT, None)) is None:
                 raise TypeError(f"{type(self).__name__} takes no arguments")
-            if self._is_explicit:
+            if hasattr(type(self), CREATE):
                 raise TypeError(f"objects of {self._class} need concoord.create(proxy, ...)")
             signature_of(init).bind(None, **arguments)
         if session is None:

@@ -6,7 +6,7 @@ import contextlib
 import itertools
 import math
 import sys
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from concoord._argument_types import check_type
 from concoord._block import outside_of_block
@@ -19,7 +19,7 @@ from concoord._client.session import Session, connection_arguments
 from concoord._client.source import Style, class_name, class_source
 from concoord._concoord import Client
 from concoord._duration import Duration
-from concoord._interface import CREATE, interface_of, is_explicit, parse_interface
+from concoord._interface import CREATE, interface_of, parse_interface
 from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
@@ -292,7 +292,6 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
     module = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001
     proxy: ProxyType[T] = class_from(interface_of(cls), Proxy, module)
     with_truth(proxy, cls)
-    cast("Any", proxy)._is_explicit = is_explicit(cls)  # noqa: SLF001 - of this module
     return proxy
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from concoord._concoord import JSON_MARK
 from concoord._index import indexes_of
-from concoord._interface import INIT, callables_of, default_of, is_explicit, parameters_of
+from concoord._interface import CREATE, INIT, callables_of, default_of, parameters_of
 from concoord._json.annotations import Shapes, scope_of
 from concoord._json.errors import MismatchError, Path, refusal
 from concoord._json.records import Field, object_schema, read_fields
@@ -188,6 +188,8 @@ class JsonMethods:
         classes: dict[str, dict[str, Any]] = {}
         for (class_name, name), each, result in zip(self._methods, described, results, strict=True):
             classes.setdefault(class_name, {})[name] = {**each, "result": result}
+        for each in classes.values():
+            each[CREATE] = {**each[INIT], "result": {"type": "boolean"}}
         indexes = {
             name: {
                 key: {"attributes": it.attributes, "unique": it.unique}
@@ -195,9 +197,12 @@ class JsonMethods:
             }
             for name, cls in self._classes.items()
         }
-        explicit = [name for name, cls in self._classes.items() if is_explicit(cls)]
         return json.dumps(
-            {"classes": classes, "components": components, "indexes": indexes, "explicit": explicit}
+            {
+                "classes": classes,
+                "components": components,
+                "indexes": indexes,
+            }
         )
 
 
