@@ -15,7 +15,7 @@ import sys
 import textwrap
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from concoord._interface import INIT
+from concoord._interface import CREATE, INIT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -49,7 +49,7 @@ class Annotations:
         return interface._replace(methods=[self._method(cls, each) for each in interface.methods])
 
     def _method(self, cls: type, method: Method) -> Method:
-        name = "__init__" if method.name == INIT else method.name
+        name = "__init__" if method.name in {INIT, CREATE} else method.name
         owner = next(base for base in cls.__mro__ if name in vars(base))
         function = inspect.unwrap(getattr(owner, name))
         module = inspect.getmodule(function) or sys.modules[owner.__module__]
@@ -66,7 +66,8 @@ class Annotations:
                 return ""
 
         parameters = [each._replace(annotation=translated(each.name)) for each in method.parameters]
-        return method._replace(parameters=parameters, returns=translated(RETURN))
+        returns = method.returns if method.name == CREATE else translated(RETURN)
+        return method._replace(parameters=parameters, returns=returns)
 
     def _type(self, node: ast.expr, owner: type, module: ModuleType) -> ast.expr:
         """Translate a type in a method that the class `owner` defines."""

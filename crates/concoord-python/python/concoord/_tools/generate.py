@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from concoord._client.source import Style, class_name, class_source
 from concoord._host.code.class_names import class_name_error, classes_named, is_class_name
 from concoord._host.code.load import LoadError, load_class
-from concoord._interface import INIT, Interface, Method, Parameter, interface_of
+from concoord._interface import CREATE, INIT, Interface, Method, Parameter, interface_of
 from concoord._tools.annotations import Annotations
 from concoord._tools.terminal import complain, one_line, write
 
@@ -226,7 +226,8 @@ def _constructor(interface: Interface, style: Style) -> Method:
         "session": ("None", f"{lender} | None"),
     }
     parameters = [Parameter(name, Kind.POSITIONAL_OR_KEYWORD, *rest) for name, rest in own.items()]
-    for each in next(method for method in interface.methods if method.name == INIT).parameters:
+    methods = {method.name: method for method in interface.methods}
+    for each in () if CREATE in methods else methods[INIT].parameters:
         if each.kind == Kind.VAR_KEYWORD:
             parameters.append(each._replace(name="arguments") if each.name in own else each)
         elif each.kind in (Kind.POSITIONAL_OR_KEYWORD, Kind.KEYWORD_ONLY) and each.name not in own:
