@@ -111,3 +111,18 @@ def test_items_count_towards_the_quota_until_they_are_dropped(forum, drop):
     forum.until(lambda: not is_taken(large, 500))
     drop(large)
     forum.until(lambda: is_taken(other, 0))
+
+
+def test_method_that_crashes_in_a_search_gets_the_blame(forum):
+    assert (
+        forum.upgrade(
+            {"return self.email, self.changes": "os._exit(1)", "import enum": "import enum, os"}
+        )
+        is None
+    )
+    for _ in range(3):
+        assert forum.run(
+            "objects", "find", "User.by_email", "--call=summary", "-b", forum.bootstrap
+        ).returncode
+    assert "User.summary" in forum.ask("calls", "list")
+    assert forum.names("User.by_email") == ["ann", "bob", "cy"]

@@ -13,7 +13,7 @@ from concoord._host.code.load import LoadError
 from concoord._interface import interface_of
 from concoord._tools.check import check
 from concoord._tools.generate import Kinds, sources
-from concoord.exception import DuplicateError, EventsLostError, NoSuchObjectError
+from concoord.exception import DuplicateError, EventsLostError, NoSuchObjectError, RefusedError
 from concoord.testing import LocalObjects
 
 
@@ -227,6 +227,24 @@ def test_creation_has_a_result_in_a_transaction(users):
 
 def test_arguments_of_a_generated_proxy_create_no_explicit_object(forum):
     module = {}
-    exec(sources({User: interface_of(User)}, Kinds(*[False] * len(Kinds._fields)))[0], module)
+    exec(sources({User: interface_of(User)}, Kinds(0, with_aio=False))[0], module)
     with pytest.raises(TypeError, match=r"concoord\.create"):
         module["User"](forum.bootstrap, name="new", email="x")
+
+
+class Stubborn(Topic):
+    def spoil(self, is_spoilt):
+        self.extra = (it for it in ()) if is_spoilt else None
+
+    def __concoord_removing__(self):
+        self.value = []
+        raise RefusedError
+
+
+def test_index_prevents_neither_a_repair_nor_the_refusal_of_a_removal():
+    topic = LocalObjects(Stubborn).get(Stubborn)
+    topic.spoil(is_spoilt=True)
+    topic.spoil(is_spoilt=False)
+    with pytest.raises(RefusedError):
+        concoord.remove(topic)
+    assert concoord.exists(topic)

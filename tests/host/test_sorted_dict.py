@@ -1,5 +1,6 @@
 """The keys of `SortedDict`, its mapping protocol, and the mistakes that it reports."""
 
+import contextlib
 import copy
 import datetime as dt
 import enum
@@ -22,6 +23,7 @@ from concoord import SortedDict
 from concoord._concoord import sort_key
 from concoord.exception import TooLargeError
 from concoord.testing import LocalObjects
+from concoord.threadingobject.dlock import DLock
 
 scripts = []
 
@@ -36,6 +38,9 @@ class Box:
         return scripts[-1](self)
 
     atomic = concoord.atomic(plain)
+
+    def __concoord_guards__(self, token):
+        return token in self.items
 
     @concoord.readonly
     def read(self):
@@ -157,7 +162,7 @@ class Unloadable:
         return int, ("x",)
 
 
-@pytest.mark.parametrize("bad", [lambda: (it for it in ()), SortedDict, Unloadable])
+@pytest.mark.parametrize("bad", [lambda: (it for it in ()), SortedDict, DLock, Unloadable])
 @pytest.mark.parametrize("is_timer", [False, True])
 @pytest.mark.parametrize(("method", "second"), [("plain", "changed"), ("atomic", "two")])
 def test_item_that_cannot_be_saved_keeps_its_value(objects, run, bad, is_timer, method, second):
@@ -202,3 +207,57 @@ def test_calls_touch_the_same_records_at_any_size():
             worker.apply(("post", ("x", count)))
             assert touched(worker, "post", "x") == (1, 2)
             assert touched(worker, "latest", 20) == (21, 1)
+
+
+def test_hook_of_a_guard_reads_items(objects, run):
+    assert run(texts) == objects.get(Box).guarded_by(objects.get(Box), 2).plain()
+
+
+HOOKS = """
+import concoord
+
+class Converted:
+    def __init__(self):
+        self.rows = {1: "one"}
+
+    def __concoord_migrate__(self):
+        self.rows = concoord.SortedDict(self.rows)
+
+    def first(self):
+        return self.rows.items(limit=1)
+
+class Copied:
+    def __init__(self):
+        self.rows = concoord.SortedDict()
+
+    def __getstate__(self):
+        return {"rows": dict(self.rows)}
+"""
+
+
+def test_conversion_of_a_dict_may_stay_for_later_upgrades(tmp_path):
+    (tmp_path / "hooks.py").write_text(HOOKS)
+    with contextlib.ExitStack() as stack:
+        workers = [
+            stack.enter_context(WorkerProcess("hooks.Converted", folder=tmp_path)) for _ in "123"
+        ]
+        for old, new in itertools.pairwise(workers):
+            assert new.migrate_from(old) is None
+            keys = [key for key in old.store.tables[old.of] if key[:1] == b"m"]
+            new.ask(frames.migrate_page(old.ask(frames.export_page(7, old.of, keys))[2]))
+            assert new.call("first") == [(1, "one")]
+
+
+def test_class_that_reads_items_to_pickle_itself_is_refused(tmp_path):
+    (tmp_path / "hooks.py").write_text(HOOKS)
+    with WorkerProcess("hooks.Copied", folder=tmp_path) as worker:
+        assert "pickle it as a whole" in str(worker.loaded)
+
+
+def test_cluster_of_version_2_refuses_the_new_records():
+    with (
+        WorkerProcess("forum.Topic", version=2) as old,
+        WorkerProcess("forum.Topic", version=2) as new,
+    ):
+        for outcome in old.call("forget"), new.migrate_from(old):
+            assert "needs cluster version 3" in str(outcome.error)

@@ -146,7 +146,7 @@ impl Client {
         Page::read(self.call_operation(&options, Operation::Find, &arguments)?)
     }
 
-    /// Returns how many rows all pages of a search have. Each 100,000 are counted at one moment.
+    /// Returns how many rows all pages of a search have. Beyond 100,000, it makes several requests.
     ///
     /// # Errors
     /// See [`Error`].

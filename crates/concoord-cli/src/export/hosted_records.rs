@@ -8,7 +8,7 @@ use std::io;
 use concoord::{ObjectName, Value};
 use concoord_core::saved_objects::Records;
 use concoord_json::pickle::{Id, Pickle, Tree};
-use concoord_protocol::item_key::ItemKey;
+use concoord_protocol::item_key::{ITEM_KEY, ItemKey};
 
 use super::lines::{ExportError, Lines, as_object, time};
 
@@ -16,7 +16,7 @@ use super::lines::{ExportError, Lines, as_object, time};
 const OBJECT: u8 = b'o';
 
 /// The same for the records of a `SortedDict`.
-const ITEM: u8 = b'm';
+const ITEM: u8 = ITEM_KEY[0];
 
 /// A timer of `call_at` is due at this number plus its milliseconds since 1970.
 const WALL_CLOCK: u64 = 1 << 63;

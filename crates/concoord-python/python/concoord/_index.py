@@ -9,7 +9,7 @@ from concoord._argument_types import check_type
 
 PAGE_ROWS_MAX = 1000
 COUNTED_MAX = 100_000
-"""So many objects one request returns or counts."""
+"""One request returns or counts at most so many objects."""
 
 
 class Index:

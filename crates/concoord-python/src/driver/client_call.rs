@@ -114,7 +114,7 @@ impl<'py> ClientCall<'_, 'py> {
         let key = objects.classes.key(&guard.object)?;
         let instance = objects.find(py, &key).instance(py);
         let check = |_: &Frame| key.class.python.guards(py, instance, &key.name, guard.token);
-        let is_valid = self.runner.frames.run(Frame::new(&key, Mode::Load), check)?;
+        let is_valid = self.runner.frames.run(Frame::new(&key, Mode::Inspect), check)?;
         if is_valid { Ok(()) } else { Err(Failure::Refused(guard.refusal())) }
     }
 
@@ -158,6 +158,14 @@ impl<'py> ClientCall<'_, 'py> {
 
     fn search(&self, key: &Key) -> Result<Outcome, Failure> {
         let (py, given) = (self.py, self.codec.arguments(self.py, self.call)?);
+        // A method that hangs or crashes must not block all searches of its class.
+        let called =
+            given.1.as_ref().and_then(|it| it.get_item("call").ok()??.extract::<String>().ok());
+        if let Some(method) =
+            called.filter(|it| key.class.public_method(it).is_some_and(|it| it.is_read_only))
+        {
+            self.runner.objects.units.lock().blame(&MethodCall { method, ..self.call.clone() });
+        }
         self.runner.forget_used();
         self.runner.frames.run(self.frame(key, Mode::Read, false), |_| {
             Ok(self.codec.outcome(py, self.runner.host().search(py, &key.class.name, given)))

@@ -18,7 +18,9 @@ pub(crate) enum Mode {
     Change(Arc<Object>),
     /// The constructor runs. It can't use other objects, or emit.
     Construct(Arc<Object>),
-    /// An object is loaded or inspected, at a moment that may differ between replicas. So its code
+    /// An object is shown, or a hook answers a question on it. It may read only its own items.
+    Inspect,
+    /// An object is loaded, at a moment that may differ between replicas. So its code
     /// gets nothing from the driver.
     Load,
 }
@@ -68,7 +70,7 @@ impl Frame {
     pub(crate) const fn changed(&self) -> Option<&Arc<Object>> {
         match &self.mode {
             Mode::Change(object) | Mode::Construct(object) => Some(object),
-            Mode::Read | Mode::Load => None,
+            Mode::Read | Mode::Inspect | Mode::Load => None,
         }
     }
 
@@ -83,7 +85,7 @@ impl Frame {
 struct Outermost {
     /// The pairs of key and value that methods refer to, by the keys of their records.
     open_items: Option<Py<PyDict>>,
-    /// That of its method, until its savepoint begins.
+    /// Whether the method of the frame is atomic. [`Frames::begin_atomic`] resets it.
     atomicity: Atomicity,
 }
 

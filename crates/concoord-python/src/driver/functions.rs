@@ -125,6 +125,13 @@ impl Running {
     }
 
     fn index_entries(&self, cls: &Any<'_>, index: &str) -> PyResult<RecordRange> {
+        let is_plain = self.0.frames.top().is_some_and(|it| it.changed().is_some())
+            && !self.0.savepoints.lock().is_in_atomic_method();
+        if is_plain {
+            return runtime_error(
+                "concoord.find and concoord.count need an atomic or read-only method",
+            );
+        }
         let key = Target::new(&self.0, cls, &PyString::new(cls.py(), ""))?.key;
         Ok(RecordRange::new(&self.0, &key, keys::index_entry(index, b"", "").into()))
     }

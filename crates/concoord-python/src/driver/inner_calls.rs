@@ -126,7 +126,7 @@ impl<'a, 'py> Target<'a, 'py> {
                     "a constructor can't use other objects: store the name, and get it in a method",
                 );
             }
-            Some((_, Mode::Change(_) | Mode::Load)) | None => {
+            Some((_, Mode::Change(_) | Mode::Inspect | Mode::Load)) | None => {
                 return runtime_error(
                     "concoord.get needs @concoord.atomic on the method that the client or timer \
                      calls, or a client's call of a read-only method",

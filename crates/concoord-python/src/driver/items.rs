@@ -15,15 +15,15 @@ use pyo3::types::{PyBytes, PyDict};
 use super::errors::{TooLargeError, grouped, runtime_error};
 use super::frames::Mode;
 use super::object::Object;
-use super::objects::mappings;
 use super::objects::pairs::{self, Pair};
+use super::objects::{keys, mappings};
 use super::owned::Mapping;
 use super::parts::is_scalar;
 use super::python::Any;
 use super::record_range::RecordRange;
 use super::runner::Runner;
 
-/// So many items one unit may load, assign and delete, with its inner calls.
+/// A unit and its inner calls may load, assign and delete at most so many items.
 const TOUCHED_MAX: usize = 100_000;
 
 /// Adds a mapping to the running object, and returns its number. `None` if that object can't change.
@@ -71,7 +71,7 @@ impl StoredItems {
     pub(super) fn of(py: Python<'_>, runner: &Arc<Runner>, number: u64) -> PyResult<Self> {
         let Some(frame) = runner.frames.top().filter(|it| !matches!(it.mode, Mode::Load)) else {
             return runtime_error(
-                "the items of a SortedDict can be used only in methods of its object",
+                "only methods can use the items of a SortedDict: pickle it as a whole",
             );
         };
         let object =
@@ -189,7 +189,9 @@ impl StoredItems {
         } else {
             objects.add_record(&owner.class, key, version, record);
             self.mapping(|it| {
-                (it.length, it.last) = (it.length + 1, sort_key.max(&it.last).to_vec());
+                it.length += 1;
+                (it.first, it.last) =
+                    (sort_key.min(&it.first).into(), sort_key.max(&it.last).into());
             });
         }
         Ok(())
@@ -229,7 +231,18 @@ impl StoredItems {
         span: (PyBackedBytes, PyBackedBytes, bool),
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
-        self.records.scan(py, span, count.min(self.length() as usize))
+        let (start, stop, is_reverse) = (&*span.0, &*span.1, span.2);
+        self.mapping(|Mapping { first, last, length, .. }| {
+            let end = keys::after(last);
+            let span = (start.max(first), stop.min(&end), is_reverse);
+            let found = self.records.sort_keys(py, span, count.min(*length as usize));
+            match found.first().filter(|_| self.may_change).map(|it| it.as_bytes()) {
+                Some(key) if is_reverse && *stop >= *end => *last = key.into(),
+                Some(key) if !is_reverse && *start <= **first => *first = key.into(),
+                Some(_) | None => {}
+            }
+            found
+        })
     }
 
     fn read_ahead(&self, sort_keys: Vec<PyBackedBytes>) {

@@ -1,4 +1,4 @@
-//! When the outermost method of an object ends, its open items and its indexes follow.
+//! When the outermost method of an object ends, its open items are saved and its indexes are updated.
 //!
 //! | what fails | a plain method | an atomic method |
 //! | --- | --- | --- |
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 
-use super::errors::DuplicateError;
+use super::errors::{DuplicateError, RefusedError, Signal};
 use super::items::write_back;
 use super::object::Object;
 use super::objects::index_entries;
@@ -32,20 +32,25 @@ pub(super) fn run<T>(
     }
     let with_items = || {
         let result = code();
-        match runner.frames.replace_open_items(key, None) {
-            Some(open) => unless_failed(py, result, write_back(runner, object, open.bind(py))),
-            None => result,
+        let Some(open) = runner.frames.replace_open_items(key, None) else { return result };
+        let Err(error) = write_back(runner, object, open.bind(py)) else { return result };
+        // The other changes stay, so the calls that it has taken from a queue must be woken.
+        if let Err(signal) = &result
+            && Signal::of(py, signal) == Signal::Unblock
+        {
+            runner.host().unblock(py, signal.value(py))?;
         }
+        Err(in_place_of(py, result, error))
     };
     if key.class.indexes.is_empty() {
         return with_items();
     }
     let is_refused = Cell::new(false);
     let with_indexes = || {
-        // Otherwise the method takes the image, and this savepoint takes it over.
-        if atomicity != Atomicity::Whole || !object.exists() {
-            runner.prepare_undo(py, object)?;
-        }
+        // A wholly atomic method takes an image, which this savepoint then takes over.
+        let needs_image = atomicity != Atomicity::Whole || !object.exists();
+        // An object that can't be pickled has no image. A method must still be able to repair it.
+        let no_image = needs_image.then(|| runner.prepare_undo(py, object).err()).flatten();
         let result = with_items();
         if runner.removals.lock().contains(key) {
             return result;
@@ -57,8 +62,10 @@ pub(super) fn run<T>(
             ));
             error.value(py).setattr("index", &index.name).and(Err(error))
         });
-        is_refused.set(updated.is_err());
-        unless_failed(py, result, updated)
+        let Err(error) = updated else { return result };
+        no_image.map_or(Ok(()), |reason| runner.host().fail_undo(py, reason.value(py)))?;
+        is_refused.set(true);
+        Err(in_place_of(py, result, error))
     };
     runner.with_savepoint(py, Owner::Indexes, with_indexes, |_| is_refused.get())
 }
@@ -78,10 +85,12 @@ pub(super) fn end_atomic(
     open.map_or(Ok(()), |open| write_back(runner, object, open.bind(py)))
 }
 
-fn unless_failed<T>(py: Python<'_>, result: PyResult<T>, end: PyResult<()>) -> PyResult<T> {
-    let Err(error) = end else { return result };
-    if let Err(earlier) = result {
-        error.set_cause(py, Some(earlier));
+/// Returns the exception of a method whose end has failed. A hook's refusal of a removal must stay one.
+fn in_place_of<T>(py: Python<'_>, result: PyResult<T>, error: PyErr) -> PyErr {
+    match result {
+        Ok(_) => {}
+        Err(refusal) if refusal.value(py).is_exact_instance_of::<RefusedError>() => return refusal,
+        Err(earlier) => error.set_cause(py, Some(earlier)),
     }
-    Err(error)
+    error
 }

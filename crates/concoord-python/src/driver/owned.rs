@@ -26,7 +26,9 @@ pub(crate) struct Mapping {
     /// The keys of its records contain this. It changes when the mapping is cleared.
     pub(crate) id: u64,
     pub(crate) length: u64,
-    /// No item has a greater sort key. So appending reads nothing.
+    /// No item has a sort key outside of these two. So appending reads nothing, and taking items from one
+    /// end does not pass over those that were just deleted.
+    pub(crate) first: Vec<u8>,
     pub(crate) last: Vec<u8>,
     /// The value of its head, if that has a record.
     pub(crate) head: Option<String>,

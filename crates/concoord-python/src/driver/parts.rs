@@ -33,6 +33,7 @@ pub(crate) struct Layout {
     pub(crate) is_opaque: bool,
     pub(crate) is_mutable: bool,
     is_plain: bool,
+    pub(crate) stays_in_object: bool,
     pub(crate) attributes: Vec<(String, Py<PyAny>)>,
     read_items: Option<Py<PyAny>>,
     key_step: Option<usize>,

@@ -17,7 +17,7 @@ use super::codec::Codec;
 use super::frames::{Frame, Mode};
 use super::objects::keys::{self, FAILED, LOCKED, LOST_CALL};
 use super::objects::table::Objects;
-use super::python::Any;
+use super::python::{Any, Contents};
 
 const NOT_LOADED: &str = "loading the object has crashed the worker or exceeded the time limit";
 
@@ -32,26 +32,21 @@ pub(super) fn answer(
     query: &Query,
 ) -> PyResult<Outcome> {
     let (host, key) = (&objects.host, objects.classes.key(name).ok());
-    let contents = || objects.find(py, key.as_ref()?).contents(py);
     Ok(match query {
         Query::Describe(described, missing) => {
             if key.is_some_and(|key| objects.exists(&key)) { described } else { missing }.clone()
         }
-        Query::State(part, missing, start_ms) => match contents().zip(key.as_ref()) {
-            Some((it, key)) => {
-                let show =
-                    |_: &Frame| host.show_state(py, &it, *start_ms, path(py, part)?, part.offset);
-                codec.outcome(py, objects.frames.run(Frame::new(key, Mode::Read), show))
-            }
-            None => missing.clone(),
-        },
-        Query::Waits(described, missing, start_ms) => match contents() {
-            Some(it) => merged(
-                described,
-                codec.outcome(py, host.show_waits(py, &it, &name.name, *start_ms)),
-            ),
-            None => missing.clone(),
-        },
+        Query::State(part, missing, start_ms) => {
+            let show =
+                |it: &Contents| host.show_state(py, it, *start_ms, path(py, part)?, part.offset);
+            let shown = key.and_then(|key| inspect(py, objects, &key, show));
+            shown.map_or_else(|| missing.clone(), |it| codec.outcome(py, it))
+        }
+        Query::Waits(described, missing, start_ms) => {
+            let show = |it: &Contents| host.show_waits(py, it, &name.name, *start_ms);
+            let shown = key.and_then(|key| inspect(py, objects, &key, show));
+            shown.map_or_else(|| missing.clone(), |it| merged(described, codec.outcome(py, it)))
+        }
         Query::Held(after) => {
             codec.outcome(py, held(py, objects, after.as_ref())?.into_bound_py_any(py))
         }
@@ -83,6 +78,17 @@ pub(super) fn answer(
             returned(&Value::List(pairs))
         }
     })
+}
+
+/// Shows an object, if it exists.
+fn inspect<T>(
+    py: Python<'_>,
+    objects: &Objects,
+    key: &Key,
+    show: impl FnOnce(&Contents) -> T,
+) -> Option<T> {
+    let contents = objects.find(py, key).contents(py)?;
+    Some(objects.frames.run(Frame::new(key, Mode::Inspect), |_| show(&contents)))
 }
 
 /// Returns the first names with a prefix in a class, or those after a name.
@@ -160,10 +166,9 @@ fn held<'py>(
             let names = maybe_held(py, objects, class, last.take().as_deref())?;
             for name in names.into_iter().take(PAGE_OBJECTS) {
                 let key = Key::new(class, &name);
-                if !objects.is_set_aside(&key)
-                    && let Some(contents) = objects.find(py, &key).contents(py)
-                {
-                    page.extend(objects.host.show_held(py, &contents, &class.name, &name)?);
+                let show = |it: &Contents| objects.host.show_held(py, it, &class.name, &name);
+                if !objects.is_set_aside(&key) {
+                    page.extend(inspect(py, objects, &key, show).transpose()?.flatten());
                 }
                 if page.len() == PAGE_OBJECTS {
                     return Ok(page);

@@ -31,6 +31,19 @@ impl RecordRange {
         [&self.prefix, sort_key].concat().into()
     }
 
+    pub(super) fn sort_keys<'py>(
+        &self,
+        py: Python<'py>,
+        (start, stop, is_reverse): (&[u8], &[u8], bool),
+        count: usize,
+    ) -> Vec<Bound<'py, PyBytes>> {
+        // The prefix itself may be the key of a head.
+        let range = KeyRange { start: self.key(start.max(&[0])), stop: self.key(stop), is_reverse };
+        let keys =
+            self.runner.objects.records.lock().keys_in(&self.owner.class.name, &range, count);
+        keys.iter().map(|key| PyBytes::new(py, key.split_at(self.prefix.len()).1)).collect()
+    }
+
     pub(super) fn record(&self, sort_key: &[u8]) -> Option<Bytes> {
         Some(self.runner.objects.records.lock().get(&self.owner.class, self.key(sort_key))?.value)
     }
@@ -38,19 +51,13 @@ impl RecordRange {
 
 #[pymethods]
 impl RecordRange {
-    pub(super) fn scan<'py>(
+    fn scan<'py>(
         &self,
         py: Python<'py>,
         span: (PyBackedBytes, PyBackedBytes, bool),
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
-        let (start, stop, is_reverse) = span;
-        // The prefix itself may be the key of a head.
-        let start = (&*start).max(&[0]);
-        let range = KeyRange { start: self.key(start), stop: self.key(&stop), is_reverse };
-        let keys =
-            self.runner.objects.records.lock().keys_in(&self.owner.class.name, &range, count);
-        keys.iter().map(|key| PyBytes::new(py, key.split_at(self.prefix.len()).1)).collect()
+        self.sort_keys(py, (&span.0, &span.1, span.2), count)
     }
 
     pub(super) fn read_ahead(&self, sort_keys: Vec<PyBackedBytes>) {

@@ -156,7 +156,7 @@ class Session:
     def count(
         self, index: Index | str, /, *values: object, start: object = None, stop: object = None
     ) -> int:
-        """Return how many rows `find` has. Each 100,000 are counted at one moment."""
+        """Return how many rows `find` has. Beyond 100,000, it counts in several requests."""
         rows = self.find(index, *values, start=start, stop=stop)
         return finish(rows._count(is_awaited=False))  # noqa: SLF001 - of this package
 

@@ -52,6 +52,8 @@ class Rules:
     """Errors have advice on sending a sentinel or `frozendict`."""
     limits_encoding: bool = True
     """`emit` and `start_job` encode a value only up to their limit."""
+    has_indexes: bool = True
+    """Classes may use indexes, `SortedDict` and explicit creation."""
 
 
 LATEST = Rules()
@@ -69,6 +71,7 @@ VERSION_2 = Rules(
     takes_datetimes=False,
     explains_mistakes=False,
     limits_encoding=False,
+    has_indexes=False,
 )
 VERSION_1 = Rules(*(False for _ in dataclasses.fields(Rules)))
 

@@ -88,9 +88,9 @@ def add_attribute(instance: Any, name: str, value: Any) -> None:
         vars(instance)[name] = value
 
 
-def annotations_of(cls: type) -> dict[str, Any]:
+def annotations_of(cls: type, *, at_any_version: bool = False) -> dict[str, Any]:
     """Return the annotations of a class without its bases. Unknown names are forward references."""
-    if sys.version_info >= (3, 14) and rules.current.reads_deferred_annotations:
+    if sys.version_info >= (3, 14) and (at_any_version or rules.current.reads_deferred_annotations):
         from annotationlib import Format
 
         return inspect.get_annotations(cls, format=Format.FORWARDREF)

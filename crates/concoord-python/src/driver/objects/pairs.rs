@@ -17,7 +17,7 @@ const WEIGHT_MAX: usize = 1 << 18;
 pub(crate) struct Pair<'a, 'py> {
     objects: &'a Objects,
     value: &'a Any<'py>,
-    /// `None` unless it is plain.
+    /// `None` unless it is plain, and so needs no checks.
     parts: Option<Parts>,
 }
 
@@ -25,6 +25,7 @@ impl<'a, 'py> Pair<'a, 'py> {
     pub(crate) fn new(objects: &'a Objects, value: &'a Any<'py>) -> PyResult<Self> {
         let (roots, wanted) = ([value.clone().unbind()], Wanted::Plain { weight_max: WEIGHT_MAX });
         let parts = objects.layouts.take_apart(value.py(), &objects.host, roots, wanted)?;
+        let parts = parts.filter(|it| !it.nodes().any(|node| node.layout.stays_in_object));
         Ok(Self { objects, value, parts })
     }
 

@@ -200,7 +200,7 @@ impl Objects {
         Ok(object)
     }
 
-    /// The same outside of a step.
+    /// Returns an object or its absence, and keeps it until it is saved.
     pub(crate) fn keep_changed(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
         self.keep_changed_with(key, || self.load(py, key))
     }

@@ -258,6 +258,12 @@ class Classes(dict[str, HostedClass]):
         own = (name for name in names if name.partition(".")[0] not in others)
         return set(filter(None, map(sys.modules.get, own)))
 
+    def check_version(self) -> None:
+        """Raise an error if the cluster version lacks what a class declares."""
+        for name, hosted in self.items():
+            if hosted.key_readers or hosted.is_explicit:
+                determinism.check_version_3(f"{name} has indexes or explicit creation, which")
+
     def can_wake(self) -> bool:
         """Return whether any method gets its `Command`, and so could wake a parked call."""
         return any(it.wants_command for hosted in self.values() for it in hosted.methods.values())
@@ -274,7 +280,8 @@ class Classes(dict[str, HostedClass]):
         except (Exception, SystemExit) as error:
             message = f"{name}() can't be created without arguments: {describe(error)}"
             raise LoadError(message) from error
-        hosted.check_sample(instance)
+        with sorted_dict.as_if_stored(created):
+            hosted.check_sample(instance)
         self[name] = hosted
         return instance, created
 

@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 NAME_CHARS_MAX = 100
 
+# A class is loaded before the cluster version is known.
+_annotations = functools.partial(annotations_of, at_any_version=True)
+
 
 class KeyReader:
     """An index of a hosted class."""
@@ -125,7 +128,7 @@ def _check_path(cls: Any, path: list[str]) -> None:
 def _check_known(cls: Any, name: str) -> None:
     known: set[str] = set()
     for base in cls.__mro__:
-        known.update(vars(base), annotations_of(base), *map(assigned_in, vars(base).values()))
+        known.update(vars(base), _annotations(base), *map(assigned_in, vars(base).values()))
     if name not in known:
         similar = difflib.get_close_matches(name, sorted(known), 1)
         advice = (
@@ -136,8 +139,8 @@ def _check_known(cls: Any, name: str) -> None:
 
 def _annotated_class(cls: type, name: str) -> type | None:
     """Return the class of an attribute, if only one is possible beside `None`."""
-    owner = next((base for base in cls.__mro__ if name in annotations_of(base)), object)
-    alone = types.SimpleNamespace(__annotations__={name: annotations_of(owner).get(name)})
+    owner = next((base for base in cls.__mro__ if name in _annotations(base)), object)
+    alone = types.SimpleNamespace(__annotations__={name: _annotations(owner).get(name)})
     try:
         hint = typing.get_type_hints(alone, vars(sys.modules[owner.__module__]))[name]
     except Exception:

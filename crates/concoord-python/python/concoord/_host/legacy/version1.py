@@ -219,6 +219,7 @@ class BlockHost:
         with restoring(), open_pipe(pipe) as file:
             value: Any = pickle.load(file) if file.peek(1) else ([], Waits())  # noqa: S301
             self._set_state(self._from_value(value))
+        self._host.hosted.check_version()
         samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}
         self._scope.clock_ms = clock_ms
         determinism.begin(upgrade_id, time_ms)

@@ -65,6 +65,7 @@ def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> Page:
     upgrade_id, time_ms, clock_ms = upgrade
     with open_pipe(pipe) as file:
         class_name, header, objects, items, is_last = pickle.load(file)  # noqa: S301 - from this replica
+    classes.check_version()
     hosted, can_wake = classes[class_name], classes.can_wake()
     sample = hosted.create_separate()
 

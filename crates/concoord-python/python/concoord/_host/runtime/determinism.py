@@ -126,6 +126,12 @@ def is_loading() -> bool:
     return _loading is not None
 
 
+def check_version_3(feature: str) -> None:
+    """Raise an error if replicas of release 2.1 may run the same step."""
+    if not rules.current.has_indexes and not is_loading():
+        raise RuntimeError(f"{feature} needs cluster version 3: see `concoord status`")
+
+
 def is_version_1() -> bool:
     """Return whether the running code of a hosted class can use only what release 2.0 has."""
     return not rules.current.has_records and not is_loading()

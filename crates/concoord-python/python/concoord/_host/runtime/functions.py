@@ -165,6 +165,7 @@ class Reference(InProcess):
         return running_for("concoord.get").exists(self._concoord_class, self._concoord_name)
 
     def _concoord_create(self, args: Any, kwargs: Any) -> bool:
+        determinism.check_version_3("concoord.create")
         running = running_for("concoord.get")
         return running.create(self._concoord_class, self._concoord_name, args, kwargs)
 

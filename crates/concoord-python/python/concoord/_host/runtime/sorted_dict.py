@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, final, overload
 
 from concoord._concoord import sort_key
 from concoord._host.runtime import scope
+from concoord._host.runtime.determinism import check_version_3
 from concoord._index import check_limit
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 Span = tuple[bytes, bytes, bool]
-"""The least sort key, one that all are less than, and whether the greatest comes first."""
+"""A range of sort keys: its start, its exclusive stop, and whether it is read in reverse."""
 
 END = b"\xff"
 """No sort key and no name begins with this byte."""
@@ -35,6 +36,9 @@ PAGE_MIN, PAGE_MAX = 16, 1024
 """A loop reads ever larger pages, since it may end early."""
 
 NOT_SENT = "a SortedDict stays in its object. Send dict(it), or a list such as it.items(limit=100)"
+
+MOVED = -1
+"""In place of the number of a mapping whose items a migration has given to another one."""
 
 pickle_count = 0
 """How often any `SortedDict` was pickled. It tells whether a pickle contains one."""
@@ -60,6 +64,11 @@ class SortedDict(MutableMapping[K, V]):
 
     def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = (), /, **named: V) -> None:
         """Take the arguments of `dict`."""
+        check_version_3("concoord.SortedDict")
+        if type(items) is SortedDict and items._place in _migrated_lengths() and not named:
+            # The line that has converted a dict runs in each later upgrade, too.
+            self._place, items._place = items._place, MOVED
+            return
         running = scope.running
         number = running.create_mapping() if running and scope.current is running else None
         self._place = number or _Memory()
@@ -73,10 +82,8 @@ class SortedDict(MutableMapping[K, V]):
 
     def __len__(self) -> int:
         """Return the stored length."""
-        current = scope.current
-        if isinstance(current, scope.Separate) and self._place in current.lengths:
-            return current.lengths[self._place]
-        return items_of(self).length()
+        length = _migrated_lengths().get(self._place)
+        return items_of(self).length() if length is None else length
 
     def __contains__(self, key: object) -> bool:
         """Return whether there is such an item, without loading it."""
@@ -122,7 +129,7 @@ class SortedDict(MutableMapping[K, V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Any:
-        """Return the keys of the same `items`."""
+        """Return the keys in a range. `items` describes the arguments."""
         return _Keys(self, start, stop, reverse).limited(limit)
 
     @overload
@@ -141,7 +148,7 @@ class SortedDict(MutableMapping[K, V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Any:
-        """Return the values of the same `items`."""
+        """Return the values in a range. `items` describes the arguments."""
         return _Values(self, start, stop, reverse).limited(limit)
 
     @overload
@@ -193,6 +200,8 @@ class SortedDict(MutableMapping[K, V]):
         """Return only the number, if the items are records."""
         global pickle_count
         pickle_count += 1
+        if self._place == MOVED:
+            raise TypeError("a migration can move a stored SortedDict, but can't copy it")
         return {"items": list(self.items())} if number_of(self) is None else {"number": self._place}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -240,6 +249,9 @@ class _View:
         if (self._start, self._stop) == (b"", END):
             return len(self._mapping)
         return sum(map(len, pages(self._mapping, (self._start, self._stop, False))))
+
+    def __bool__(self) -> bool:
+        return any(pages(self._mapping, (self._start, self._stop, self._is_reverse), 1))
 
     def _has(self, key: Any) -> bool:
         return key in self._mapping and self._start <= sort_key(key) < self._stop
@@ -316,17 +328,21 @@ class _Memory:
 
 def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
     """Return the items of a mapping, for one operation."""
-    place, current = mapping._place, scope.current
+    place, running = mapping._place, scope.running
     if not isinstance(place, int):
         return place
-    if not isinstance(current, scope.Separate):
-        return current.items(place)
-    if place in current.lengths:
+    if running is not scope.current and place in _migrated_lengths():
         raise RuntimeError(
             "items migrate apart from their object: change them in __concoord_migrate_item__, or "
             "read them in a method that call_later(0, ...) calls"
         )
-    raise RuntimeError("the items of a SortedDict can be used only in methods of its object")
+    if running is None:
+        raise RuntimeError("only methods can use the items of a SortedDict: pickle it as a whole")
+    return running.items(place)
+
+
+def _migrated_lengths() -> dict[object, int]:
+    return scope.current.lengths if isinstance(scope.current, scope.Separate) else {}
 
 
 def number_of(mapping: SortedDict[Any, Any]) -> int | None:
@@ -373,6 +389,19 @@ def collecting() -> Iterator[list[SortedDict[Any, Any]]]:
         yield _created
     finally:
         _created = outer
+
+
+@contextlib.contextmanager
+def as_if_stored(created: list[SortedDict[Any, Any]]) -> Iterator[None]:
+    """Hide the items of such mappings from the block, as they are while their object is saved."""
+    places = [(it, it._place) for it in created]
+    for number, each in enumerate(created, 1):
+        each._place = number
+    try:
+        yield
+    finally:
+        for each, place in places:
+            each._place = place
 
 
 def take_items(mapping: SortedDict[Any, Any], number: int) -> list[tuple[bytes, Any]]:

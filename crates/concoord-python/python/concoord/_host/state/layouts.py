@@ -20,6 +20,7 @@ import types
 import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
 from concoord._host.state.serializer import SNAPSHOT
@@ -69,6 +70,8 @@ class Layout(NamedTuple):
     """The driver itself reads those of tuples, lists and dicts. A key comes before its value."""
     key_step: int | None = None
     """1 if all items are hashed, and 2 if every other one is."""
+    stays_in_object: bool = False
+    """No item of a `SortedDict` may contain such a value."""
     unset: object = UNSET
 
 
@@ -102,9 +105,17 @@ def layout_of(value: Any) -> Layout:
         is_mutable=is_mutable,
         is_plain=base in {cls, object, tuple}
         and not (runs_setattr or hides_slot or _overrides(cls, hooks)),
+        stays_in_object=stays_in_object(cls),
         attributes=attributes,
         read_items=_READERS.get(base),
         key_step=2 if issubclass(base, dict) else 1 if base in {set, frozenset} else None,
+    )
+
+
+def stays_in_object(cls: type) -> bool:
+    """Return whether this is `SortedDict` or a lock. The worker finds these only in objects."""
+    return cls is SortedDict or any(
+        str(it.__module__).startswith("concoord.threadingobject.") for it in cls.__mro__
     )
 
 

@@ -7,12 +7,12 @@ import pickle
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host.runtime import sorted_dict
 from concoord._host.runtime.copies import IMMUTABLE
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.runtime.sorted_dict import SortedDict, number_of
 from concoord._host.state import pickling
+from concoord._host.state.layouts import stays_in_object
 from concoord._host.state.state_tree import Parts
 
 if TYPE_CHECKING:
@@ -23,17 +23,26 @@ PATH_CHARS_MAX = 1000
 
 def dump_pair(pair: Any, is_plain: bool) -> bytes:
     """Return the record of an item or of an entry. Raise an error unless it can be loaded."""
-    before = sorted_dict.pickle_count
+    if is_plain and not pickling.reducers:
+        try:
+            return pickle.dumps(pair, pickling.PROTOCOL)
+        except RecursionError:
+            pass
     with Apart():
-        pickled = pickling.dumps(pair)
-        if sorted_dict.pickle_count != before:
-            raise TypeError(
-                "an item can't contain a SortedDict: use one mapping with tuples as its keys, or "
-                "an object for each"
-            )
-        if not is_plain:
-            pickle.loads(pickled)  # noqa: S301 - pickled here
+        if is_plain:
+            return pickling.dumps(pair)
+        pickled = pickling.dumps(pair, reducer_override=_check_part)
+        pickle.loads(pickled)  # noqa: S301 - pickled here
     return pickled
+
+
+def _check_part(value: Any) -> Any:
+    if stays_in_object(type(value)):
+        raise TypeError(
+            f"an item can't contain a {type(value).__name__}: give each an object of its own, or "
+            "keep them in an ordinary dict"
+        )
+    return NotImplemented
 
 
 def find(
