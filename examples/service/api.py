@@ -2,125 +2,226 @@
 
 import asyncio
 import contextlib
+import hashlib
+import json
 import logging
 import math
 import os
 import secrets
 from collections.abc import AsyncIterator
+from datetime import datetime, timedelta, timezone
 from typing import Annotated
-from uuid import UUID
+from uuid import uuid4
 
-from accounts import ConflictError, Name, Opening, Receipt, Summary, Transfer, UnknownAccountError
-from accountsproxy import AsyncAccount
-from fastapi import Depends, FastAPI, Header, HTTPException, Query, Request
-from fastapi.responses import JSONResponse
+from fastapi import Body, Depends, FastAPI, Header, HTTPException, Path, Request
+from fastapi.responses import JSONResponse, StreamingResponse
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
-from pydantic import BaseModel
+from pydantic import BaseModel, Field, StringConstraints
+from shop import Message, Offer, Order, SeatError, Ticket, User
+from shopproxy import AsyncLogin, AsyncShow, AsyncUser
 
 import concoord
+from concoord import aio, exception
 from concoord.aio.ratelimiter import RateLimiter
-from concoord.exception import (
-    CallTimeoutError,
-    RateLimitedError,
-    SessionExpiredError,
-    UnreachableError,
-)
 
 CLUSTER = os.environ.get("CLUSTER", "127.0.0.1:14000")
-API_TOKEN = os.environ["API_TOKEN"]
+ADMIN_TOKEN = os.environ["ADMIN_TOKEN"]
+PAGE_SIZE = 20
 
 
 @contextlib.asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    with contextlib.closing(concoord.Session(CLUSTER, timeout=5)) as app.state.session:
+    with contextlib.closing(aio.Session(CLUSTER, timeout=5)) as app.state.session:
         yield
 
 
-async def authorize(bearer: Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]) -> None:
-    if not secrets.compare_digest(bearer.credentials.encode(), API_TOKEN.encode()):
-        raise HTTPException(401, "the token is wrong", {"WWW-Authenticate": "Bearer"})
+app = FastAPI(title="Tickets", lifespan=lifespan)
 
 
-app = FastAPI(title="Accounts", lifespan=lifespan, dependencies=[Depends(authorize)])
-
-
-async def shared_session() -> concoord.Session:
-    session: concoord.Session = app.state.session
+async def shared_session() -> aio.Session:
+    session: aio.Session = app.state.session
     return session
 
 
-Session = Annotated[concoord.Session, Depends(shared_session)]
+Session = Annotated[aio.Session, Depends(shared_session)]
+Bearer = Annotated[HTTPAuthorizationCredentials, Depends(HTTPBearer())]
+Name = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,64}$")]
+Number = Annotated[int, Field(ge=0, lt=2**63)]
+
+# Users
 
 
-async def named_account(name: Name, session: Session) -> AsyncAccount:
-    return AsyncAccount(session=session, name=name)
+class Credentials(BaseModel):
+    email: Annotated[str, StringConstraints(pattern=r"^\S+@\S+$", max_length=200, to_lower=True)]
+    password: str = Field(min_length=8, max_length=200)
+
+    async def digest(self, salt: bytes) -> bytes:
+        password = self.password.encode()
+        return await asyncio.to_thread(hashlib.scrypt, password, salt=salt, n=2**14, r=8, p=5)
 
 
-Account = Annotated[AsyncAccount, Depends(named_account)]
+def login_of(token: str, session: aio.Session) -> AsyncLogin:
+    return AsyncLogin(session=session, name=hashlib.sha256(token.encode()).hexdigest())
 
 
-@app.put("/accounts/{name}")
-async def open_account(account: Account, opening: Opening) -> Summary:
-    return await account.open(opening)
+async def current_user(bearer: Bearer, session: Session) -> str:
+    with contextlib.suppress(exception.NoSuchObjectError):
+        if user := await login_of(bearer.credentials, session).user():
+            return user
+    raise HTTPException(401, "log in first", {"WWW-Authenticate": "Bearer"})
 
 
-@app.get("/accounts/{name}")
-async def read_account(account: Account) -> Summary:
-    return await account.summary()
+async def admin(bearer: Bearer) -> None:
+    if not secrets.compare_digest(bearer.credentials.encode(), ADMIN_TOKEN.encode()):
+        raise HTTPException(401, "the token is wrong", {"WWW-Authenticate": "Bearer"})
 
 
-@app.post("/accounts/{name}/transfers")
-async def make_transfer(
-    name: Name, account: Account, transfer: Transfer, idempotency_key: Annotated[UUID, Header()]
-) -> Receipt:
-    if receipt := await account.check(idempotency_key, transfer):
-        return receipt
-    limiter = RateLimiter(session=account.session, name="transfers", rate=100, per=3600, burst=10)
-    await limiter.acquire(name, timeout=0)
-    return await account.transfer(idempotency_key, transfer)
+Me = Annotated[str, Depends(current_user)]
+
+
+@app.post("/users", status_code=204)
+async def register(given: Credentials, session: Session) -> None:
+    user, salt = AsyncUser(session=session, name=uuid4().hex), secrets.token_bytes(16)
+    try:
+        await concoord.create(user, given.email, salt, await given.digest(salt))
+    except exception.DuplicateError:
+        raise HTTPException(409, "the address is taken") from None
+
+
+@app.post("/logins")
+async def log_in(given: Credentials, session: Session) -> str:
+    limiter = RateLimiter(session=session, name="logins", rate=20, per="1h", burst=5)
+    async for user in session.find(User.by_email, given.email, call="password"):
+        await limiter.acquire(user.name, timeout=0)
+        salt, digest = user.result
+        if secrets.compare_digest(await given.digest(salt), digest):
+            token = secrets.token_urlsafe()
+            await concoord.create(login_of(token, session), user.name)
+            return token
+    raise HTTPException(401, "the address or the password is wrong")
+
+
+@app.delete("/me", status_code=204)
+async def leave(me: Me, session: Session) -> None:
+    await concoord.remove(AsyncUser(session=session, name=me))
+
+
+# Shows
+
+
+async def named_show(name: Name, session: Session) -> AsyncShow:
+    return AsyncShow(session=session, name=name)
+
+
+Show = Annotated[AsyncShow, Depends(named_show)]
+
+
+@app.put("/shows/{name}", status_code=204, dependencies=[Depends(admin)])
+async def announce(show: Show, offer: Offer) -> None:
+    if not await concoord.create(show, offer):
+        raise HTTPException(409, "the show exists")
+
+
+@app.get("/shows/{name}/taken")
+async def taken_seats(show: Show, start: Number = 1) -> list[int]:
+    return await show.taken(start)
+
+
+@app.put("/shows/{name}/seats/{seat}/hold", status_code=204)
+async def hold(show: Show, seat: Number, me: Me) -> None:
+    await show.hold(seat, me)
+
+
+@app.put("/shows/{name}/seats/{seat}/order")
+async def buy(show: Show, seat: Number, me: Me) -> Ticket:
+    return await show.buy(seat, me)
+
+
+@app.post("/shows/{name}/chat", status_code=204)
+async def say(show: Show, text: Annotated[str, Body(embed=True, max_length=1000)], me: Me) -> None:
+    await show.say(me, text)
+
+
+@app.get("/shows/{name}/chat")
+async def chat(show: Show, before: Number | None = None) -> list[Message]:
+    return await show.chat(before)
+
+
+@app.get("/shows/{name}/live")
+async def live(
+    show: Show, last_event_id: Annotated[Number | None, Header()] = None
+) -> StreamingResponse:
+    async def stream() -> AsyncIterator[str]:
+        try:
+            events = await concoord.events(show, after=last_event_id)
+            yield f"id: {events.position}\n\n"
+            async for event in events:
+                yield f"id: {event.position}\ndata: {json.dumps(event.value)}\n\n"
+        except exception.EventsLostError:
+            yield "event: lost\ndata: reload\n\n"
+
+    return StreamingResponse(stream(), media_type="text/event-stream")
+
+
+# Orders
 
 
 class Page(BaseModel):
-    accounts: list[Summary]
+    tickets: list[Ticket]
     next: str | None
 
 
-async def summary_if_open(name: str, session: Session) -> Summary | None:
+async def page_of(search: concoord.Rows) -> Page:
     try:
-        return await AsyncAccount(session=session, name=name).summary()
-    except UnknownAccountError:
-        return None
+        rows = [row async for row in search]
+    except ValueError:
+        raise HTTPException(422, "the cursor is invalid") from None
+    cursor = rows[-1].cursor if len(rows) == PAGE_SIZE else None
+    return Page(tickets=[row.result for row in rows], next=cursor)
 
 
-@app.get("/accounts")
-async def list_accounts(
-    session: Session, after: str = "", limit: Annotated[int, Query(ge=1, le=500)] = 100
-) -> Page:
-    names = [name async for name in session.objects(AsyncAccount, after=after, limit=limit)]
-    summaries = await asyncio.gather(*(summary_if_open(name, session) for name in names))
-    accounts = [summary for summary in summaries if summary]
-    return Page(accounts=accounts, next=names[-1] if len(names) == limit else None)
+@app.get("/me/orders")
+async def my_orders(me: Me, session: Session, after: str | None = None) -> Page:
+    return await page_of(
+        session.find(Order.by_user, me, reverse=True, limit=PAGE_SIZE, after=after, call="read")
+    )
 
 
-@app.exception_handler(UnknownAccountError)
-async def not_found(_: Request, error: UnknownAccountError) -> JSONResponse:
-    return JSONResponse({"detail": str(error)}, 404)
+@app.get("/unpaid", dependencies=[Depends(admin)])
+async def unpaid_for_an_hour(session: Session, after: str | None = None) -> Page:
+    ago = datetime.now(timezone.utc) - timedelta(hours=1)
+    return await page_of(
+        session.find(Order.by_status, "unpaid", stop=ago, limit=PAGE_SIZE, after=after, call="read")
+    )
 
 
-@app.exception_handler(ConflictError)
-async def conflict(_: Request, error: ConflictError) -> JSONResponse:
+@app.get("/shows/{name}/revenue", dependencies=[Depends(admin)])
+async def revenue(name: Name, session: Session) -> int:
+    return sum([row.key[-1] async for row in session.find(Order.by_show, name, "paid")])
+
+
+# Errors
+
+
+@app.exception_handler(exception.NoSuchObjectError)
+async def not_found(_: Request, __: Exception) -> JSONResponse:
+    return JSONResponse({"detail": "not found"}, 404)
+
+
+@app.exception_handler(SeatError)
+async def conflict(_: Request, error: SeatError) -> JSONResponse:
     return JSONResponse({"detail": str(error)}, 409)
 
 
-@app.exception_handler(RateLimitedError)
-async def too_many(_: Request, error: RateLimitedError) -> JSONResponse:
+@app.exception_handler(exception.RateLimitedError)
+async def too_many(_: Request, error: exception.RateLimitedError) -> JSONResponse:
     headers = {"Retry-After": str(math.ceil(error.retry_after))}
-    return JSONResponse({"detail": "too many transfers"}, 429, headers)
+    return JSONResponse({"detail": "too many attempts"}, 429, headers)
 
 
-@app.exception_handler(UnreachableError)
-@app.exception_handler(CallTimeoutError)
-@app.exception_handler(SessionExpiredError)
+@app.exception_handler(exception.UnreachableError)
+@app.exception_handler(exception.CallTimeoutError)
+@app.exception_handler(exception.SessionExpiredError)
 async def unavailable(request: Request, error: Exception) -> JSONResponse:
     logging.getLogger(__name__).error("%s failed: %r", request.url.path, error)
     return JSONResponse({"detail": "repeat the request later"}, 503)

@@ -1,7 +1,6 @@
 """Tests the API under uvicorn with three workers, against three replicas."""
 
 import asyncio
-import contextlib
 import importlib
 import os
 import re
@@ -9,33 +8,36 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from uuid import UUID, uuid4
 
 import httpx
+import payments
 import pytest
-from accounts import Account, Transfer, UnknownAccountError
-from accountsproxy import Account as AccountProxy
+from shop import Show, Ticket
+from shopproxy import Order
 
 import concoord
 from concoord import exception
+from concoord.proxy.jobs import Jobs
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.testing import Cluster
 
 HERE = Path(__file__).parent
 WORKERS = 3
+ADMIN = {"Authorization": "Bearer secret"}
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    with Cluster(3, [Account, RateLimiter]) as cluster:
+    with Cluster(3, [Show, Jobs, RateLimiter]) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def web(cluster: Cluster) -> Iterator[httpx.Client]:
     command = [sys.executable, "-m", "uvicorn", "api:app", "--port=0", f"--workers={WORKERS}"]
-    env = {**os.environ, "CLUSTER": cluster.address, "API_TOKEN": "secret"}
+    env = {**os.environ, "CLUSTER": cluster.address, "ADMIN_TOKEN": "secret"}
     with subprocess.Popen(command, cwd=HERE, env=env, stderr=subprocess.PIPE, text=True) as server:
         try:
             log = ""
@@ -46,7 +48,7 @@ def web(cluster: Cluster) -> Iterator[httpx.Client]:
                 assert "Traceback" not in line, log
             url = re.findall(r"running on (\S+)", log)[0]
             # Each request has a new connection, so any worker may get it.
-            headers = {"Connection": "close", "Authorization": "Bearer secret"}
+            headers = {"Connection": "close"}
             with httpx.Client(base_url=url, headers=headers, timeout=30, trust_env=False) as web:
                 yield web
         finally:
@@ -54,107 +56,113 @@ def web(cluster: Cluster) -> Iterator[httpx.Client]:
             server.communicate()
 
 
-def open_accounts(web: httpx.Client, *names: str) -> None:
-    for name in names:
-        opening = {"owner": name.title(), "cents": 100}
-        web.put(f"/accounts/{name}", json=opening).raise_for_status()
+def credentials(name: str, password: str = "open sesame") -> dict[str, str]:
+    return {"email": f"{name}@example.org", "password": password}
 
 
-def pay(web: httpx.Client, name: str, to: str, cents: int, key: UUID) -> httpx.Response:
-    transfer, headers = {"to": to, "cents": cents}, {"Idempotency-Key": str(key)}
-    return web.post(f"/accounts/{name}/transfers", json=transfer, headers=headers)
+def sign_up(web: httpx.Client, name: str) -> dict[str, str]:
+    web.post("/users", json=credentials(name)).raise_for_status()
+    token = web.post("/logins", json=credentials(name)).raise_for_status().json()
+    return {"Authorization": f"Bearer {token}"}
 
 
-def test_repeated_transfer_pays_once_although_the_leader_dies(
-    cluster: Cluster, web: httpx.Client
+def announce(web: httpx.Client, name: str) -> str:
+    show = f"/shows/{name}"
+    web.put(show, json={"seats": 20_000, "cents": 4500}, headers=ADMIN).raise_for_status()
+    return show
+
+
+def buy(web: httpx.Client, show: str, seat: int, user: dict[str, str]) -> Ticket:
+    web.put(f"{show}/seats/{seat}/hold", headers=user).raise_for_status()
+    return Ticket(**web.put(f"{show}/seats/{seat}/order", headers=user).raise_for_status().json())
+
+
+def test_repeated_purchase_is_paid_once_although_the_leader_dies(
+    cluster: Cluster, web: httpx.Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    open_accounts(web, "ada", "bob")
-    key, leader = uuid4(), cluster.leader
+    show, ada, leader = announce(web, "opera"), sign_up(web, "ada"), cluster.leader
     with ThreadPoolExecutor(3) as threads:
-        replies = [threads.submit(pay, web, "ada", "bob", 30, key) for _ in range(9)]
+        tickets = [threads.submit(buy, web, show, 7, ada) for _ in range(9)]
         leader.kill()
-    assert len({reply.result().raise_for_status().text for reply in replies}) == 1
-    assert [web.get(f"/accounts/{name}").json()["cents"] for name in ("ada", "bob")] == [70, 130]
     leader.restart()
+    (order,) = {ticket.result().order for ticket in tickets}
+    assert web.get(f"{show}/revenue", headers=ADMIN).json() == 0
+    payments.jobs.connect_to(cluster.address)
+    with payments.jobs, payments.jobs.worker():
+        payments.pay.handle(order).result(timeout=30)
+    assert capsys.readouterr().out.count(f"charging {tickets[0].result().user}") == 1
+    assert web.get(f"{show}/revenue", headers=ADMIN).json() == 4500
 
 
-def test_refused_requests_have_their_statuses_and_change_nothing(web: httpx.Client) -> None:
-    open_accounts(web, "cy", "di", "cy")
-    key, other = uuid4(), {"owner": "Eve", "cents": 5}
-    pay(web, "cy", "di", 1, key).raise_for_status()
-    before = web.get("/accounts").json()
-    assert web.get("/accounts/eve").status_code == 404
-    assert pay(web, "eve", "cy", 1, uuid4()).status_code == 404
-    assert pay(web, "cy", "eve", 1, uuid4()).status_code == 404
-    assert pay(web, "cy", "di", 100, uuid4()).status_code == 409
-    assert pay(web, "cy", "di", 2, key).status_code == 409
-    assert pay(web, "cy", "cy", 1, uuid4()).status_code == 409
-    for cents in -1, 0, True:
-        assert pay(web, "cy", "di", cents, uuid4()).status_code == 422
-    for cents in -1, True, 10**40:
-        assert web.put("/accounts/eve", json=other | {"cents": cents}).status_code == 422
-    assert web.put("/accounts/cy", json=other).status_code == 409
-    assert web.put("/accounts/Eve!", json=other).status_code == 422
-    assert web.get("/accounts").json() == before
+def test_address_has_one_user(web: httpx.Client) -> None:
+    with ThreadPoolExecutor(3) as threads:
+        names = "bob", "Bob", "BOB"
+        replies = threads.map(lambda name: web.post("/users", json=credentials(name)), names)
+    assert sorted(reply.status_code for reply in replies) == [204, 409, 409]
 
 
-@pytest.mark.parametrize("authorization", ["", "Bearer wrong"])
-def test_each_route_needs_the_token(web: httpx.Client, authorization: str) -> None:
-    paths, headers = web.get("/openapi.json").json()["paths"], {"Authorization": authorization}
-    routes = [(method, path.format(name="ada")) for path in paths for method in paths[path]]
-    assert [web.request(*route, headers=headers).status_code for route in routes] == [401] * 4
+def test_workers_share_the_limit_of_logins(web: httpx.Client) -> None:
+    sign_up(web, "cy")
+    replies = [web.post("/logins", json=credentials("cy", "forgotten")) for _ in range(5)]
+    assert [reply.status_code for reply in replies] == [401] * 4 + [429]
 
 
-def test_only_new_and_possible_transfers_count_for_the_rate_limit(web: httpx.Client) -> None:
-    key = uuid4()
-    assert pay(web, "jo", "kim", 1, key).status_code == 404
-    open_accounts(web, "jo", "kim")
-    for to, cents in ("kim", -1), ("kim", 101), ("jo", 1), ("eve", 1):
-        assert pay(web, "jo", to, cents, key).is_client_error
-    receipt = pay(web, "jo", "kim", 1, key).raise_for_status().json()
-    assert pay(web, "jo", "kim", 1, key).json() == receipt
-    assert [pay(web, "jo", "kim", 1, uuid4()).status_code for _ in range(10)] == [200] * 9 + [429]
-    assert pay(web, "jo", "kim", 1, key).json() == receipt
+def test_removed_user_stays_removed(web: httpx.Client) -> None:
+    show, di = announce(web, "ballet"), sign_up(web, "di")
+    buy(web, show, 1, di)
+    web.delete("/me", headers=di).raise_for_status()
+    assert web.post("/logins", json=credentials("di")).status_code == 401
+    assert web.get("/me/orders", headers=sign_up(web, "di")).json()["tickets"] == []
+    assert web.post(f"{show}/chat", json={"text": "hello"}, headers=di).status_code == 401
 
 
-def test_workers_share_the_rate_limit(web: httpx.Client) -> None:
-    open_accounts(web, "fay", "gus")
-    with ThreadPoolExecutor(8) as threads:
-        replies = list(threads.map(lambda _: pay(web, "fay", "gus", 1, uuid4()), range(24)))
-    refused = [reply for reply in replies if reply.status_code != 200]
-    assert [reply.status_code for reply in refused] == [429] * 14
-    assert all(0 < int(reply.headers["Retry-After"]) <= 36 for reply in refused)
-    assert pay(web, "gus", "fay", 1, uuid4()).status_code == 200
+def test_my_orders_come_in_pages_with_the_newest_first(web: httpx.Client) -> None:
+    show, eve = announce(web, "circus"), sign_up(web, "eve")
+    for seat in range(1, 22):
+        buy(web, show, seat, eve)
+    first = web.get("/me/orders", headers=eve).json()
+    last = web.get(f"/me/orders?after={first['next']}", headers=eve).json()
+    assert [it["seat"] for it in first["tickets"] + last["tickets"]] == list(range(21, 0, -1))
+    assert last["next"] is None
 
 
-def test_pages_list_each_account_once(web: httpx.Client) -> None:
-    open_accounts(web, "x-3", "x-1", "x-2")
-    first = web.get("/accounts?after=x&limit=2").json()
-    last = web.get(f"/accounts?after={first['next']}&limit=2").json()
-    assert [account["name"] for account in first["accounts"]] == ["x-1", "x-2"]
-    assert last == {"accounts": [{"name": "x-3", "owner": "X-3", "cents": 100}], "next": None}
+def test_only_old_and_unpaid_orders_are_overdue(cluster: Cluster, web: httpx.Client) -> None:
+    for name, minutes in {"new": 50, "old": 70, "paid": 70}.items():
+        created = datetime.now(timezone.utc) - timedelta(minutes=minutes)
+        ticket = Ticket(order=name, user="", show="", seat=1, cents=1, created=created)
+        with Order(cluster.address, name=name) as order:
+            concoord.create(order, ticket)
+            if name == "paid":
+                order.mark_paid()
+    assert [it["order"] for it in web.get("/unpaid", headers=ADMIN).json()["tickets"]] == ["old"]
 
 
-def test_list_skips_an_object_that_was_never_opened(cluster: Cluster, web: httpx.Client) -> None:
-    before = web.get("/accounts").raise_for_status().json()
-    with contextlib.closing(concoord.Session(cluster.address)) as session:
-        with pytest.raises(UnknownAccountError):
-            AccountProxy(session=session, name="lee").receive(Transfer(to="lee", cents=1))
-        assert "lee" in list(session.objects(Account))
-    assert web.get("/accounts").json() == before
+def test_live_updates_continue_after_a_reconnection(web: httpx.Client) -> None:
+    show, fay = announce(web, "jazz"), sign_up(web, "fay")
+    with web.stream("GET", f"{show}/live") as live:
+        position = next(live.iter_lines()).removeprefix("id: ")
+    buy(web, show, 3, fay)
+    with web.stream("GET", f"{show}/live", headers={"Last-Event-ID": position}) as live:
+        web.post(f"{show}/chat", json={"text": "hello"}, headers=fay).raise_for_status()
+        data = (line for line in live.iter_lines() if line.startswith("data"))
+        assert [next(data), next(data)] == ['data: {"taken": 3}', 'data: {"message": 0}']
+    assert web.get(f"{show}/taken").json() == [3]
+    assert web.get(f"{show}/chat").json()[0]["text"] == "hello"
 
 
-def test_transfer_that_met_an_outage_can_be_repeated(cluster: Cluster, web: httpx.Client) -> None:
-    open_accounts(web, "hal", "ida")
-    key = uuid4()
-    for replica in cluster.replicas:
-        replica.pause()
-    status = pay(web, "hal", "ida", 30, key).status_code
-    for replica in cluster.replicas:
-        replica.resume()
-    assert status == 503
-    assert any(pay(web, "hal", "ida", 30, key).is_success for _ in range(3))
-    assert web.get("/accounts/ida").json()["cents"] == 130
+def test_refused_requests_have_their_statuses(web: httpx.Client) -> None:
+    show, gus = announce(web, "rock"), sign_up(web, "gus")
+    for method, path, status in [
+        ("PUT", show, 401),
+        ("GET", f"{show}/revenue", 401),
+        ("GET", "/unpaid", 401),
+        ("PUT", "/shows/unknown/seats/1/hold", 404),
+        ("PUT", f"{show}/seats/1/order", 409),
+        ("PUT", f"{show}/seats/-1/order", 422),
+        ("GET", "/me/orders?after=wrong", 422),
+    ]:
+        assert web.request(method, path, headers=gus).status_code == status, path
+    assert web.get("/me/orders", headers={"Authorization": "Bearer wrong"}).status_code == 401
 
 
 @pytest.mark.parametrize(
@@ -174,14 +182,15 @@ def test_only_an_outage_asks_for_a_repeat(
     def fail() -> None:
         raise error
 
-    monkeypatch.setenv("API_TOKEN", "secret")
+    monkeypatch.setenv("ADMIN_TOKEN", "secret")
     api = importlib.import_module("api")
     monkeypatch.setitem(api.app.dependency_overrides, api.shared_session, fail)
     web = httpx.AsyncClient(transport=httpx.ASGITransport(api.app, raise_app_exceptions=False))
-    request = web.get("http://localhost/accounts", headers={"Authorization": "Bearer secret"})
+    request = web.get("http://localhost/unpaid", headers=ADMIN)
     assert asyncio.run(request).status_code == status
 
 
 def test_proxy_is_up_to_date() -> None:
-    command = [sys.executable, "-m", "concoord", "object", "-o", "accounts.Account", "--aio"]
+    classes = [f"-oshop.{name}" for name in ("User", "Login", "Order", "Show")]
+    command = [sys.executable, "-m", "concoord", "object", *classes, "--aio"]
     subprocess.run([*command, "--check"], cwd=HERE, check=True)

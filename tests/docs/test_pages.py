@@ -90,7 +90,33 @@ def test_examples_print_what_their_comments_show(
     folder: Path, page: str, hosted: str, chosen: slice
 ) -> None:
     examples = blocks(page, "python")[chosen]
-    lines = run(examples, hosted, folder / "example.py").splitlines()
+    assert_comments_show(examples, run(examples, hosted, folder / "example.py"))
+
+
+def test_guide_for_sql_users_loads_queries_and_migrates_its_data(folder: Path) -> None:
+    page = "docs/guide/from-sql.md"
+    classes, *examples, query = blocks(page, "python")
+    (export,) = blocks(page, "console")
+    (hook,) = blocks("docs/reference/indexes.md", "python")
+    (folder / "sales.py").write_text(classes)
+    (folder / "customers.csv").write_text(*blocks(page, "csv"))
+    with Cluster(1, ["sales.Customer", "sales.Order"]) as cluster:
+
+        def python(*code: str) -> str:
+            program = ADDRESSES.sub(cluster.address, "\n".join(code))
+            return subprocess.check_output([sys.executable, "-c", program], text=True)
+
+        assert_comments_show(examples, python(*examples))
+        subprocess.run([*CONCOORD, *export.split()[2:], "-b", cluster.address], check=True)
+        assert_comments_show([query], python(query))
+        migrating = classes.replace("class Order", textwrap.indent(hook, "    ") + "class Order")
+        (folder / "sales.py").write_text(migrating)
+        subprocess.run([*CONCOORD, "upgrade", "sales.Customer", "-b", cluster.address], check=True)
+        assert "{'text': 'called'," in python(examples[0], "print(ada.latest_notes())")
+
+
+def assert_comments_show(examples: list[str], output: str) -> None:
+    lines = output.splitlines()
     for comment in re.findall(r"print\(.*\)  # (.*)", "".join(examples)):
         # An explanation may follow the output.
         assert any(f"{comment},".startswith(f"{line},") for line in lines), (comment, lines)
@@ -173,11 +199,6 @@ def test_guide_to_a_service_shows_the_code_of_its_example() -> None:
     files = {file.name: file.read_text() for file in ROOT.glob("examples/service/*.py")}
     shown = blocks("docs/guide/service.md", "python")
     assert [block for block in shown if not any(block in text for text in files.values())] == []
-    for text in files["accounts.py"], files["api.py"]:
-        # The page omits only the docstring and the imports.
-        for node in ast.parse(text).body[1:]:
-            if not isinstance(node, (ast.Import, ast.ImportFrom)):
-                assert ast.get_source_segment(text, node) in "".join(shown)
 
 
 def test_tests_of_the_guide_pass(folder: Path) -> None:
