@@ -26,6 +26,9 @@ class Login(concoord.Proxy):
     def __concoordinit__(self, owner: str) -> None:
         return self._call("__concoordinit__", owner)
 
+    def __concoordcreate__(self, owner: str) -> bool:
+        return self._call("__concoordcreate__", owner)
+
     def user(self) -> str | None:
         return self._call("user")
 
@@ -37,6 +40,9 @@ class AsyncLogin(concoord.aio.Proxy):
     def __concoordinit__(self, owner: str) -> None:
         return self._call("__concoordinit__", owner)
 
+    def __concoordcreate__(self, owner: str) -> bool:
+        return self._call("__concoordcreate__", owner)
+
     def user(self) -> str | None:
         return self._call("user")
 
@@ -47,6 +53,9 @@ class Order(concoord.Proxy):
 
     def __concoordinit__(self, ticket: Ticket) -> None:
         return self._call("__concoordinit__", ticket)
+
+    def __concoordcreate__(self, ticket: Ticket) -> bool:
+        return self._call("__concoordcreate__", ticket)
 
     def read(self) -> Ticket:
         return self._call("read")
@@ -62,6 +71,9 @@ class AsyncOrder(concoord.aio.Proxy):
     def __concoordinit__(self, ticket: Ticket) -> None:
         return self._call("__concoordinit__", ticket)
 
+    def __concoordcreate__(self, ticket: Ticket) -> bool:
+        return self._call("__concoordcreate__", ticket)
+
     def read(self) -> Ticket:
         return self._call("read")
 
@@ -75,6 +87,9 @@ class Show(concoord.Proxy):
 
     def __concoordinit__(self, offer: Offer) -> None:
         return self._call("__concoordinit__", offer)
+
+    def __concoordcreate__(self, offer: Offer) -> bool:
+        return self._call("__concoordcreate__", offer)
 
     def hold(self, seat: int, user: str) -> None:
         return self._call("hold", seat, user)
@@ -99,6 +114,9 @@ class AsyncShow(concoord.aio.Proxy):
     def __concoordinit__(self, offer: Offer) -> None:
         return self._call("__concoordinit__", offer)
 
+    def __concoordcreate__(self, offer: Offer) -> bool:
+        return self._call("__concoordcreate__", offer)
+
     def hold(self, seat: int, user: str) -> None:
         return self._call("hold", seat, user)
 
@@ -122,6 +140,9 @@ class User(concoord.Proxy):
     def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None:
         return self._call("__concoordinit__", email, salt, digest)
 
+    def __concoordcreate__(self, email: str, salt: bytes, digest: bytes) -> bool:
+        return self._call("__concoordcreate__", email, salt, digest)
+
     def password(self) -> tuple[bytes, bytes]:
         return self._call("password")
 
@@ -132,6 +153,9 @@ class AsyncUser(concoord.aio.Proxy):
 
     def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None:
         return self._call("__concoordinit__", email, salt, digest)
+
+    def __concoordcreate__(self, email: str, salt: bytes, digest: bytes) -> bool:
+        return self._call("__concoordcreate__", email, salt, digest)
 
     def password(self) -> tuple[bytes, bytes]:
         return self._call("password")

@@ -19,11 +19,11 @@ class Login(concoord.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
-        *,
-        owner: str = ...,
     ) -> None: ...
 
     def __concoordinit__(self, owner: str) -> None: ...
+
+    def __concoordcreate__(self, owner: str) -> bool: ...
 
     def user(self) -> str | None: ...
 
@@ -34,11 +34,11 @@ class AsyncLogin(concoord.aio.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | concoord.aio.Proxy | None = None,
-        *,
-        owner: str = ...,
     ) -> None: ...
 
     async def __concoordinit__(self, owner: str) -> None: ...
+
+    async def __concoordcreate__(self, owner: str) -> bool: ...
 
     async def user(self) -> str | None: ...
 
@@ -49,11 +49,11 @@ class Order(concoord.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
-        *,
-        ticket: Ticket = ...,
     ) -> None: ...
 
     def __concoordinit__(self, ticket: Ticket) -> None: ...
+
+    def __concoordcreate__(self, ticket: Ticket) -> bool: ...
 
     def read(self) -> Ticket: ...
 
@@ -66,11 +66,11 @@ class AsyncOrder(concoord.aio.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | concoord.aio.Proxy | None = None,
-        *,
-        ticket: Ticket = ...,
     ) -> None: ...
 
     async def __concoordinit__(self, ticket: Ticket) -> None: ...
+
+    async def __concoordcreate__(self, ticket: Ticket) -> bool: ...
 
     async def read(self) -> Ticket: ...
 
@@ -83,11 +83,11 @@ class Show(concoord.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
-        *,
-        offer: Offer = ...,
     ) -> None: ...
 
     def __concoordinit__(self, offer: Offer) -> None: ...
+
+    def __concoordcreate__(self, offer: Offer) -> bool: ...
 
     def hold(self, seat: int, user: str) -> None: ...
 
@@ -106,11 +106,11 @@ class AsyncShow(concoord.aio.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | concoord.aio.Proxy | None = None,
-        *,
-        offer: Offer = ...,
     ) -> None: ...
 
     async def __concoordinit__(self, offer: Offer) -> None: ...
+
+    async def __concoordcreate__(self, offer: Offer) -> bool: ...
 
     async def hold(self, seat: int, user: str) -> None: ...
 
@@ -129,13 +129,11 @@ class User(concoord.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
-        *,
-        email: str = ...,
-        salt: bytes = ...,
-        digest: bytes = ...,
     ) -> None: ...
 
     def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None: ...
+
+    def __concoordcreate__(self, email: str, salt: bytes, digest: bytes) -> bool: ...
 
     def password(self) -> tuple[bytes, bytes]: ...
 
@@ -146,12 +144,10 @@ class AsyncUser(concoord.aio.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | concoord.aio.Proxy | None = None,
-        *,
-        email: str = ...,
-        salt: bytes = ...,
-        digest: bytes = ...,
     ) -> None: ...
 
     async def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None: ...
+
+    async def __concoordcreate__(self, email: str, salt: bytes, digest: bytes) -> bool: ...
 
     async def password(self) -> tuple[bytes, bytes]: ...
