@@ -73,6 +73,16 @@ export const forgetApi = () => (apiRequest = undefined);
 
 const operationOf = (className, method) => api?.paths[`/v1/call/${findClass(className)?.short_name}/${method}`]?.post;
 
+/** Returns the tag of a class in the OpenAPI document, once that is loaded. */
+export const tagOf = (className) => api?.tags.find((it) => it["x-class"] === className || it.name === className);
+
+export const indexesOf = (className) => tagOf(className)?.["x-indexes"] ?? {};
+
+/** The operation that creates an object of a class with `__concoord_explicit__`. */
+export const CREATE = "__concoordcreate__";
+
+export const isExplicit = (className) => Boolean(operationOf(className, CREATE));
+
 /** Returns the names of a method's parameters, as far as they are known. */
 export function parametersOf(className, method) {
   return Object.keys(operationOf(className, method)?.requestBody.content["application/json"].schema.properties ?? {});

@@ -1,6 +1,6 @@
 // A form for each method, made from the OpenAPI document.
 
-import { forgetApi, loadApi } from "./classes.js";
+import { CREATE, forgetApi, loadApi, tagOf } from "./classes.js";
 import { element, show } from "./dom.js";
 import { explainCall, poll, request } from "./gateway.js";
 import { token, tokenEvents } from "./token.js";
@@ -26,9 +26,10 @@ export function methodsPanel(object, signal, onCall) {
     const api = await loadApi();
     if (api === shownApi) return;
     shownApi = api;
-    const tag = api.tags.find((it) => it["x-class"] === object.class || it.name === object.class);
+    const tag = tagOf(object.class);
     const methods = Object.entries(api.paths)
-      .filter(([path, { post }]) => tag && post?.tags?.[0] === tag.name && !path.includes("/__"))
+      .filter(([path, { post }]) => tag && post?.tags?.[0] === tag.name)
+      .filter(([path]) => !path.includes("/__") || path.endsWith(`/${CREATE}`))
       .map(([path, { post }]) => ({ path: path.replace("/v1/", ""), ...post }));
     // A form keeps its inputs until an upgrade changes the methods.
     const key = JSON.stringify([methods, api.components]);
@@ -62,8 +63,9 @@ function createForm({ path, description, requestBody }, api, send) {
   const output = element("output", {});
   const report = (className, ...content) => show(Object.assign(output, { className }), content);
   const cancel = element("button", { type: "button", hidden: true }, "Cancel");
-  const method = path.split("/").pop();
-  const submit = element("button", { onclick: (click) => !isRepeated(click) }, `Call ${method}`);
+  const [, className, method] = path.split("/");
+  const creates = method === CREATE;
+  const submit = element("button", { onclick: (click) => !isRepeated(click) }, creates ? "Create" : `Call ${method}`);
   const form = element(
     "form",
     {},
@@ -84,7 +86,8 @@ function createForm({ path, description, requestBody }, api, send) {
     try {
       const { result } = await send(path, isList ? inputs[0].value : `{${fields}}`, controller.signal);
       const json = JSON.stringify(result);
-      report("", "→ ", json.length > RESULT_CHARS_MAX ? `${json.slice(0, RESULT_CHARS_MAX)}…` : value(result));
+      if (creates) report("", result ? "created" : "The object exists already, and is unchanged.");
+      else report("", "→ ", json.length > RESULT_CHARS_MAX ? `${json.slice(0, RESULT_CHARS_MAX)}…` : value(result));
     } catch (error) {
       // The hash of a class does not cover the types that its annotations name.
       if (error.errors) forgetApi();
@@ -94,12 +97,8 @@ function createForm({ path, description, requestBody }, api, send) {
     cancel.hidden = true;
   };
   const names = inputs.map((input) => input.name).join(", ");
-  return element(
-    "details",
-    {},
-    element("summary", {}, element("code", {}, element("span.method", {}, method), `(${names})`)),
-    form,
-  );
+  const signature = element("code", {}, element("span.method", {}, creates ? className : method), `(${names})`);
+  return element("details", {}, element("summary", {}, creates && "Create ", signature), form);
 }
 
 /** Enter calls the method. With Shift it begins a new line. */

@@ -1,7 +1,7 @@
 // Shows the records of the history: who has done what, and how it has ended.
 
-import { address, fullObjectLink } from "./addresses.js";
-import { parametersOf, returnsFencingToken } from "./classes.js";
+import { address, fullObjectLink, shortName } from "./addresses.js";
+import { CREATE, parametersOf, returnsFencingToken } from "./classes.js";
 import { element } from "./dom.js";
 import { call, value } from "./values.js";
 import { badge, facts, link, muted } from "./widgets.js";
@@ -31,10 +31,13 @@ export function callerOf({ caller }) {
   return [name, " ", program && element("span.verbatim", {}, program)];
 }
 
-export function actOf({ kind, class: className, method, arguments: given, unrecorded }) {
+export function actOf({ kind, class: className, method, arguments: given, unrecorded, outcome }) {
   const name = [element("span.method", {}, method), unrecorded && muted("(unrecorded)")];
-  const written = given ? call(method, given, parametersOf(className, method)) : name;
-  return [KINDS[kind] && [badge("muted", KINDS[kind]), " "], method && element("code", {}, written)];
+  // A creation has arguments, but no method.
+  const written = given && call(method || shortName(className), given, parametersOf(className, method || CREATE));
+  const isCall = method || (kind === "creation" && given);
+  const label = kind === "creation" && outcome.error ? "not created" : KINDS[kind];
+  return [label && [badge("muted", label), " "], isCall && element("code", {}, written || name)];
 }
 
 export const outcomeOf = (record) => [describe(record), record.undone && [" ", badge("warn", "undone")]];
