@@ -26,10 +26,12 @@ export const explainCall = ({ kind, message }) =>
 
 /**
  * Sends a request with a token, `sent`. Returns the JSON of the reply, or throws a Problem. Integers that
- * JavaScript would round have the form with `$int`.
+ * JavaScript would round have the form with `$int`. A list in the query repeats its parameter.
  */
 export async function request(method, path, { query = {}, headers = {}, sent = token(), ...options } = {}) {
-  const given = Object.entries({ ...query, ints: "safe" }).filter(([, value]) => value !== undefined && value !== null);
+  const given = Object.entries({ ...query, ints: "safe" }).flatMap(([name, values]) =>
+    [values ?? []].flat().map((value) => [name, value]),
+  );
   let response, json;
   try {
     const authorized = { method, headers: { Authorization: `Bearer ${sent}`, ...headers }, ...options };

@@ -1,17 +1,19 @@
-// The page with the objects of one class or of all, and a search by the start of the name.
+// The page with the objects of one class or of all, and a search by the start of the name or in an index.
 
 import { address, here, shortName } from "./addresses.js";
-import { classEvents, findClass } from "./classes.js";
+import { classEvents, findClass, indexesOf, loadApi } from "./classes.js";
 import { element, show } from "./dom.js";
 import { count } from "./format.js";
+import { poll } from "./gateway.js";
+import { filterForm, indexChoice } from "./indexes.js";
 import { ObjectTable } from "./table.js";
-import { muted, pageHeading, Panel } from "./widgets.js";
+import { muted, needs, pageHeading, Panel } from "./widgets.js";
 
 /** How long the search waits for the next key. */
 const TYPING_MS = 150;
 
 export function searchPage({ class: className, prefix = "" }, signal) {
-  const panel = new Panel(null);
+  const panel = new Panel(null, { denial: className && needs("This search", `--read '${shortName(className)}/*'`) });
   const total = muted();
   const input = element("input", {
     id: "search",
@@ -25,7 +27,8 @@ export function searchPage({ class: className, prefix = "" }, signal) {
   });
   const toHistory =
     className && element("a.button", { href: address("history", { class: className }) }, "History of the class");
-  const form = element("form.tools", { role: "search" }, input, toHistory);
+  const [choice, filter] = [element("span", { hidden: true }), element("div", { hidden: true })];
+  const form = element("form.tools", { role: "search" }, input, choice, toHistory);
 
   let [table, typing] = [];
   const list = () => {
@@ -37,8 +40,42 @@ export function searchPage({ class: className, prefix = "" }, signal) {
     typing = undefined;
     if (signal.aborted) return;
     history.replaceState(null, "", address("objects", { class: className, prefix: input.value || null }));
+    showIndexes();
     list();
   };
+  const find = (parameters) => {
+    clearTimeout(typing);
+    [typing, input.value] = [undefined, ""];
+    const target = address("objects", { class: className, ...parameters });
+    if (target !== location.hash) history.pushState(null, "", target);
+    list();
+  };
+  const showFilter = () => {
+    const { parameters } = here();
+    const attributes = indexesOf(className)[parameters.index]?.attributes;
+    filter.hidden = !attributes;
+    filter.replaceChildren(attributes ? filterForm(attributes, parameters, find) : "");
+  };
+  const showIndexes = () => {
+    const indexes = indexesOf(className);
+    const onChoice = (index) => {
+      find({ index });
+      showFilter();
+    };
+    choice.hidden = Object.keys(indexes).length === 0;
+    choice.replaceChildren(indexChoice(indexes, here().parameters.index, onChoice));
+    showFilter();
+  };
+  // The filter keeps its inputs until an upgrade changes the indexes.
+  let shown;
+  const followIndexes = async () => {
+    await loadApi();
+    const key = JSON.stringify(indexesOf(className));
+    if (key !== shown) showIndexes();
+    shown = key;
+  };
+  // The table reports an outage.
+  if (className) poll(signal, 2000, followIndexes, () => {});
   input.oninput = () => {
     clearTimeout(typing);
     typing = setTimeout(search, TYPING_MS);
@@ -60,6 +97,7 @@ export function searchPage({ class: className, prefix = "" }, signal) {
   return [
     element("div.title", {}, pageHeading([], className ? shortName(className) : "Find an object"), total),
     form,
+    filter,
     panel.node,
   ];
 }

@@ -1,18 +1,22 @@
 // A table with one page of objects, which follows their changes.
 
 import { address, classLink, objectLink } from "./addresses.js";
-import { classesLoaded, findClass } from "./classes.js";
+import { classesLoaded, findClass, indexesOf, isExplicit, loadApi } from "./classes.js";
 import { element } from "./dom.js";
 import { readPage } from "./feed.js";
-import { count, relative } from "./format.js";
+import { count, number, relative } from "./format.js";
 import { nullFor, poll, read } from "./gateway.js";
+import { countRows, findRows } from "./indexes.js";
 import { describe } from "./object.js";
 import { actOf, callerOf, isChange } from "./records.js";
 import { statePath, textOf, TIMERS } from "./tree.js";
+import { value } from "./values.js";
 import { badge, empty, muted, table } from "./widgets.js";
 
 const PAGE_ROWS = 25;
 const ATTRIBUTES_MAX = 4;
+/** An attribute with a model has a column for each field. */
+const COLUMNS_MAX = 12;
 /** The last change is looked for among so many records. */
 const RECORDS_MAX = 5;
 /** The history tells which rows have changed. A row without one is read again after this time. */
@@ -32,6 +36,8 @@ export class ObjectTable {
   #signal;
   #objects = [];
   #hasMore = false;
+  /** How many objects a search in an index finds on all pages, if that is known. */
+  #total = null;
   /** What is known about each object, by its key. */
   #rows = new Map();
   /** The cursor of the history; null if the token can't read it, or it is off. */
@@ -39,12 +45,15 @@ export class ObjectTable {
   #showsState = true;
 
   /** `listed` resolves once the names are shown. Their attributes follow. */
-  constructor(panel, { class: className, prefix, after, after_class, after_name }, pageSignal) {
+  constructor(panel, { class: className, prefix, after, after_class, after_name, ...search }, pageSignal) {
     const controller = new AbortController();
     this.stop = () => controller.abort();
     this.#signal = AbortSignal.any([controller.signal, pageSignal]);
     this.#panel = panel;
-    this.#query = { class: className, prefix, after, after_class, after_name };
+    this.#query =
+      className && search.index
+        ? { class: className, ...search, after }
+        : { class: className, prefix, after, after_class, after_name };
     this.listed = new Promise((resolve) => {
       const refresh = async () => {
         await this.#list();
@@ -53,16 +62,31 @@ export class ObjectTable {
         // The first row tells whether the token may read attributes. The replicas log each denial.
         if (this.#objects.length > 0) await this.#load(this.#objects[0]);
         await Promise.all(this.#objects.map((object) => this.#load(object)));
+        if (this.#query.index) await this.#count();
       };
       poll(this.#signal, 2000, refresh, panel.showProblem);
     });
   }
 
   async #list() {
-    const found = await read("objects", { ...this.#query, limit: PAGE_ROWS + 1 }, this.#signal);
+    const found = this.#query.index
+      ? await this.#find()
+      : await read("objects", { ...this.#query, limit: PAGE_ROWS + 1 }, this.#signal);
     [this.#objects, this.#hasMore] = [found.slice(0, PAGE_ROWS), found.length > PAGE_ROWS];
     const keys = new Set(this.#objects.map(keyOf));
     for (const key of this.#rows.keys()) if (!keys.has(key)) this.#rows.delete(key);
+    this.#draw();
+  }
+
+  async #find() {
+    const [rows] = await Promise.all([findRows(this.#query, PAGE_ROWS + 1, this.#signal), loadApi()]);
+    // The records of the history have the dotted name.
+    const className = findClass(this.#query.class)?.class ?? this.#query.class;
+    return rows.map((row) => ({ ...row, class: className }));
+  }
+
+  async #count() {
+    this.#total = this.#hasMore || this.#query.after ? await countRows(this.#query) : this.#objects.length;
     this.#draw();
   }
 
@@ -82,7 +106,8 @@ export class ObjectTable {
     if (!isBehind || [...this.#rows.values()].every((row) => row.isStale)) this.#latest = page?.latest ?? null;
   }
 
-  async #load(object) {
+  async #load({ class: className, name }) {
+    const object = { class: className, name };
     const { isStale = true, hasHistory = true } = this.#rows.get(keyOf(object)) ?? {};
     if (!isStale) return;
     const row = { isStale: false, at: performance.now() };
@@ -92,6 +117,7 @@ export class ObjectTable {
         if (problem.kind === "missing-right") this.#showsState = false;
       });
     }
+    row.fields = new Map(fieldsOf(row.state?.children ?? []));
     if (!row.state) row.description = await describe(object, this.#signal);
     const page =
       this.#latest && hasHistory ? await readPage(object, RECORDS_MAX, this.#signal).catch(nullWithoutHistory) : null;
@@ -103,42 +129,47 @@ export class ObjectTable {
 
   #draw() {
     if (this.#signal.aborted) return;
-    const { class: className, prefix = "" } = this.#query;
-    const keys = [...this.#rows.values()].flatMap((row) => row.state?.children?.map((child) => child.key) ?? []);
-    const attributes = [...new Set(keys)].filter((key) => key !== TIMERS).slice(0, ATTRIBUTES_MAX);
+    const { class: className, prefix = "", index } = this.#query;
+    const indexed = indexesOf(className)[index]?.attributes ?? [];
+    const columns = columnsOf([...this.#rows.values()]);
+    const attributes = columns.length ? columns.filter((it) => !indexed.includes(it)) : null;
     const titles = [
       "Name",
       !className && "Class",
-      ...(attributes.length ? attributes : ["State"]),
+      ...indexed,
+      ...(attributes ?? ["State"]),
       this.#latest && "Last change",
       this.#latest && "By",
     ];
-    const rows = this.#objects.map((object) => this.#row(object, attributes));
+    const rows = this.#objects.map((object) => this.#row(object, indexed, attributes));
     const none = prefix ? "No name starts like this." : "There are no objects that this token may read.";
     const isFirst = !["after", "after_class"].some((name) => this.#query[name] !== undefined);
     const open = className &&
       isFirst && [
         " You can open ",
         objectLink({ class: className, name: prefix }),
-        " all the same, and call its methods.",
+        isExplicit(className) ? " and create it." : " all the same, and call its methods.",
       ];
     const pager = this.#pager(isFirst);
+    const total = this.#total !== null && ` · ${number(this.#total)} found`;
+    const amount = muted(count(rows.length, "object"), pager ? [" on this page", total] : " found");
     this.#panel.show(
-      pager && element("div.heading", { key: "pager" }, muted(count(rows.length, "object"), " on this page"), pager),
-      rows.length ? table("dense", titles, rows) : empty(none, open),
+      (pager || (index && rows.length > 0)) && element("div.heading", { key: "pager" }, amount, pager),
+      rows.length ? table("dense", titles, rows) : empty(index ? "The index has no such objects." : [none, open]),
     );
   }
 
-  #row(object, attributes) {
-    const { state, description, change } = this.#rows.get(keyOf(object)) ?? {};
+  #row(object, indexed, attributes) {
+    const { fields, description, change } = this.#rows.get(keyOf(object)) ?? {};
     const cell = (...content) => element("td", {}, content);
-    const attribute = (key) => state?.children?.filter((child) => child.key === key).map(textOf);
+    const attribute = (key) => fields?.has(key) && textOf(fields.get(key));
     return element(
       "tr",
       { key: keyOf(object) },
       cell(objectLink(object)),
       !this.#query.class && cell(classLink(object.class)),
-      attributes.length ? attributes.map((key) => cell(attribute(key))) : cell(summarize(description ?? {})),
+      indexed.map((key, at) => cell(attribute(key) || element("code", {}, value(object.key[at] ?? null)))),
+      attributes ? attributes.map((key) => cell(attribute(key))) : cell(summarize(description ?? {})),
       this.#latest &&
         cell(change && [muted(relative(change.time)), " ", actOf({ ...change, arguments: null, unrecorded: false })]),
       this.#latest && cell(change && callerOf(change)),
@@ -149,14 +180,39 @@ export class ObjectTable {
     const last = this.#objects.at(-1);
     const button = (text, href) =>
       element("a.button", href ? { href, key: text } : { ariaDisabled: true, key: text }, text);
-    const after = this.#query.class ? { after: last?.name } : { after_class: last?.class, after_name: last?.name };
+    const after = this.#query.class
+      ? { after: last?.cursor ?? last?.name }
+      : { after_class: last?.class, after_name: last?.name };
     const own = address("objects", this.#query);
     const next = this.#hasMore && address("objects", { ...this.#query, ...after });
     if (next) previous.set(next, own);
-    const first = !isFirst && address("objects", { class: this.#query.class, prefix: this.#query.prefix });
+    const first = !isFirst && address("objects", { ...this.#query, after: null, after_class: null, after_name: null });
     const buttons = [button("First", first), button("Previous", previous.get(own)), button("Next", next)];
     return (next || first) && element("span.actions", {}, buttons);
   }
+}
+
+/** Returns the dotted name and the node of each attribute. The public fields of a model replace it. */
+function fieldsOf(nodes, prefix = "") {
+  return nodes.flatMap((node) => {
+    if (node.key === TIMERS) return [];
+    // The key of an item differs from its step: it has quotes, or the step is a number.
+    const isModel = node.children?.every((child) => child.key === child.step);
+    const fields = isModel ? node.children.filter((child) => !child.key.startsWith("_")) : [];
+    return fields.length ? fieldsOf(fields, `${prefix}${node.key}.`) : [[prefix + node.key, node]];
+  });
+}
+
+/** Returns the dotted names of the columns. A model that is `None` in some rows needs no further one. */
+function columnsOf(rows) {
+  const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))];
+  const attributeOf = (name) => name.split(".")[0];
+  const hasValue = (name) => rows.some(({ fields }) => fields.has(name) && fields.get(name).type !== "NoneType");
+  return [...new Set(names.map(attributeOf))]
+    .slice(0, ATTRIBUTES_MAX)
+    .flatMap((attribute) => names.filter((name) => attributeOf(name) === attribute))
+    .filter((name) => hasValue(name) || !names.some((other) => other.startsWith(`${name}.`)))
+    .slice(0, COLUMNS_MAX);
 }
 
 function summarize({ state, holders = [], waiters = [] }) {

@@ -3,12 +3,14 @@
 import { element } from "./dom.js";
 import { number } from "./format.js";
 import { nullFor, poll, read } from "./gateway.js";
-import { empty, needs, Panel } from "./widgets.js";
+import { empty, muted, needs, Panel } from "./widgets.js";
 
 /** Small branches of the root are open at first. */
 const OPEN_SIZE_MAX = 5;
 /** The page asks at once when it learns of a change, so this only covers a history that is off. */
 const PAUSE_MS = 3000;
+/** A `SortedDict` may have millions of items, so the tree has only one page of it. */
+const PAGE_ITEMS = 20;
 
 const COLOURS = {
   str: "string",
@@ -32,12 +34,16 @@ export const statePath = (className) => `objects/${encodeURIComponent(className)
 /** Whether a node has children. They may all be left out. A text that is cut has none. */
 const isBranch = (node) => node.children?.length > 0 || node.next === 0;
 
+const isPaged = (node) => node.type === "SortedDict" && node.size > PAGE_ITEMS;
+
 export class StateTree extends Panel {
   #read;
   #root;
   /** By the JSON of a path: whether the user has opened it, and how many pages of it. */
   #isOpen = new Map();
   #pages = new Map();
+  /** Where the page of a `SortedDict` begins. Beyond the end, it has the last items, and so follows new ones. */
+  #offsets = new Map();
   /** The texts at the last refresh, by the JSON of their path. */
   #texts = new Map();
 
@@ -64,9 +70,21 @@ export class StateTree extends Panel {
 
   /** Loads the parts that the user has asked for. The object may have changed meanwhile. */
   async #complete(node, path) {
-    const id = JSON.stringify(path);
     const isOpen = isBranch(node) && this.#opens(node, path);
-    const pages = this.#pages.get(id) ?? 0;
+    if (!isPaged(node)) await this.#extend(node, path, isOpen);
+    else if (isOpen) await this.#loadPage(node, path);
+    if (isOpen) await Promise.all((node.children ?? []).map((child) => this.#complete(child, [...path, child.step])));
+  }
+
+  async #loadPage(node, path) {
+    const wanted = this.#offsets.get(JSON.stringify(path)) ?? 0;
+    const offset = wanted < node.size ? wanted : node.size - PAGE_ITEMS;
+    const page = await this.#read(path, offset);
+    if (page?.children?.length) Object.assign(node, page, { offset, children: page.children.slice(0, PAGE_ITEMS) });
+  }
+
+  async #extend(node, path, isOpen) {
+    const pages = this.#pages.get(JSON.stringify(path)) ?? 0;
     if (path.length > 0 && node.truncated && (isOpen || pages > 0)) Object.assign(node, await this.#read(path));
     for (let page = 1; page <= pages && node.truncated && node.next && (isOpen || !isBranch(node)); page++) {
       const more = await this.#read(path, node.next);
@@ -75,7 +93,6 @@ export class StateTree extends Panel {
       else node.text = node.text.replace(/…$/, "") + more.text;
       Object.assign(node, { truncated: more.truncated, next: more.next });
     }
-    if (isOpen) await Promise.all((node.children ?? []).map((child) => this.#complete(child, [...path, child.step])));
   }
 
   #draw() {
@@ -91,6 +108,7 @@ export class StateTree extends Panel {
 
   #children(node, path, before) {
     const items = (node.children ?? []).map((child) => this.#item(child, [...path, child.step], before));
+    if (isPaged(node)) return [this.#pager(node, path), items];
     return [items, node.truncated && element("li", { key: "more" }, this.#more(node, path))];
   }
 
@@ -122,6 +140,26 @@ export class StateTree extends Panel {
       ? element("ul", {}, this.#children(node, path, before))
       : !isBranch(node) && this.#more(node, path);
     return element("li", { key: id }, element("div.node", {}, key, text, type), rest);
+  }
+
+  #pager({ offset = 0, children = [], size }, path) {
+    const end = offset + children.length;
+    const button = (text, target, isEnabled) => {
+      const onclick = () => {
+        this.#offsets.set(JSON.stringify(path), target);
+        this.refresh();
+      };
+      return element("button", isEnabled ? { onclick } : { ariaDisabled: true }, text);
+    };
+    return element(
+      "li.actions",
+      { key: "pager" },
+      button("First", 0, offset > 0),
+      button("Previous", Math.max(0, offset - PAGE_ITEMS), offset > 0),
+      button("Next", end, end < size),
+      button("Last", Infinity, end < size),
+      end > 0 && muted(`${number(offset + 1)}–${number(end)} of ${number(size)}`),
+    );
   }
 
   #more(node, path) {

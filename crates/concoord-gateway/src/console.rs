@@ -22,6 +22,7 @@ const FILES: &[(&str, &str)] = files![
     "history.js",
     "icon.svg",
     "index.html",
+    "indexes.js",
     "job.js",
     "members.js",
     "object.js",

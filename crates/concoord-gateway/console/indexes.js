@@ -1,0 +1,94 @@
+// Searches in the indexes of a class, and their form.
+//
+// An address has a search as `index`, `value0`, `value1` and so on, `start`, `stop` and `reverse`.
+
+import { element, plain } from "./dom.js";
+import { read } from "./gateway.js";
+
+/** The worker reads each entry that it counts. So a count is kept so many times as long as it took. */
+const COUNT_LIFETIME_FACTOR = 50;
+
+/** The latest count, which all pages of its search share: its `key`, `promise` and `endsAt`. */
+let counted;
+
+function requestFor(route, search) {
+  const value = [];
+  while (`value${value.length}` in search) value.push(search[`value${value.length}`]);
+  const path = [route, search.class, search.index].map(encodeURIComponent).join("/");
+  return [path, { value, start: search.start, stop: search.stop }];
+}
+
+export async function findRows(search, limit, signal) {
+  const [path, query] = requestFor("find", search);
+  return (await read(path, { ...query, reverse: search.reverse, after: search.after, limit }, signal)).rows;
+}
+
+/** Returns the number of all rows of a search; null if the cluster does not tell it in time. */
+export function countRows(search) {
+  const request = requestFor("count", search);
+  const [key, startedAt] = [JSON.stringify(request), performance.now()];
+  if (counted?.key === key && startedAt < counted.endsAt) return counted.promise;
+  const own = (counted = { key, endsAt: Infinity });
+  own.promise = read(...request, AbortSignal.any([]))
+    .then((reply) => reply.count)
+    .catch(() => null)
+    .finally(() => (own.endsAt = startedAt + COUNT_LIFETIME_FACTOR * (performance.now() - startedAt)));
+  return own.promise;
+}
+
+/** Returns the choice between the names and the indexes. An address may name an index that is gone. */
+export function indexChoice(indexes, chosen, onChoice) {
+  const option = (value, text) => element("option", { value, selected: value === chosen }, plain(text));
+  const select = element(
+    "select",
+    { onchange: () => onChoice(select.value || null) },
+    option("", "name"),
+    Object.entries(indexes).map(([name, { attributes }]) => option(name, `${attributes.join(", ")} (${name})`)),
+    chosen && !Object.hasOwn(indexes, chosen) && option(chosen, chosen),
+  );
+  return element("label", {}, "Order by", select);
+}
+
+/** Returns a form with values for the first attributes, and a range for the first one without a value. */
+export function filterForm(attributes, search, onSearch) {
+  const input = (name, ariaLabel) =>
+    element("input", {
+      name,
+      ariaLabel,
+      value: search[name] ?? "",
+      autocomplete: "off",
+      autocapitalize: "off",
+      spellcheck: false,
+    });
+  const values = attributes.map((attribute, at) => input(`value${at}`, `${attribute} is`));
+  const [start, stop] = [input("start"), input("stop")];
+  const reverse = element("input", { type: "checkbox", checked: ["", "true"].includes(search.reverse) });
+  const labels = values.map((it, at) => element("label", {}, element("code", {}, attributes[at]), " is", it));
+  const range = element("span.tools", {}, element("label", {}, "or from", start), element("label", {}, "below", stop));
+  const form = element(
+    "form.tools.filter",
+    { role: "search", ariaLabel: "Filter" },
+    labels,
+    range,
+    element("label", {}, reverse, "descending"),
+    element("button", {}, "Find"),
+  );
+  /** The position of the attribute that the range is for; -1 if all have a value. */
+  let ranged;
+  form.oninput = () => {
+    const before = ranged;
+    ranged = values.findIndex((it) => !it.value);
+    if (before !== undefined && before !== ranged) start.value = stop.value = "";
+    range.hidden = ranged < 0;
+    labels.forEach((label, at) => (label.hidden = !range.hidden && at > ranged));
+  };
+  form.oninput();
+  reverse.onchange = () => form.requestSubmit();
+  form.onsubmit = (event) => {
+    event.preventDefault();
+    const given = [...values, start, stop].filter((it) => it.value && !it.closest("[hidden]"));
+    const texts = Object.fromEntries(given.map((it) => [it.name, it.value]));
+    onSearch({ index: search.index, ...texts, reverse: reverse.checked || null });
+  };
+  return form;
+}
