@@ -24,12 +24,19 @@ pub(crate) async fn classes(token_client: &TokenClient) -> Result<Json, Problem>
             list => counted = ClassList::from_value(&list?).unwrap_or_default(),
         }
     }
+    // Both need the worker.
+    let schemas = if counted.classes.is_empty() {
+        Json::Null
+    } else {
+        token_client.schemas(&classes).await?
+    };
     let described = classes.all().map(|interface| {
         let summary = counted.classes.iter().find(|summary| summary.name == interface.class);
+        let indexes = schemas.get("indexes").and_then(|all| all.get(&interface.class));
         json!({
             "class": interface.class,
             "short_name": classes.name_of(interface),
-            "interface_hash": hash(interface, classes.version),
+            "interface_hash": hash(interface, indexes, classes.version),
             "built_in": builtin::interface(&interface.class).is_some(),
             "objects": summary.map(|summary| summary.objects),
         })
@@ -37,10 +44,10 @@ pub(crate) async fn classes(token_client: &TokenClient) -> Result<Json, Problem>
     Ok(described.collect())
 }
 
-/// Returns a text that changes with the methods of a class. Their schemas also depend on the version.
-fn hash(interface: &Interface, version: Version) -> String {
+/// Returns a text that changes with the methods and indexes of a class. Schemas also depend on the version.
+fn hash(interface: &Interface, indexes: Option<&Json>, version: Version) -> String {
     let mut hasher = DefaultHasher::new();
-    format!("{interface:?} {version:?}").hash(&mut hasher);
+    format!("{interface:?} {indexes:?} {version:?}").hash(&mut hasher);
     format!("{:016x}", hasher.finish())
 }
 
