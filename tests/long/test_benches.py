@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 PROGRAM = Path(sys.executable).with_name("concoord")
 BRIEF = "--rounds 1 --seconds 0.3"
 JOBS = "--rounds 1 --jobs 10 --concurrency 4"
+TPCC = f"{BRIEF} --shrink 100 --clients 4"
 
 LOADS = {
     "calls": ("--seconds 0.3 --without-disk --json", "calls_per_second"),
@@ -24,6 +25,7 @@ LOADS = {
     "events": (f"{BRIEF} --readers 40 --rates 0 --old-program {PROGRAM}", "| watches, old |"),
     "export": ("--accounts 10 20", "| 20 |"),
     "gateway": ("--rounds 1 --seconds 1", "| read | 64 |"),
+    "growth": ("--sizes 2000 4000 --rounds 1 --calls 100", "| freeing the items: longest call"),
     "history": (f"{BRIEF} --least 0", "| 64 clients, hosted, durable |"),
     "jobs": (f"{JOBS} --patience 1", "| DBOS | not within 1 s"),
     "locks": ("--seconds 0.5", "ZooKeeper"),
@@ -32,6 +34,7 @@ LOADS = {
     "sleeping-jobs": (f"{JOBS} --sleepers 10 20", "| with sleeping jobs |"),
     "snapshots": ("--sizes '1 KB' --seconds 0.3 --backups 2", "| 1 KB | backups |"),
     "state": ("1k --runs 1", "| call, cached object, ms |"),
+    "tpcc": (TPCC, "1,000 transactions have equal results"),
     "transfers": ("--accounts 100 --rounds 1 --seconds 2", "All totals are right."),
     "upgrades": ("--sizes '1 KB'", "| 1 KB |"),
 }
@@ -52,3 +55,9 @@ def test_load_reports_its_figures(name, tmp_path):
     options, expected = LOADS[name]
     print(report := bench(name, *shlex.split(options), "--program", PROGRAM, folder=tmp_path))
     assert expected in report
+
+
+def test_tpcc_stays_consistent_through_kills_of_the_leader():
+    require("/usr/lib/postgresql/*/bin/initdb")
+    report = bench("tpcc", *TPCC.split(), "--compared=0", "--kills=3", "--program", PROGRAM)
+    assert "conditions 1 to 4 hold after 3 kills of the leader" in report
