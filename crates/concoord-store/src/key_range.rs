@@ -3,8 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::reader::after;
-
 /// The keys from `start` on and before `stop`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
@@ -50,4 +48,9 @@ impl KeyRange {
     ) -> impl Iterator<Item = I::Item> {
         std::iter::from_fn(move || if self.is_reverse { items.next_back() } else { items.next() })
     }
+}
+
+/// Returns the first possible key after this one.
+pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::backend::{BackendView, Record, StoreError, TableId};
 use crate::changes::Versioned;
-use crate::key_range::KeyRange;
+use crate::key_range::{KeyRange, after};
 use crate::table::{Summary, Table, Tables, lock};
 
 /// A page has at most so many records.
@@ -138,11 +138,6 @@ fn collect(keys: &mut Vec<Bytes>, count: usize, key: Option<&[u8]>) -> ControlFl
     let Some(key) = key.filter(|_| keys.len() < count) else { return ControlFlow::Break(()) };
     keys.push(Bytes::copy_from_slice(key));
     ControlFlow::Continue(())
-}
-
-/// Returns the first possible key after this one.
-pub(crate) fn after(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }
 
 /// The tables of one state, and a [`Reader`] of them.

@@ -10,8 +10,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::backend::{Backend, Record, StoreError, TableId, Transaction};
 use crate::changes::{Checkpoint, NamedChanges, Versioned};
+use crate::key_range::after;
 use crate::memory::Memory;
-use crate::reader::{Reader, View, after};
+use crate::reader::{Reader, View};
 use crate::table::{Summary, Table, TableState, Tables, lock};
 
 /// The table whose only record is the head. Its key is empty.

@@ -17,7 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backend::StoreError;
 use crate::changes::NamedChanges;
-use crate::reader::{View, after};
+use crate::key_range::after;
+use crate::reader::View;
 use crate::store::Store;
 use crate::table::{Summary, Tables};
 
