@@ -54,7 +54,7 @@ def options(add: Callable) -> None:
     add("--warehouses", type=int, default=2)
     add("--shrink", type=int, default=1, choices=(1, 10, 100), help="divides the numbers of rows")
     add("--replicas", type=int, default=3)
-    add("--cache", default="128MiB")
+    add("--cache", default="1GiB", help="the default equals the buffers of PostgreSQL")
     add("--clients", type=int, nargs="+", default=(2, 4, 8, 16, 64))
     add("--rounds", type=int, default=3)
     add("--seconds", type=float, default=5, help="how long each load runs")
