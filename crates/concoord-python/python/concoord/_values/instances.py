@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from concoord._block import Placeholder
 from concoord._host import rules
-from concoord._host.runtime import sorted_dict
+from concoord._host.runtime import copies, sorted_dict
 from concoord._host.state import sentinels
 from concoord._interface import main_module, module_name
 from concoord._values import (
@@ -114,7 +114,7 @@ def advice(value: object) -> str | None:
     if not rules.current.explains_mistakes:
         return None
     if type(value) is sorted_dict.SortedDict or type(value).__module__ == sorted_dict.__name__:
-        return sorted_dict.NOT_SENT
+        return copies.NOT_SENT
     bases = {it.__name__.lower() for it in type(value).__mro__}
     if "sentinel" in bases or sentinels.names_of(value):
         return "a sentinel exists only in its own process. Use None or a member of an enum"

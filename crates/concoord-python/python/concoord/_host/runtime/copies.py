@@ -8,7 +8,6 @@ from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
 from concoord._host import rules
-from concoord._host.runtime import sorted_dict
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
@@ -17,6 +16,11 @@ from concoord._values import errors
 T = TypeVar("T")
 
 IMMUTABLE: frozenset[type] = frozenset({str, int, float, bytes, bool, type(None)})
+
+NOT_SENT = "a SortedDict stays in its object. Send dict(it), or a list such as it.items(limit=100)"
+
+pickled_mappings = 0
+"""How often any `SortedDict` was pickled. It tells whether a pickle contains one."""
 
 _ARGS, _CAUSE = vars(BaseException)["args"], vars(BaseException)["__cause__"]
 """A subclass may have other attributes of these names."""
@@ -27,12 +31,12 @@ def copy(value: T) -> T:
     parts: Any = value if type(value) is tuple else (value,)
     if IMMUTABLE.issuperset(map(type, parts)):
         return value
-    before = sorted_dict.pickle_count
+    before = pickled_mappings
     # A deep value is pickled by a thread.
     with unguarded():
         pickled = pickling.dumps(value)
-    if sorted_dict.pickle_count != before:
-        raise TypeError(sorted_dict.NOT_SENT)
+    if pickled_mappings != before:
+        raise TypeError(NOT_SENT)
     copied: T = pickle.loads(pickled)  # noqa: S301 - pickled here
     return copied
 

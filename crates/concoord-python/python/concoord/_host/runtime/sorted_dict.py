@@ -14,7 +14,7 @@ from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, TypeVar, final, overload
 
 from concoord._concoord import sort_key
-from concoord._host.runtime import scope
+from concoord._host.runtime import copies, scope
 from concoord._host.runtime.determinism import check_version_3
 from concoord._index import check_limit
 
@@ -35,13 +35,8 @@ END = b"\xff"
 PAGE_MIN, PAGE_MAX = 16, 1024
 """A loop reads ever larger pages, since it may end early."""
 
-NOT_SENT = "a SortedDict stays in its object. Send dict(it), or a list such as it.items(limit=100)"
-
 MOVED = -1
 """In place of the number of a mapping whose items a migration has given to another one."""
-
-pickle_count = 0
-"""How often any `SortedDict` was pickled. It tells whether a pickle contains one."""
 
 _created: list[SortedDict[Any, Any]] | None = None
 
@@ -198,8 +193,7 @@ class SortedDict(MutableMapping[K, V]):
 
     def __getstate__(self) -> dict[str, Any]:
         """Return only the number, if the items are records."""
-        global pickle_count
-        pickle_count += 1
+        copies.pickled_mappings += 1
         if self._place == MOVED:
             raise TypeError("a migration can move a stored SortedDict, but can't copy it")
         return {"items": list(self.items())} if number_of(self) is None else {"number": self._place}
