@@ -155,17 +155,21 @@ class Block(abc.ABC):
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         """Add a call, or raise an error if it can't be part of this transaction."""
 
-    def _add(
-        self, call: Any, target: tuple[str, str], method: str, *, has_result: bool = True
-    ) -> Placeholder:
-        """Add a call. The creation for the arguments of a proxy has no result."""
+    def keep_last_result(self) -> Placeholder:
+        """Give the creation that was just added a result, since the program has asked for it."""
+        self._described[-1] = self._count, *self._described[-1][1:]
+        self._count += 1
+        return Placeholder(self._count - 1)
+
+    def _add(self, call: Any, target: tuple[str, str], method: str) -> Placeholder:
+        """Add a call. The creation of an object has no result."""
         if self._owner != _caller():
             message = (
                 "a task or thread that was started in the block of a transaction can't make calls "
                 "until the block ends: make them in the block itself"
             )
             raise TransactionError(message)
-        position = self._count if has_result else None
+        position = None if method == CREATE else self._count
         self._count += position is not None
         self._calls.append(call)
         self._described.append((position, target, method))

@@ -62,10 +62,11 @@ def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
     block = open_block()
     if isinstance(proxy, InProcess):
         result = proxy._concoord_create(args, kwargs)  # noqa: SLF001 - of this package
-        return result is not False if block is None else result
+        return result is not False if block is None else block.keep_last_result()
     client, _ = proxy_parts(proxy)
     if block is not None:
-        return block.join(client, CREATE, args, kwargs)
+        block.join(client, CREATE, args, kwargs)
+        return block.keep_last_result()
     if isinstance(proxy, Proxy):
         return client.call(CREATE, *args, **kwargs) is not False
     return _awaited_create(client, args, kwargs)

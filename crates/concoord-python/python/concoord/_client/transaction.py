@@ -59,12 +59,7 @@ class Transaction(Block):
             message = "the arguments of all calls of a transaction may take at most 4 MiB"
             raise TooLargeError(message)
         if creation:
-            self._add(
-                [class_name, name, CREATE, creation[0], None],
-                (class_name, name),
-                CREATE,
-                has_result=False,
-            )
+            self._add([class_name, name, CREATE, creation[0], None], (class_name, name), CREATE)
         placeholder = self._add(call, (class_name, name), method)
         self._bytes = size
         if method == REMOVE:

@@ -54,9 +54,6 @@ T = TypeVar("T")
 Guard = tuple["Key", int]
 """An object, and its fencing token."""
 
-CREATE_FOR_PROXY = ""
-"""Stands for a `CREATE` that has no result in a transaction."""
-
 _one_step = threading.RLock()
 """Threads take turns, since the functions of `concoord` know only one driver at a time."""
 
@@ -163,7 +160,7 @@ class LocalObjects:
         if arguments and is_explicit(cls):
             raise TypeError(f"objects of {key[0]} need concoord.create(proxy, ...)")
         if arguments:
-            self._call(key, None, CREATE_FOR_PROXY, **arguments)
+            self._call(key, None, CREATE, **arguments)
         return cast("T", _Proxy(self, cls, key))
 
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
@@ -307,7 +304,7 @@ class LocalObjects:
         pickling.dumps((args, kwargs), reducer_override=_check)
         if (block := open_block()) is not None:
             return block.join((self, key, guard), method, args, kwargs)
-        return self._result(self._driver.call, Call(key, method or CREATE, guard, (args, kwargs)))
+        return self._result(self._driver.call, Call(key, method, guard, (args, kwargs)))
 
     def _result(self, run: Callable[..., Any], call: Call) -> Any:
         _, step = self._run(lambda step: run(step, call[:3]), [call])
@@ -361,8 +358,7 @@ class _Transaction(Block):
         if len(self._calls) == TRANSACTION_CALLS_MAX:
             message = f"a transaction may have at most {TRANSACTION_CALLS_MAX} calls"
             raise TooLargeError(message)
-        call = Call(callee[1], method or CREATE, callee[2], (args, kwargs))
-        return self._add(call, call.key, call.method, has_result=method != CREATE_FOR_PROXY)
+        return self._add(Call(callee[1], method, callee[2], (args, kwargs)), callee[1], method)
 
     def _run(self, calls: list[Any]) -> Any:
         return self._objects._run_together(calls)  # noqa: SLF001 - of this module
