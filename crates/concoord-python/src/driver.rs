@@ -388,7 +388,7 @@ impl Driver {
             HostedStep::Remove(name) => {
                 if let Some(key) = self.keys([name]).find(|key| self.objects().exists(key)) {
                     let frame = Frame::changing(&self.runner.change(py, &key)?);
-                    methods::remove(py, &self.runner, &frame)?;
+                    self.runner.frames.run(frame, |it| methods::remove(py, &self.runner, it))?;
                 }
             }
             HostedStep::RemoveClass(class) => {
