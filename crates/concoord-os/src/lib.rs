@@ -37,6 +37,7 @@ mod compat;
 mod destination;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
+mod polled_socket;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
 mod shared_page;
@@ -47,6 +48,7 @@ pub use self::compat::Compat;
 pub use self::destination::{Destination, folder_of};
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use self::linux as system;
+pub use self::polled_socket::PolledSocket;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 use self::portable as system;
 pub use self::shared_page::SharedPage;

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use concoord_os::PolledSocket;
 use concoord_store::remote::Request;
 use concoord_store::{Table, Tables};
 
@@ -87,18 +88,20 @@ impl WorkerTables {
         let (ours, theirs) = UnixStream::pair()?;
         let this = self.clone();
         // It ends when the process closes its socket.
-        std::thread::Builder::new().name("records".into()).spawn(move || this.answer(&ours))?;
+        std::thread::Builder::new()
+            .name("records".into())
+            .spawn(move || this.answer(PolledSocket(ours)))?;
         Ok(theirs.into())
     }
 
-    fn answer(&self, mut socket: &UnixStream) -> io::Result<()> {
+    fn answer(&self, socket: PolledSocket) -> io::Result<()> {
         let mut requests = BufReader::new(socket);
         loop {
             let request = Request::receive(&mut requests)?;
             self.reads().open_since = Some(Instant::now());
             let (shared, table) = (self.store(), self.of(&request.table));
             let sent = match shared.store.reader().and_then(|it| request.answer(&it, &table)) {
-                Ok(answer) => socket.write_all(&answer),
+                Ok(answer) => requests.get_mut().write_all(&answer),
                 // The process waits until the replica ends it.
                 Err(error) => {
                     shared.report(&error);

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use concoord_os::PolledSocket;
 use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
 use concoord_store::{KeyRange, Overlay, Replaced, Source, Versioned};
@@ -14,7 +15,7 @@ use super::record_cache::RecordCache;
 use crate::driver::classes::Class;
 
 /// The store of the replica. `LocalObjects` has none, so all its records are changes.
-pub(crate) struct Store(Option<Remote<UnixStream>>);
+pub(crate) struct Store(Option<Remote<PolledSocket>>);
 
 impl Source for Store {
     fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>> {
@@ -39,7 +40,7 @@ pub(crate) struct Records {
 
 impl Records {
     pub(crate) fn new(store: Option<UnixStream>, limit: CacheLimit) -> Self {
-        let overlay = Overlay::new(Store(store.map(Remote::new)));
+        let overlay = Overlay::new(Store(store.map(PolledSocket).map(Remote::new)));
         let (fetched, savepoints, undo_log) = Default::default();
         Self { overlay, limit, cache: RecordCache::new(limit), fetched, savepoints, undo_log }
     }
