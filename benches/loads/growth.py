@@ -49,9 +49,13 @@ def run(options: Namespace) -> Rows:
             ratio = large / small if small else "-"
             return {"figure": figure, both[0].name: small, both[1].name: large, "ratio": ratio}
 
-        for load in ((cls, method) for cls in CLASSES for method in METHODS):
+        loads = [(cls, method, options.clients) for cls in CLASSES for method in METHODS]
+        for load in [*loads, ("Items", "look_up", 1)]:
             rounds = alternate(Grown.cost, both, [load], options.rounds, warm_ups=1)[load]
-            yield row(f"{'.'.join(load)}, µs", *(medians(it)["µs"] for it in rounds.values()))
+            yield row(
+                "{}.{}, {} at once, µs".format(*load),
+                *(medians(it)["µs"] for it in rounds.values()),
+            )
         for it in both:
             it.build_index()
             it.free_items()
@@ -82,16 +86,16 @@ class Grown(state.Run):
             with self.measured(f"filling {cls}", with_calls=False):
                 self._call(cls, "insert", self._keys, batch=BATCH)
 
-    def cost(self, load: tuple[str, str]) -> Figures:
+    def cost(self, load: tuple[str, str, int]) -> Figures:
         """Return the processor time of a call."""
-        (cls, method), calls, pids = load, self._options.calls, servers.pids(self.cluster)
+        (cls, method, clients), calls, pids = load, self._options.calls, servers.pids(self.cluster)
         if method == "insert":
             keys = random.sample(range(1, self._keys.stop, 2), calls)
         else:
             keys = random.choices(self._keys, k=4 * calls)  # noqa: S311 - no secrets
         with self.measured("calls", with_calls=False):
             before = cpu_when_idle(pids)
-            self._call(cls, method, keys, clients=self._options.clients)
+            self._call(cls, method, keys, clients=clients)
             used = cpu_when_idle(pids) - before
             if method == "insert":
                 self._call(cls, "delete", keys, batch=BATCH)
