@@ -17,8 +17,8 @@ from fastapi import Body, Depends, FastAPI, Header, HTTPException, Path, Request
 from fastapi.responses import JSONResponse, StreamingResponse
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from pydantic import BaseModel, Field, StringConstraints
-from shop import Message, Offer, Order, SeatError, Ticket, User
-from shopproxy import AsyncLogin, AsyncShow, AsyncUser
+from tickets import Message, Offer, Order, SeatError, Ticket, User
+from ticketsproxy import AsyncLogin, AsyncShow, AsyncUser
 
 import concoord
 from concoord import aio, exception

@@ -2,8 +2,8 @@
 
 import os
 
-from shop import Ticket
-from shopproxy import Order
+from tickets import Ticket
+from ticketsproxy import Order
 
 from concoord.proxy.jobs import Job, Jobs
 

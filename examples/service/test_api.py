@@ -14,8 +14,8 @@ from pathlib import Path
 import httpx
 import payments
 import pytest
-from shop import Show, Ticket
-from shopproxy import Order
+from tickets import Show, Ticket
+from ticketsproxy import Order
 
 import concoord
 from concoord import exception

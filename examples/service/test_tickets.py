@@ -1,7 +1,7 @@
 """Tests the classes without a cluster."""
 
 import pytest
-from shop import Login, Offer, Order, SeatError, Show, User
+from tickets import Login, Offer, Order, SeatError, Show, User
 
 import concoord
 from concoord.object.jobs import Jobs

@@ -1,13 +1,13 @@
-"""Written by `concoord object -o shop.Login -o shop.Order -o shop.Show -o shop.User --aio`. Do not edit it."""
+"""Written by `concoord object -o tickets.Login -o tickets.Order -o tickets.Show -o tickets.User --aio`. Do not edit it."""
 # fmt: off
 # ruff: noqa
 # mypy: disable-error-code="override"
 # pyright: standard, reportSelfClsParameterName=false, reportArgumentType=false
 # pyright: reportIncompatibleMethodOverride=false, reportIncompatibleVariableOverride=false
 
-from shop import Message
-from shop import Offer
-from shop import Ticket
+from tickets import Message
+from tickets import Offer
+from tickets import Ticket
 from typing import Any
 import concoord
 import concoord.aio

@@ -1,4 +1,4 @@
-"""Written by `concoord object -o shop.Login -o shop.Order -o shop.Show -o shop.User --aio`. Do not edit it."""
+"""Written by `concoord object -o tickets.Login -o tickets.Order -o tickets.Show -o tickets.User --aio`. Do not edit it."""
 # fmt: off
 # ruff: noqa
 # mypy: disable-error-code="override"
@@ -13,15 +13,15 @@ import concoord
 import concoord.aio
 
 if TYPE_CHECKING:
-    from shop import Message
-    from shop import Offer
-    from shop import Ticket
+    from tickets import Message
+    from tickets import Offer
+    from tickets import Ticket
     from typing import Any
 
 
 class Login(concoord.Proxy):
     __slots__ = ()
-    _class = "shop.Login"
+    _class = "tickets.Login"
 
     def __concoordinit__(self, owner: str) -> None:
         return self._call("__concoordinit__", owner)
@@ -35,7 +35,7 @@ class Login(concoord.Proxy):
 
 class AsyncLogin(concoord.aio.Proxy):
     __slots__ = ()
-    _class = "shop.Login"
+    _class = "tickets.Login"
 
     def __concoordinit__(self, owner: str) -> None:
         return self._call("__concoordinit__", owner)
@@ -49,7 +49,7 @@ class AsyncLogin(concoord.aio.Proxy):
 
 class Order(concoord.Proxy):
     __slots__ = ()
-    _class = "shop.Order"
+    _class = "tickets.Order"
 
     def __concoordinit__(self, ticket: Ticket) -> None:
         return self._call("__concoordinit__", ticket)
@@ -66,7 +66,7 @@ class Order(concoord.Proxy):
 
 class AsyncOrder(concoord.aio.Proxy):
     __slots__ = ()
-    _class = "shop.Order"
+    _class = "tickets.Order"
 
     def __concoordinit__(self, ticket: Ticket) -> None:
         return self._call("__concoordinit__", ticket)
@@ -83,7 +83,7 @@ class AsyncOrder(concoord.aio.Proxy):
 
 class Show(concoord.Proxy):
     __slots__ = ()
-    _class = "shop.Show"
+    _class = "tickets.Show"
 
     def __concoordinit__(self, offer: Offer) -> None:
         return self._call("__concoordinit__", offer)
@@ -109,7 +109,7 @@ class Show(concoord.Proxy):
 
 class AsyncShow(concoord.aio.Proxy):
     __slots__ = ()
-    _class = "shop.Show"
+    _class = "tickets.Show"
 
     def __concoordinit__(self, offer: Offer) -> None:
         return self._call("__concoordinit__", offer)
@@ -135,7 +135,7 @@ class AsyncShow(concoord.aio.Proxy):
 
 class User(concoord.Proxy):
     __slots__ = ()
-    _class = "shop.User"
+    _class = "tickets.User"
 
     def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None:
         return self._call("__concoordinit__", email, salt, digest)
@@ -149,7 +149,7 @@ class User(concoord.Proxy):
 
 class AsyncUser(concoord.aio.Proxy):
     __slots__ = ()
-    _class = "shop.User"
+    _class = "tickets.User"
 
     def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None:
         return self._call("__concoordinit__", email, salt, digest)
