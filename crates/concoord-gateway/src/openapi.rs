@@ -35,6 +35,12 @@ pub(crate) async fn document(token_client: &TokenClient) -> Result<Json, Problem
     for (name, schema) in hosted["components"].as_object().into_iter().flatten() {
         document["components"]["schemas"][name] = schema.clone();
     }
+    let searches = ["find", "count"].map(|kind| {
+        let paths = document["paths"].as_object_mut();
+        let general =
+            paths.and_then(|it| it.shift_remove(&format!("/v1/{kind}/{{class}}/{{index}}")));
+        (kind, general.unwrap_or_default()["get"].take())
+    });
     let mut tags = Vec::new();
     for interface in classes.all() {
         let class = classes.name_of(interface);
@@ -47,11 +53,9 @@ pub(crate) async fn document(token_client: &TokenClient) -> Result<Json, Problem
             "x-indexes": indexes,
         }));
         for (name, index) in &indexes {
-            for kind in ["find", "count"] {
-                let general =
-                    document["paths"][format!("/v1/{kind}/{{class}}/{{index}}")]["get"].clone();
+            for (kind, general) in &searches {
                 document["paths"][format!("/v1/{kind}/{class}/{name}")]["get"] =
-                    search(general, class, name, index);
+                    search(general.clone(), class, name, index);
             }
         }
         let is_public =
@@ -141,9 +145,6 @@ fn search(mut get: Json, class: &str, name: &str, index: &Json) -> Json {
     get["operationId"] = format!("{kind}.{}_{name}", class.replace('.', "_")).into();
     get["tags"] = json!([class]);
     get["summary"] = format!("The index has the attributes {}.", index["attributes"]).into();
-    if let Some(parameters) = get["parameters"].as_array_mut() {
-        parameters.retain(|it| !["class", "index"].map(parameter).contains(it));
-    }
     get
 }
 
