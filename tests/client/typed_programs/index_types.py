@@ -3,9 +3,9 @@
 from collections.abc import ItemsView, MutableMapping
 
 from rooms import Message
-from shop import Offer, Order, Show
-from shopproxy import AsyncShow
-from shopproxy import Show as ShowProxy
+from tickets import Offer, Order, Show
+from ticketsproxy import AsyncShow
+from ticketsproxy import Show as ShowProxy
 from typing_extensions import assert_type
 
 import concoord
@@ -17,7 +17,7 @@ def with_threads(show: ShowProxy, objects: LocalObjects, offer: Offer) -> None:
     session = show.session
     assert_type(concoord.create(show, offer), bool)
     assert_type(list(session.find(Order.by_user, "bob", reverse=True, limit=20)), list[Row])
-    assert_type(session.count("shop.Order.by_user", start="b"), int)
+    assert_type(session.count("tickets.Order.by_user", start="b"), int)
     assert_type(next(session.events(Show, after=7)).name, str)
     assert_type(objects.find(Order.by_user), list[Row])
     session.find(Order, "bob")  # arg-type ArgumentType
