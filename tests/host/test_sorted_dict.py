@@ -21,6 +21,7 @@ from support.frames import WorkerProcess
 import concoord
 from concoord import SortedDict
 from concoord._concoord import sort_key
+from concoord._tools.check import check
 from concoord.exception import TooLargeError
 from concoord.testing import LocalObjects
 from concoord.threadingobject.dlock import DLock
@@ -261,3 +262,14 @@ def test_cluster_of_version_2_refuses_the_new_records():
     ):
         for outcome in old.call("forget"), new.migrate_from(old):
             assert "needs cluster version 3" in str(outcome.error)
+
+
+class Copying(Box):
+    def __getstate__(self):
+        return {"items": dict(self.items)}
+
+
+def test_undo_and_check_refuse_such_a_class_too():
+    assert "pickle" in [it.rule for it in check(Copying)]
+    with pytest.raises(TypeError, match="pickle it as a whole"):
+        LocalObjects(Copying).get(Copying).atomic()

@@ -183,7 +183,7 @@ fn calls_continue_and_stay_in_the_log_while_the_store_has_no_space() {
 fn newcomer_keeps_its_snapshot_until_the_disk_has_space() {
     let fake = Fake::new();
     // The second attempt has the space of the reserve.
-    for (failures, line) in [(1, "only from the reserve"), (2, "the disk has space again")] {
+    for (failures, line) in [(1, "has used the reserve"), (2, "the disk has space again")] {
         let first = fake.one();
         let boot = first.replica.address.to_string();
         let second =

@@ -63,8 +63,8 @@ pub(super) fn run<T>(
             error.value(py).setattr("index", &index.name).and(Err(error))
         });
         let Err(error) = updated else { return result };
-        no_image.map_or(Ok(()), |reason| runner.host().fail_undo(py, reason.value(py)))?;
         is_refused.set(true);
+        no_image.map_or(Ok(()), |reason| runner.host().fail_undo(py, reason.value(py)))?;
         Err(in_place_of(py, result, error))
     };
     runner.with_savepoint(py, Owner::Indexes, with_indexes, |_| is_refused.get())
@@ -89,7 +89,10 @@ pub(super) fn end_atomic(
 fn in_place_of<T>(py: Python<'_>, result: PyResult<T>, error: PyErr) -> PyErr {
     match result {
         Ok(_) => {}
-        Err(refusal) if refusal.value(py).is_exact_instance_of::<RefusedError>() => return refusal,
+        Err(refusal) if refusal.value(py).is_exact_instance_of::<RefusedError>() => {
+            refusal.set_cause(py, Some(error));
+            return refusal;
+        }
         Err(earlier) => error.set_cause(py, Some(earlier)),
     }
     error

@@ -74,7 +74,7 @@ impl Reserve {
         if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
             tracing::warn!(
-                "a write found no space; the disk has space again, but only from the reserve"
+                "the disk was full, so a write has used the reserve; until that is used up, the disk has space again"
             );
         }
     }

@@ -23,6 +23,7 @@ from concoord._host.code import signatures
 from concoord._host.code.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.code.index_keys import KeyReader
 from concoord._host.code.load import LoadError, load_class
+from concoord._host.runtime import sorted_dict
 from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
 from concoord._index import indexes_of
@@ -143,14 +144,16 @@ def _text(finding: Finding) -> str:
 def _try_snapshot(program: Program, cls: type) -> Iterator[Finding]:
     """Create, pickle and restore an object, as a worker does when it starts."""
     try:
-        instance = cls()
+        with sorted_dict.collecting() as created:
+            instance = cls()
     except (Exception, SystemExit) as error:
         problem = f"{cls.__name__}() fails: {describe(error)}"
         yield from _report(program, _definition(program, "__init__"), "constructor", problem)
         return
     yield from _in_indexes(program, cls, instance)
     try:
-        ObjectSerializer(cls, lambda _: cls()).check(cls.__name__, instance)
+        with sorted_dict.as_if_stored(created):
+            ObjectSerializer(cls, lambda _: cls()).check(cls.__name__, instance)
     except LoadError as error:
         # The message names the attribute, unless the class has its own format.
         attribute = re.search(r": self\.(\w+)", str(error))

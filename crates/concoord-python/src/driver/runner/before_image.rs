@@ -10,6 +10,7 @@ use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::driver::frames::{Frame, Mode};
 use crate::driver::object::Object;
 use crate::driver::objects::table::Objects;
 use crate::driver::owned::Owned;
@@ -55,7 +56,14 @@ impl BeforeImage {
             let roots = instance.iter().chain(deep_waits).map(|it| it.clone_ref(py));
             Form::of(py, objects, roots)?
         } else {
-            Form::Pickled(object.key.class.format.pickle_for_undo(py, &instance, deep_waits)?)
+            let pickle = || object.key.class.format.pickle_for_undo(py, &instance, deep_waits);
+            // As when the object is saved, its hooks must not read items.
+            let has_mappings = !object.fields.lock().owned.mappings.is_empty();
+            Form::Pickled(if has_mappings {
+                objects.frames.run(Frame::new(&object.key, Mode::Load), |_| pickle())?
+            } else {
+                pickle()?
+            })
         };
         let open_items = objects
             .frames

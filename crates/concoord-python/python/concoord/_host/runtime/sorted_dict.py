@@ -35,6 +35,8 @@ END = b"\xff"
 PAGE_MIN, PAGE_MAX = 16, 1024
 """A loop reads ever larger pages, since it may end early."""
 
+NOT_COPIED = "a migration can move a stored SortedDict, but can't copy it"
+
 MOVED = -1
 """In place of the number of a mapping whose items a migration has given to another one."""
 
@@ -195,7 +197,7 @@ class SortedDict(MutableMapping[K, V]):
         """Return only the number, if the items are records."""
         copies.pickled_mappings += 1
         if self._place == MOVED:
-            raise TypeError("a migration can move a stored SortedDict, but can't copy it")
+            raise TypeError(NOT_COPIED)
         return {"items": list(self.items())} if number_of(self) is None else {"number": self._place}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -325,6 +327,8 @@ def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
     place, running = mapping._place, scope.running
     if not isinstance(place, int):
         return place
+    if place == MOVED:
+        raise TypeError(NOT_COPIED)
     if running is not scope.current and place in _migrated_lengths():
         raise RuntimeError(
             "items migrate apart from their object: change them in __concoord_migrate_item__, or "

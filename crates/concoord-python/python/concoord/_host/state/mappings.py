@@ -39,8 +39,8 @@ def dump_pair(pair: Any, is_plain: bool) -> bytes:
 def _check_part(value: Any) -> Any:
     if stays_in_object(type(value)):
         raise TypeError(
-            f"an item can't contain a {type(value).__name__}: give each an object of its own, or "
-            "keep them in an ordinary dict"
+            f"an item can't contain a {type(value).__name__}: use tuples as the keys of one "
+            "mapping, an ordinary dict, or an object in place of the item"
         )
     return NotImplemented
 
