@@ -151,6 +151,9 @@ async def chat(show: Show, before: Number | None = None) -> list[Message]:
 async def live(
     show: Show, last_event_id: Annotated[Number | None, Header()] = None
 ) -> StreamingResponse:
+    if not await concoord.exists(show):
+        raise HTTPException(404, "there is no such show")
+
     async def stream() -> AsyncIterator[str]:
         try:
             events = await concoord.events(show, after=last_event_id)
