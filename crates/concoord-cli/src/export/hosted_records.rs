@@ -16,7 +16,7 @@ use super::lines::{ExportError, Lines, as_object, time};
 const OBJECT: u8 = b'o';
 
 /// The same for the records of a `SortedDict`.
-const ITEM: u8 = ITEM_KEY[0];
+const ITEM: u8 = *ITEM_KEY.first().expect("it is one byte");
 
 /// A timer of `call_at` is due at this number plus its milliseconds since 1970.
 const WALL_CLOCK: u64 = 1 << 63;
