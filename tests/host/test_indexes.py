@@ -182,7 +182,7 @@ def test_events_of_a_class_outlast_those_of_busy_classes(forum, session):
 
 
 class Misspelt(User):
-    wrong = Index("emial")
+    wrong = Index("e_mail")
 
 
 class Computed(User):
