@@ -111,7 +111,7 @@ def not_generated() -> None:
 async def not_generated_for_asyncio() -> None:
     async with aio.proxy_for(rooms.Room)("address", capacity=3) as room:
         assert_type(await room.post(Message("hi")), Any)
-        assert_type((room.session, room.watch()), tuple[aio.Session, aio.Watch])
+        assert_type((room.session, room.watch()), tuple[concoord.Session, aio.Watch])
     door = aio.proxy_for(rooms.Door)(session=room)
     await door.close(force=await door.state() == "open")
     await aio.proxy_for(rooms.Guard)(session=room).watch("front")

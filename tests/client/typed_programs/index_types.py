@@ -26,7 +26,7 @@ def with_threads(show: ShowProxy, objects: LocalObjects, offer: Offer) -> None:
 
 
 async def with_asyncio(show: AsyncShow, offer: Offer) -> None:
-    session = assert_type(show.session, aio.Session)
+    session = aio.Session("127.0.0.1")
     assert_type(await concoord.create(show, offer), bool)
     assert_type([row async for row in session.find(Order.by_user)], list[Row])
     assert_type(await session.count(Order.by_user, "bob"), int)

@@ -13,7 +13,6 @@ from concoord._client.base_holder import HOLDER_SLOTS, BaseHolder
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.loop_calls import call, callers, task_caller
 from concoord._client.proxy import SESSION_ENDED, WATCH, lost_by_removal, parties
-from concoord._client.session import AsyncSession
 from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
 from concoord._old_names import keep_old_name
@@ -185,11 +184,6 @@ class Proxy(BaseProxy):
         watch = Watch(self._client, self._class)
         self._starting_watch = watch.begun
         return watch
-
-    @property
-    def session(self) -> AsyncSession:
-        """The session of this proxy. Other proxies may share it."""
-        return AsyncSession._of(self._client)  # noqa: SLF001
 
     @property
     def state(self) -> str:

@@ -226,7 +226,7 @@ class Session:
 
 
 class AsyncSession(Session):
-    """A `Session` for asyncio, such as that of its proxies. Only `count` and `events` differ."""
+    """A `Session` for asyncio. Only `count` and `events` differ."""
 
     __slots__ = ()
 
