@@ -62,6 +62,8 @@ def test_search_selects_orders_and_continues(users):
     (last,) = guests(reverse=True, limit=1, call="summary")
     assert last[:3] == ("cy", (Role.GUEST, 30), ("cy@x", 0))
     concoord.remove(users.get(User, "cy"))
+    with pytest.raises(ValueError, match="no cursor"):
+        list(users.find(User.by_email, after=last.cursor))
     assert names(guests(reverse=True, after=last.cursor)) == "ann bob"
     assert (users.count(User.by_email), users.count(User.by_email, start="b", stop="d")) == (3, 1)
 

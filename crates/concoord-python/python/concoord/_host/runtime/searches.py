@@ -74,14 +74,14 @@ def read_page(index: Index, search: Search) -> tuple[Any, str | None]:
     size = size_max if search.limit is None else min(search.limit, size_max)
     found = entries.scan(_span(index, search, entries), size + 1)
     page = found[:size]
-    cursor = _cursor(page[-1]) if page and len(found) > size else None
+    cursor = _cursor(index, page[-1]) if page and len(found) > size else None
     if search.counts:
         return len(page), cursor
     entries.read_ahead(page)
     pairs = [entries.peek(it) for it in page]
     results = _call(index.owner, [name for name, _ in pairs], search.call)
     rows = zip(pairs, results, page, strict=True)
-    return [(*pair, result, _cursor(key)) for pair, result, key in rows], cursor
+    return [(*pair, result, _cursor(index, key)) for pair, result, key in rows], cursor
 
 
 def _span(index: Index, search: Search, entries: RecordRange) -> Span:
@@ -98,7 +98,7 @@ def _span(index: Index, search: Search, entries: RecordRange) -> Span:
     start = b"" if search.start is None else sort_key(search.start)
     stop = END if search.stop is None else sort_key(search.stop)
     span = prefix + start, prefix + stop, search.reverse
-    return span if search.after is None else after(span, _key_of(search.after, prefix))
+    return span if search.after is None else after(span, _key_of(index, search.after, prefix))
 
 
 def _call(cls: type, names: list[str], method: str | None) -> list[Any]:
@@ -112,17 +112,17 @@ def _call(cls: type, names: list[str], method: str | None) -> list[Any]:
     return [running.call(cls, name, method, (), {}) for name in names]
 
 
-def _cursor(key: bytes) -> str:
-    # The checksum reveals a cursor that was cut, or a name in its place.
-    checked = key + binascii.crc_hqx(key, 1).to_bytes(2, "big")
+def _cursor(index: Index, key: bytes) -> str:
+    # The checksum reveals a cursor that was cut, one of another index, or a name in its place.
+    checked = key + binascii.crc_hqx(index.name.encode() + key, 1).to_bytes(2, "big")
     return base64.urlsafe_b64encode(checked).rstrip(b"=").decode()
 
 
-def _key_of(cursor: str, prefix: bytes) -> bytes:
+def _key_of(index: Index, cursor: str, prefix: bytes) -> bytes:
     try:
         key = base64.urlsafe_b64decode(cursor + "==")[:-2]
     except ValueError:
         key = b""
-    if _cursor(key) != cursor or not key.startswith(prefix):
+    if _cursor(index, key) != cursor or not key.startswith(prefix):
         raise ValueError(f"{cursor!r:.80} is no cursor of this search")
     return key
