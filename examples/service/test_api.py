@@ -191,6 +191,6 @@ def test_only_an_outage_asks_for_a_repeat(
 
 
 def test_proxy_is_up_to_date() -> None:
-    classes = [f"-oshop.{name}" for name in ("User", "Login", "Order", "Show")]
+    classes = [f"-otickets.{name}" for name in ("User", "Login", "Order", "Show")]
     command = [sys.executable, "-m", "concoord", "object", *classes, "--aio"]
     subprocess.run([*command, "--check"], cwd=HERE, check=True)
