@@ -77,5 +77,9 @@ class Topic:
         return [dataclasses.astuple(it) for it in self.messages.values(reverse=True, limit=count)]
 
     @concoord.readonly
+    def users(self, start: str, limit: int):
+        return concoord.find(User.by_email, start=start, limit=limit, call="summary")
+
+    @concoord.readonly
     def whole(self):
         return self.messages

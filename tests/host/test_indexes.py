@@ -75,6 +75,8 @@ def test_search_selects_orders_and_continues(users):
         (["a"], {"start": "b"}, "has only the attributes email"),
         ([None], {}, "leaves out the objects with None"),
         ([[]], {}, "can't be of type list"),
+        ([], {"start": 7}, "7 can't be compared with keys such as 'ann@x'"),
+        ([], {"stop": 7}, "7 can't be compared with keys such as 'ann@x'"),
         ([], {"after": "ann"}, "no cursor of this search"),
         ([], {"call": "set_email"}, "no read-only method"),
         ([], {"call": "secret"}, "no read-only method"),

@@ -186,6 +186,16 @@ def test_it_stays_in_its_object(run):
         run(lambda it: it.items.clear(), "read")
 
 
+def test_bound_must_be_comparable_with_a_key(run):
+    def select(box):
+        box.items |= {"a": "text"}
+        assert box.items.keys(start=2, limit=5) == [2, "a"]
+        box.items.keys(stop=dt.date.min)
+
+    with pytest.raises(TypeError, match="can't be compared with keys such as 1"):
+        run(select)
+
+
 def test_call_touches_a_limited_number_of_items(run):
     def read_much(box):
         box.items[3] = 3
@@ -201,13 +211,17 @@ def test_calls_touch_the_same_records_at_any_size():
         worker.ask(frames.restore(worker.snapshot()))
         worker.store.read.clear()
         worker.apply((method, arguments))
-        return len(worker.store.read), len(worker.checkpoint()["forum.Topic"])
+        return len(worker.store.read), sum(map(len, worker.checkpoint().values()))
 
     with WorkerProcess("forum.Topic") as worker:
         for count in 50, 5000:
             worker.apply(("post", ("x", count)))
             assert touched(worker, "post", "x") == (1, 2)
             assert touched(worker, "latest", 20) == (21, 1)
+            worker.apply(*(("invite", (f"{count}-{it}",) * 2) for it in range(count // 10 + 20)))
+            assert touched(worker, "invite", str(count), str(count)) == (2, 3)
+            assert touched(worker, "users", "50-7", 1) == (3, 1)
+            assert touched(worker, "users", "", 20) == (41, 1)
 
 
 def test_hook_of_a_guard_reads_items(objects, run):

@@ -150,6 +150,10 @@ impl StoredItems {
         self.mapping(|it| it.length)
     }
 
+    fn last(&self) -> Vec<u8> {
+        self.mapping(|it| it.last.clone())
+    }
+
     fn has(&self, sort_key: &[u8]) -> bool {
         self.record(sort_key).is_some()
     }

@@ -10,7 +10,7 @@ from concoord._argument_types import check_type
 from concoord._concoord import sort_key
 from concoord._host.runtime import key_texts
 from concoord._host.runtime.functions import running_for
-from concoord._host.runtime.sorted_dict import END, Span, after
+from concoord._host.runtime.sorted_dict import END, after, check_bound
 from concoord._index import COUNTED_MAX, PAGE_ROWS_MAX, Index, Row, Search, indexes_of
 from concoord._interface import READ_ONLY
 from concoord.exception import ObjectCrashedError, TooLargeError
@@ -72,7 +72,7 @@ def read_page(index: Index, search: Search) -> tuple[Any, str | None]:
     entries = running_for("concoord.find").index_entries(index.owner, index.name)
     size_max = COUNTED_MAX if search.counts else PAGE_ROWS_MAX
     size = size_max if search.limit is None else min(search.limit, size_max)
-    found = entries.scan(_span(index, search, entries), size + 1)
+    found = _scan(index, search, entries, size + 1)
     page = found[:size]
     cursor = _cursor(index, page[-1]) if page and len(found) > size else None
     if search.counts:
@@ -84,7 +84,7 @@ def read_page(index: Index, search: Search) -> tuple[Any, str | None]:
     return [(*pair, result, _cursor(index, key)) for pair, result, key in rows], cursor
 
 
-def _span(index: Index, search: Search, entries: RecordRange) -> Span:
+def _scan(index: Index, search: Search, entries: RecordRange, count: int) -> list[bytes]:
     has_bound = search.start is not None or search.stop is not None
     if len(search.values) + has_bound > len(index.attributes):
         message = (
@@ -98,7 +98,13 @@ def _span(index: Index, search: Search, entries: RecordRange) -> Span:
     start = b"" if search.start is None else sort_key(search.start)
     stop = END if search.stop is None else sort_key(search.stop)
     span = prefix + start, prefix + stop, search.reverse
-    return span if search.after is None else after(span, _key_of(index, search.after, prefix))
+    if search.after is not None:
+        span = after(span, _key_of(index, search.after, prefix))
+    found = entries.scan(span, count)
+    for bound, key in (search.start, start), (search.stop, stop):
+        if bound is not None and not (found and found[0].startswith(prefix + key[:1])):
+            check_bound(entries, prefix, bound, lambda pair: pair[1][len(search.values)])
+    return found
 
 
 def _call(cls: type, names: list[str], method: str | None) -> list[Any]:

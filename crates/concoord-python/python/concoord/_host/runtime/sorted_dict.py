@@ -19,9 +19,9 @@ from concoord._host.runtime.determinism import check_version_3
 from concoord._index import check_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from concoord._concoord import StoredItems
+    from concoord._concoord import RecordRange, StoredItems
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -101,6 +101,11 @@ class SortedDict(MutableMapping[K, V]):
         """Delete an item."""
         if not items_of(self).delete(sort_key(key)):
             raise KeyError(key)
+
+    def __ior__(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> SortedDict[K, V]:
+        """Add or replace items."""
+        self.update(items)
+        return self
 
     def __iter__(self) -> Iterator[K]:
         """Yield the keys in order. The loop may change the mapping."""
@@ -222,6 +227,9 @@ class _View:
         self._start = b"" if start is None else sort_key(start)
         self._stop = END if stop is None else sort_key(stop)
         self._limit: int | None = None
+        for bound, key in (start, self._start), (stop, self._stop):
+            if bound is not None and key[:1] != items_of(mapping).last()[:1]:
+                check_bound(items_of(mapping), b"", bound, lambda pair: pair[0])
 
     def limited(self, limit: int | None) -> Any:
         check_limit(limit)
@@ -293,6 +301,9 @@ class _Memory:
     def length(self) -> int:
         return len(self._pairs)
 
+    def last(self) -> bytes:
+        return self._order[-1] if self._order else b""
+
     def has(self, key: bytes) -> bool:
         return key in self._pairs
 
@@ -348,6 +359,20 @@ def number_of(mapping: SortedDict[Any, Any]) -> int | None:
     return mapping._place if isinstance(mapping._place, int) else None
 
 
+def check_bound(
+    records: RecordRange | StoredItems | _Memory,
+    prefix: bytes,
+    bound: object,
+    key_of: Callable[[Any], object],
+) -> None:
+    """Refuse a bound that Python could compare with no key. It would select all or nothing."""
+    kind = sort_key(bound)[0]
+    if not records.scan((prefix + bytes([kind]), prefix + bytes([kind + 1]), False), 1):
+        for other in records.scan((prefix, prefix + END, False), 1):
+            example = key_of(records.peek(other))
+            raise TypeError(f"{bound!r:.120} can't be compared with keys such as {example!r:.120}")
+
+
 def after(span: Span, key: bytes) -> Span:
     """Return the part of a span that comes after a key."""
     start, stop, is_reverse = span
@@ -390,13 +415,13 @@ def collecting() -> Iterator[list[SortedDict[Any, Any]]]:
 
 
 @contextlib.contextmanager
-def as_if_stored(created: list[SortedDict[Any, Any]]) -> Iterator[None]:
-    """Hide the items of such mappings from the block, as they are while their object is saved."""
-    places = [(it, it._place) for it in created]
-    for number, each in enumerate(created, 1):
+def as_if_stored(created: list[SortedDict[Any, Any]]) -> Iterator[dict[int, SortedDict[Any, Any]]]:
+    """Give such mappings unused numbers in the block. That hides their items, as saving does."""
+    places, numbered = [(it, it._place) for it in created], dict(enumerate(created, 1 << 64))
+    for number, each in numbered.items():
         each._place = number
     try:
-        yield
+        yield numbered
     finally:
         for each, place in places:
             each._place = place
