@@ -54,6 +54,10 @@ class Rules:
     """`emit` and `start_job` encode a value only up to their limit."""
     has_indexes: bool = True
     """Classes may use indexes, `SortedDict` and explicit creation."""
+    adapts_values: bool = True
+    """Values of a changed class get all defaults, and those of a model also follow its aliases."""
+    checks_timers: bool = True
+    """An upgrade checks the arguments of timers."""
 
 
 LATEST = Rules()
@@ -72,6 +76,8 @@ VERSION_2 = Rules(
     explains_mistakes=False,
     limits_encoding=False,
     has_indexes=False,
+    adapts_values=False,
+    checks_timers=False,
 )
 VERSION_1 = Rules(*(False for _ in dataclasses.fields(Rules)))
 

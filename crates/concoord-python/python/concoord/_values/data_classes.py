@@ -6,6 +6,7 @@ import dataclasses
 import inspect
 from typing import Any
 
+from concoord._host import rules
 from concoord._values.adapter import (
     Attribute,
     Default,
@@ -68,6 +69,10 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
             object.__setattr__(instance, name, value)
         else:
             add_attribute(instance, name, value)
+    if len(fields) < len(own) and rules.current.adapts_values:
+        for name, default in defaults(cls).items():
+            if default and name not in fields and name not in others:
+                object.__setattr__(instance, name, default(instance))
     return instance
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from concoord._host import rules
 from concoord._values.adapter import (
     Attribute,
     Fields,
@@ -40,4 +41,8 @@ def take_apart(value: Any) -> Parts:
 
 def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create an instance, or return `None` if the class has other fields."""
-    return tuple.__new__(cls, fields.values()) if cls._fields == tuple(fields) else None
+    if cls._fields == tuple(fields):
+        return tuple.__new__(cls, fields.values())
+    values = getattr(cls, "_field_defaults", {}) | fields
+    fits = values.keys() == set(cls._fields) and rules.current.adapts_values
+    return tuple.__new__(cls, [values[name] for name in cls._fields]) if fits else None

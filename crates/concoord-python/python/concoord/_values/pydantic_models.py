@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 from concoord._host import rules
-from concoord._values import checks, generics
+from concoord._values import changed_models, checks, dropped_values, generics
 from concoord._values.adapter import (
     BUILT,
     Default,
@@ -60,6 +60,8 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
     if not cls.__pydantic_complete__:
         checks.core_schema(cls)
     declared, policy = cls.model_fields, cls.model_config.get("extra")
+    if fields.keys() != declared.keys() and rules.current.adapts_values:
+        fields = adapt(cls, fields, is_argument=is_argument)
     extra = {name: value for name, value in fields.items() if name not in declared}
     model, values = _empty(cls), {}
     for name, field in declared.items():
@@ -77,7 +79,16 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
     if is_argument and checks.is_checked(cls):
         checks.check(cls, {**values, **extra})
     fits = len(values) == len(declared) and not (extra and policy == "forbid")
+    if fits and extra and policy != "allow":
+        dropped_values.note(cls, extra.keys() - others[BUILT])
     return model if fits else None
+
+
+def adapt(cls: Any, stored: Values, *, is_argument: bool) -> Values:
+    """Return the values of a model that had other fields, as `changed_models.adapt` does."""
+    return changed_models.adapt(
+        cls, stored, lambda it: _from_input(cls, it, is_argument=is_argument)
+    )
 
 
 def check(model: Any) -> None:

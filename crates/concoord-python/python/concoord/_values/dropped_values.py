@@ -1,0 +1,49 @@
+"""Reports the values that are lost when a model is read by a class that lacks their fields."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import functools
+import logging
+import sys
+from typing import TYPE_CHECKING
+
+from concoord._host import rules
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+NAMED_MAX = 5
+
+_collected: contextvars.ContextVar[list[str]] = contextvars.ContextVar("dropped values")
+
+
+def note(cls: type, fields: set[str]) -> None:
+    """Report these fields of a class."""
+    for field in sorted(fields)[:NAMED_MAX]:
+        text = f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped"
+        if (collected := _collected.get(None)) is None:
+            _warn_once(text)
+        else:
+            collected.append(text)
+
+
+@contextlib.contextmanager
+def collecting() -> Iterator[list[str]]:
+    """List the reports of a block, and don't log them."""
+    before = _collected.set([])
+    try:
+        yield _collected.get()
+    finally:
+        _collected.reset(before)
+
+
+@functools.lru_cache(maxsize=1024)
+def _warn_once(text: str) -> None:
+    text += ": if it has a new name, give that field the old one as an alias"
+    if rules.is_worker:
+        # Replicas get here in different steps, so no handler of the user may run.
+        sys.stderr.write(f"WARNING: {text}\n")
+    else:
+        logging.getLogger("concoord").warning("%s", text)
