@@ -1,43 +1,66 @@
-"""A class for the tests of transactions."""
+"""Classes whose source the tests of deployments edit."""
 
-import os
-import uuid
+import dataclasses
+import enum
+import typing
 
-import teller
+import pydantic
 
 import concoord
 
+NOBODY = object()
 
-class Ledger(teller.Account):
-    def withdraw(self, amount):
-        self.balance -= amount
-        if self.balance < 0:
-            raise teller.Overdrawn(concoord.object_name())
-        return self.balance
 
-    def draw(self):
-        return uuid.uuid4()
+class State(enum.Enum):
+    OPEN = 1
+    PAID = 2
 
-    def echo(self, size):
-        return bytes(size) if size else self
 
-    def crash(self):
-        os._exit(1)
+@dataclasses.dataclass(frozen=True, slots=True)
+class Line:
+    text: str
+    count: int = 1
 
-    def take(self):
-        self.token = concoord.fencing_token()
-        return self.token, concoord.caller().session
 
-    def __concoord_guards__(self, token):
-        return token == self.token
+class Place(typing.NamedTuple):
+    row: int
 
-    def peek(self, name):
-        return concoord.get(Ledger, name).get_balance()
 
-    @concoord.atomic
-    def give(self, name, amount):
-        concoord.get(Ledger, name).deposit(amount)
+class Price(pydantic.BaseModel):
+    total: int
 
-    @concoord.readonly
-    def get_balance(self):
-        return self.balance
+
+@dataclasses.dataclass
+class Note:
+    words: str
+
+
+class Diary:
+    def __init__(self):
+        self.entry = None
+
+    def write(self, price=None):
+        self.entry = Note("hi") if price is None else Price(total=price)
+
+    def read(self):
+        return repr(self.entry)
+
+
+class Invoice:
+    __concoord_needs__ = (Diary,)
+    by_region = concoord.Index("region")
+    region = "north"
+
+    def __init__(self):
+        self.state, self.payer, self.price = State.OPEN, NOBODY, Price(total=7)
+        self.lines = concoord.SortedDict({1: (Line("tea"), Place(3))})
+        concoord.call_later(3600, "_remind", 1)
+
+    def _remind(self, level):
+        self.state = State(level)
+
+    def set(self, field, value):
+        setattr(self.price, field, value)
+
+    def show(self):
+        return f"{self.price!r} {self.lines[1]}"

@@ -329,3 +329,62 @@ def test_map_finds_keys_after_their_fields_are_reordered(cluster, monkeypatch) -
         key = key_class("b", "a")
         assert stored.get(key(a=1, b=2)) == key(a=3, b=4)
         assert stored.get(key(a=2, b=1)) is None
+
+
+PRICE = """
+class Price(pydantic.BaseModel, frozen={}):
+    code: typing.Annotated[str, pydantic.AfterValidator(lambda it: it + "!")]
+    {}
+"""
+RENAMING = """cents: int = 0
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def rename(cls, data):
+        data["cents"] = data.pop("total") * 100
+        return data"""
+
+
+def decoded(monkeypatch, old, data, new):
+    """Do what `upgrade` does, for a value in a job, an event or a built-in object."""
+    monkeypatch.setitem(sys.modules, "shop", module := types.ModuleType("shop"))
+    exec(compile(source(old) + f"data = {data}", "", "exec", dont_inherit=True), vars(module))
+    stored = concoord.encode(module.data)
+    exec(compile(source(new), "", "exec", dont_inherit=True), vars(module))
+    return repr(concoord.decode(stored))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        *(
+            (PRICE.format(frozen, "total: int"), PRICE.format(frozen, field), f"code='a!', {shown}")
+            for frozen in (False, True)
+            for field, shown in [
+                ("cents: float = pydantic.Field(validation_alias='total')", "cents=7.0"),
+                (RENAMING, "cents=700"),
+            ]
+        ),
+        (
+            "@dataclass\nclass Price: code: str; total: int",
+            "@dataclass\nclass Price: total: int; code: str; n: list = field(default_factory=list)",
+            "total=7, code='a', n=[]",
+        ),
+        (
+            "class Price(NamedTuple): code: str; total: int",
+            "class Price(NamedTuple): total: int; code: str; tip: int = 0",
+            "total=7, code='a', tip=0",
+        ),
+    ],
+)
+def test_objects_and_encoded_values_follow_one_rule(upgrade, monkeypatch, old, new, expected):
+    edit = old, "Price(code='a', total=7)", new
+    assert upgrade(*edit) == decoded(monkeypatch, *edit) == f"Price({expected})"
+
+
+def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog):
+    old, new = (PRICE.format(False, f"{it}: int = 0") for it in ("total", "cents"))
+    decoded(monkeypatch, old, "Price(code='a')", new)
+    assert not caplog.text
+    decoded(monkeypatch, old, "Price(code='a', total=7)", new)
+    assert "Price lacks the field 'total', so its value is dropped" in caplog.text
+    assert "have the field 'total'" in upgrade(old, "Price(code='a', total=7)", new)

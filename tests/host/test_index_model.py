@@ -86,7 +86,7 @@ class Model:
                 for value in items.values():
                     value.append(attribute)
             if shelf.loose:
-                shelf.old, shelf.loose = {key: [] for key in shelf.loose}, []
+                shelf.old, shelf.loose = {key: ["boxes.old"] for key in shelf.loose}, []
 
 
 def instructions(rng, running, is_atomic):

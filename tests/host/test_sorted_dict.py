@@ -219,7 +219,7 @@ def test_calls_touch_the_same_records_at_any_size():
             assert touched(worker, "post", "x") == (1, 2)
             assert touched(worker, "latest", 20) == (21, 1)
             worker.apply(*(("invite", (f"{count}-{it}",) * 2) for it in range(count // 10 + 20)))
-            assert touched(worker, "invite", str(count), str(count)) == (2, 3)
+            assert touched(worker, "invite", str(count), str(count)) == (2, 4)
             assert touched(worker, "users", "50-7", 1) == (3, 1)
             assert touched(worker, "users", "", 20) == (41, 1)
 
@@ -237,6 +237,10 @@ class Converted:
 
     def __concoord_migrate__(self):
         self.rows = concoord.SortedDict(self.rows)
+
+    @staticmethod
+    def __concoord_migrate_item__(attribute, key, value):
+        return f"{value.split()[0]} in {attribute}"
 
     def first(self):
         return self.rows.items(limit=1)
@@ -260,7 +264,7 @@ def test_conversion_of_a_dict_may_stay_for_later_upgrades(tmp_path):
             assert new.migrate_from(old) is None
             keys = [key for key in old.store.tables[old.of] if key[:1] == b"m"]
             new.ask(frames.migrate_page(old.ask(frames.export_page(7, old.of, keys))[2]))
-            assert new.call("first") == [(1, "one")]
+            assert new.call("first") == [(1, "one in rows")]
 
 
 def test_class_that_reads_items_to_pickle_itself_is_refused(tmp_path):

@@ -64,13 +64,12 @@ def test_number_of_a_timer_never_cancels_another_one(worker):
     assert max(numbers) < 2**53
 
 
-def test_table_lists_its_types_attributes_and_timers(worker):
+def test_table_lists_its_types_and_timers(worker):
     worker.call("fill")
     reopen(worker)
     worker.apply(call("empty", "cancel", 0))
     assert listed_types(worker) > {
         *(f"type version3:{it}" for it in ["Order", "Customer", "Line", "State"]),
-        *(f"attribute version3:{it}" for it in ["Order stamp", "Customer name", "Line price"]),
         *("type decimal:Decimal", "type datetime:datetime", "timer expire 1 reason"),
     }
 

@@ -252,8 +252,8 @@ def skip(number: int, places: list[int]) -> bytes:
 def export_page(
     number: int, of: str, keys: list[bytes], version: int = VERSION, *, is_last=False
 ) -> StateRequest:
-    page = text(of) + varint(len(keys)) + b"".join(map(text, keys)) + bytes([is_last, 0, version])
-    return _state_request(11, number, page)
+    part = varint(1) if is_last else varint(0) + varint(len(keys)) + b"".join(map(text, keys))
+    return _state_request(11, number, text(of) + part + bytes([0, 0, version]))
 
 
 def export_objects(number: int, worker: WorkerProcess, of: str, names) -> StateRequest:
@@ -261,6 +261,16 @@ def export_objects(number: int, worker: WorkerProcess, of: str, names) -> StateR
         return export_page(number, of, [b"o" + it.encode() for it in names], worker.version)
     page = text(of) + varint(len(names)) + b"".join(map(text, names)) + bytes([0, worker.version])
     return _state_request(11, number, page)
+
+
+def describe_types(number: int, of: str, listed: bytes) -> StateRequest:
+    return _state_request(11, number, text(of) + varint(2) + text(listed) + bytes([0, 0, VERSION]))
+
+
+def compare_types(described: bytes) -> Restore:
+    made = Restore(frame(varint(15) + bytes([VERSION])))
+    made.state = described
+    return made
 
 
 def migrate_page(page: bytes, version: int = VERSION, upgrade: int = 1) -> Restore:

@@ -3,43 +3,48 @@
 
 pub(crate) mod new_code;
 mod plan;
+mod progress;
+mod rollback;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
 use concoord_os::unpadded;
+use concoord_protocol::activity::MigrationStatus;
 use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
-use concoord_protocol::code::Code;
+use concoord_protocol::code::{Code, Direction, UpgradeOptions};
 use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::package_rule::PackageRule;
-use concoord_protocol::quota::Size;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
+use concoord_server::hosting::python_process;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 pub(crate) use self::new_code::CLASS_PART;
 use self::plan::{Cluster, Plan, Wanted};
+use self::progress::Progress;
 use super::cluster_classes;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::output::{note, say_result};
 use super::parse::{addresses, package_rule, seconds};
-use super::{disk_status, python, top};
+use super::{disk_status, python};
 
 /// How long the cluster may take to answer, except to the upgrade itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = EXIT_CODES)]
+#[command(after_long_help = EXIT_CODES, group = clap::ArgGroup::new("removal").args(["remove", "rollback"]))]
 pub(crate) struct Options {
     /// Classes such as booking.Booking or Schedule. Those that the cluster lacks are added. All
     /// hosted classes change together
-    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages"])]
+    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages", "rollback"])]
     classes: Vec<String>,
     /// Give a class a new name or module. It keeps its objects, and its old name stays valid
     #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
@@ -48,13 +53,29 @@ pub(crate) struct Options {
     #[arg(long, value_name = "CLASS")]
     remove: Vec<String>,
     /// Delete the objects of the removed classes
-    #[arg(long, requires = "remove")]
+    #[arg(long, requires = "removal")]
     delete_objects: bool,
     #[command(flatten)]
     cluster: ClusterOptions,
     /// Only show which classes, files and packages would change
     #[arg(long)]
     dry_run: bool,
+
+    /// Run the whole migration, report its result, and discard it
+    #[arg(long, conflicts_with = "dry_run")]
+    rehearse: bool,
+
+    /// Return to the code before the last upgrade
+    #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks"])]
+    rollback: bool,
+
+    /// Roll back even if values are lost, or a migration may have changed their meaning
+    #[arg(long, requires = "rollback", conflicts_with_all = ["classes", "rename", "remove", "packages"])]
+    force: bool,
+
+    /// Check the stored jobs against these tasks, named as for `concoord worker`
+    #[arg(long, value_name = "MODULE:JOBS")]
+    tasks: Vec<String>,
     /// Abort the upgrade if calls have waited for so long
     #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "20s")]
     timeout: Duration,
@@ -74,6 +95,14 @@ impl Options {
         let Self { classes, rename, remove, delete_objects, .. } = self;
         Wanted { classes, rename, remove, delete_objects: *delete_objects }
     }
+
+    const fn direction(&self) -> Direction {
+        match (self.rollback, self.force) {
+            (false, _) => Direction::Forward,
+            (true, false) => Direction::Rollback,
+            (true, true) => Direction::ForcedRollback,
+        }
+    }
 }
 
 fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
@@ -89,70 +118,164 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let list = cluster_classes::list(&client, !options.remove.is_empty())?;
     let is_version_1 = list.is_none();
     let names = cluster_classes::interfaces(&client)?;
-    let cluster = Cluster { code, names, list: list.unwrap_or_default() };
-    let plan = Plan::new(&options.wanted(), &cluster)?;
-    if plan.changes_classes() && is_version_1 {
-        let text = format!(
-            "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
-             fixed: first move all replicas to release 2.1. `concoord members` shows the versions",
-            class_changes(&plan, &cluster).join("; ")
-        );
+    let cluster = Cluster { code, names, list: list.unwrap_or_default(), is_version_1 };
+    let (boot, old) = (options.cluster.bootstrap(), &cluster.code);
+    if (options.rehearse || options.rollback) && cluster_view(&boot)?.version < Version::V3 {
+        let text =
+            "--rehearse and --rollback need release 2.2 on all replicas: see `concoord members`";
         return Err(Failure::new(Exit::Refused, text));
     }
-    let old = &cluster.code;
-    let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
     let python = python::choose(options.python.as_deref(), installed.as_deref());
-    let mut new = new_code::for_plan(&plan, old, &python)?;
-    new.fingerprint = new.fingerprint.with_rule(rule);
-    if is_version_1 {
-        new.fingerprint = new.fingerprint.without_unrecorded();
+    let (plan, new) = if options.rollback {
+        rollback::plan(&client, &cluster, options.delete_objects)?
+    } else {
+        plan_from_files(options, &cluster, &python)?
+    };
+    carry_out(options, &client, &cluster, &plan, &new)?;
+    // This comes last, since it needs a worker that answers, and a fix must not wait for it.
+    if old.has(new_code::JOBS)
+        && new.has(new_code::JOBS)
+        && !plan.named.is_empty()
+        && !options.rollback
+    {
+        check_jobs(&python, &boot, &new.classes(), &options.tasks);
     }
+    Ok(())
+}
 
+/// Tells what would change, and changes it unless this is a dry run.
+fn carry_out(
+    options: &Options,
+    client: &Client,
+    cluster: &Cluster,
+    plan: &Plan,
+    new: &Code,
+) -> Result<(), Failure> {
+    let &Cluster { code: ref old, is_version_1, .. } = cluster;
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
     changed.retain(|name| !name.starts_with(CLASS_PART));
-    if options.python.is_none() && !options.dry_run {
-        refuse_switches(&changed, old, &new)?;
+    if options.python.is_none() && !options.dry_run && !options.rollback {
+        refuse_switches(&changed, old, new)?;
     }
-    let mut steps = class_changes(&plan, &cluster);
-    steps.extend(code_change(&changed, old, &new));
+    let mut steps = class_changes(plan, cluster);
+    steps.extend(code_change(&changed, old, new));
     let mut requests = Vec::new();
     if !steps.is_empty() {
         let replaces = (!is_version_1).then(|| old.digest());
         let changes = ClassChanges { replaces, ..plan.changes.clone() };
-        requests.push(UpgradeRequest { code: new.clone(), timeout: options.timeout, changes });
+        requests
+            .push(UpgradeRequest { changes, ..UpgradeRequest::of(new.clone(), options.timeout) });
     }
-    if new.interfaces.is_empty() && !new.is_empty() {
+    if new.interfaces.is_empty() && !new.is_empty() && !options.rehearse {
         steps.push("stop the workers".into());
         requests.push(UpgradeRequest::of(Code::default(), options.timeout));
     }
 
     let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
     let named = plan.named.join(" and ");
-    let text = match (requests.is_empty(), options.dry_run) {
-        (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
-        (true, _) => format!("the cluster already runs this version of {named}"),
-        (false, true) => format!("an upgrade would {steps}"),
-        (false, false) => {
-            check_members(&options.cluster.bootstrap(), &plan.changes.migrated_classes(old, &new))?;
-            note(format!("This will {steps}. {}", pause_notice(&plan, old, &new, is_version_1)));
-            let started = Instant::now();
-            for request in &requests {
-                upgrade(&client, request)?;
-            }
-            let what =
-                if plan.changes_classes() || classes.is_empty() { "the cluster" } else { &classes };
-            format!("upgraded {what} in {:.1} s", started.elapsed().as_secs_f64())
-        }
-    };
-    let result = json!({
+    let mut result = json!({
         "changed": changed,
-        "upgraded": !requests.is_empty() && !options.dry_run,
+        "upgraded": !requests.is_empty() && !options.dry_run && !options.rehearse,
         "added": plan.added,
         "renamed": plan.changes.renamed,
         "removed": plan.changes.removed,
     });
+    let text = match (requests.is_empty(), options.dry_run) {
+        (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
+        (true, _) => format!("the cluster already runs this version of {named}"),
+        (false, true) if options.rollback => format!("a rollback would {steps}"),
+        (false, true) => format!("an upgrade would {steps}"),
+        (false, false) => {
+            let will =
+                if options.rehearse { "This rehearses an upgrade that would" } else { "This will" };
+            let notice = format!("{will} {steps}. {}", pause_notice(plan, old, new, is_version_1));
+            let (taken, status) = perform(client, options, &notice, requests)?;
+            if let Some((status, result)) =
+                status.zip(result.as_object_mut()).filter(|_| options.rehearse)
+            {
+                result.insert(
+                    "migrated".into(),
+                    status.classes.iter().map(|(name, it)| (name, it.total)).collect(),
+                );
+            }
+            let what =
+                if plan.changes_classes() || classes.is_empty() { "the cluster" } else { &classes };
+            match taken.as_secs_f64() {
+                seconds if options.rehearse => {
+                    format!("the rehearsal succeeded in {seconds:.1} s, and changed nothing")
+                }
+                seconds if options.rollback => format!("rolled back in {seconds:.1} s"),
+                seconds => format!("upgraded {what} in {seconds:.1} s"),
+            }
+        }
+    };
     say_result(options.json, &result, &text);
     Ok(())
+}
+
+/// Returns the changes of the classes that the command names, and the code in the local files.
+fn plan_from_files(
+    options: &Options,
+    cluster: &Cluster,
+    python: &Path,
+) -> Result<(Plan, Code), Failure> {
+    let is_version_1 = cluster.is_version_1;
+    let plan = Plan::new(&options.wanted(), cluster)?;
+    if plan.changes_classes() && is_version_1 {
+        let text = format!(
+            "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
+             fixed: first move all replicas to release 2.1. `concoord members` shows the versions",
+            class_changes(&plan, cluster).join("; ")
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let old = &cluster.code;
+    let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
+    let mut new = new_code::for_plan(&plan, old, python)?;
+    new.fingerprint = new.fingerprint.with_rule(rule);
+    if is_version_1 {
+        new.fingerprint = new.fingerprint.without_unrecorded();
+    }
+
+    Ok((plan, new))
+}
+
+/// Makes the requests, of which only the first one migrates. Returns their time, and what was migrated.
+fn perform(
+    client: &Client,
+    options: &Options,
+    notice: &str,
+    mut requests: Vec<UpgradeRequest>,
+) -> Result<(Duration, Option<MigrationStatus>), Failure> {
+    let boot = &options.cluster.bootstrap();
+    let (view, first) = (&cluster_view(boot)?, requests.first_mut().expect("something changes"));
+    if let Some(warning) = check_releases(view)? {
+        note(warning);
+    }
+    let disks =
+        disk_status::ask(boot, view.members.iter().map(|(member, _)| member), ANSWER_TIMEOUT);
+    let limits =
+        disks.into_iter().filter_map(|(address, it)| Some((it.copyable?, address.clone())));
+    let copy_limit = limits.min_by_key(|(bytes, _)| *bytes);
+    first.options = UpgradeOptions {
+        is_rehearsal: options.rehearse,
+        direction: options.direction(),
+        copy_limit,
+    };
+    note(notice);
+    let (progress, started) = (Progress { boot, view, code: first.code.digest() }, Instant::now());
+    progress.show_during(|| requests.iter().try_for_each(|request| upgrade(client, request)))?;
+    let (taken, status) = (started.elapsed(), progress.of_members().next());
+    Ok((taken, status.inspect(|status| note(progress::summary(status)))))
+}
+
+/// Warns of the stored jobs that don't fit the local files.
+fn check_jobs(python: &Path, boot: &str, classes: &[String], tasks: &[String]) {
+    let mut command = Command::new(python);
+    command.args(python_process::arguments("concoord._tools.check_jobs"));
+    if let Err(error) = python::run(command.args([boot, &classes.join(" ")]).args(tasks)) {
+        note(format!("Warning: the stored jobs were not checked: {error}"));
+    }
 }
 
 /// Returns the rule that the cluster has after the upgrade. `named` is that of `--packages`.
@@ -222,31 +345,6 @@ fn class_changes(plan: &Plan, cluster: &Cluster) -> Vec<String> {
         count => format!("remove {name} and delete its objects ({count})"),
     });
     added.chain(updated).chain(renamed).chain(removed).collect()
-}
-
-/// Checks the releases of the members, and that each has the space for a copy of the migrated classes.
-fn check_members(boot: &str, migrated: &[String]) -> Result<(), Failure> {
-    let view = cluster_view(boot)?;
-    if let Some(warning) = check_releases(&view)? {
-        note(warning);
-    }
-    let members = view.members.iter().map(|(member, _)| member).filter(|_| !migrated.is_empty());
-    for (address, disk) in disk_status::ask(boot, members, ANSWER_TIMEOUT) {
-        let Some(copyable) = disk.copyable else { continue };
-        let sizes =
-            top::ask(&with_address(boot, address), ANSWER_TIMEOUT).unwrap_or_default().class_bytes;
-        let needed: u64 = migrated.iter().filter_map(|class| sizes.get(class)).sum();
-        if needed > copyable {
-            let text = format!(
-                "the migration copies {} of objects, and the disk of {address} has space for {} of \
-                 them: delete data, enlarge the disk, or lower its --disk-margin. Nothing has changed",
-                Size(needed),
-                Size(copyable)
-            );
-            return Err(Failure::new(Exit::Refused, text));
-        }
-    }
-    Ok(())
 }
 
 /// Returns the view of the first member in the list that answers.
@@ -331,7 +429,7 @@ fn pause_notice(plan: &Plan, old: &Code, new: &Code, is_version_1: bool) -> &'st
     } else if plan.changes.migrated_classes(old, new).is_empty() {
         "No object needs a migration. Calls wait only while the cluster switches to the new code."
     } else {
-        "The replicas migrate their objects in the background. Calls wait only at the end."
+        "Objects that need it migrate in the background. Calls wait only at the end."
     }
 }
 

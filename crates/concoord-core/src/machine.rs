@@ -336,10 +336,13 @@ impl Machine {
             Command::Keep(attempt) => at.state.containment.keep(attempt),
             Command::Penalize(it) => steps.restrict(at, |state, now| state.penalize(&it, now)),
             // Several leaders may have decided. The first decision in the log counts.
-            Command::EndUpgrade(id, _) | Command::PauseForUpgrade(id)
+            Command::EndUpgrade(id, _)
+            | Command::CommitSparing(id, _)
+            | Command::PauseForUpgrade(id)
                 if at.state.upgrade.as_ref().is_none_or(|it| it.migration.id != id) => {}
             Command::PauseForUpgrade(_) => upgrade_steps::pause(at, steps),
-            Command::EndUpgrade(_, Ok(())) => upgrade_steps::commit(at, steps, objects)?,
+            Command::EndUpgrade(_, Ok(())) => upgrade_steps::commit(at, steps, objects, [].into())?,
+            Command::CommitSparing(_, spared) => upgrade_steps::commit(at, steps, objects, spared)?,
             Command::EndUpgrade(_, Err(error)) => steps.abort_upgrade(at, error),
             Command::Disks(refusing) => at.state.quotas.disks = refusing,
             Command::FirstQuotas(limits) => at.state.quotas.set_first(limits),

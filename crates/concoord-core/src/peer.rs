@@ -1,5 +1,6 @@
 //! The messages between replicas.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use concoord_protocol::call::{Call, CallId, Outcome, SessionId};
@@ -66,6 +67,8 @@ pub enum PeerMessage {
     Disk(Refusing),
     /// For the leader: the sender's log waits for its worker, and is about to fill its disk.
     LongLog,
+    /// As [`PeerMessage::Prepared`] with a success. These classes need no migration.
+    PreparedSparing(UpgradeId, BTreeSet<String>),
     /// The clients of these calls wait for so much longer.
     Deadlines(Vec<(CallId, Duration)>),
     /// From the leader, under this number: once this index is applied, run this read.

@@ -211,6 +211,7 @@ impl Replica {
             }
             Event::Restored(result) => self.handle_restored(result),
             Event::Prepared(id, result) => {
+                let result = result.map(|spared| self.upgrades.spare(id, spared));
                 self.handle_migration(self.base.id(), (id, Stage::Pause), result);
             }
             Event::MigrationFailedAfterCommit(reason) => {
@@ -376,6 +377,10 @@ impl Replica {
             }
             PeerMessage::Prepared(id, result) => {
                 self.handle_migration(from, (id, Stage::Pause), result);
+            }
+            PeerMessage::PreparedSparing(id, spared) => {
+                self.upgrades.spare(id, spared);
+                self.handle_migration(from, (id, Stage::Pause), Ok(()));
             }
             PeerMessage::Migrated(id, result) => {
                 self.handle_migration(from, (id, Stage::Background), result);

@@ -85,6 +85,28 @@ pub struct Activity {
     pub class_bytes: BTreeMap<String, u64>,
     /// The largest stored objects with their bytes; `None` until the first search has ended.
     pub largest: Option<Vec<(ObjectName, u64)>>,
+    /// The present or last migration.
+    pub migration: MigrationStatus,
+}
+
+/// How far a replica is with an upgrade.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MigrationStatus {
+    /// The [digest](crate::code::Code::digest) of the new code.
+    pub code: u64,
+    /// The classes that it migrates.
+    pub classes: BTreeMap<String, ClassProgress>,
+}
+
+/// How far the migration of a class is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassProgress {
+    /// Why the class is not spared, if its types were compared.
+    pub reason: Option<String>,
+    /// The records of objects and items at the start.
+    pub total: u64,
+    /// How many of them are migrated.
+    pub done: u64,
 }
 
 /// A unit that has not ended.

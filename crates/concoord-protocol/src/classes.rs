@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::names::{Interfaces, NameError, Prefer, READY_MADE};
 pub use crate::code::ClassChanges;
-use crate::code::Code;
+use crate::code::{Code, UpgradeOptions, from_value, to_value};
 use crate::interface::Interface;
 use crate::value::{Arguments, Value};
 
@@ -73,13 +73,15 @@ pub struct UpgradeRequest {
     pub timeout: Duration,
     /// The changes of the classes. They need version 2.
     pub changes: ClassChanges,
+    /// How it runs.
+    pub options: UpgradeOptions,
 }
 
 impl UpgradeRequest {
     /// Creates a request that only replaces the code.
     #[must_use]
     pub fn of(code: Code, timeout: Duration) -> Self {
-        Self { code, timeout, changes: ClassChanges::default() }
+        Self { code, timeout, ..Self::default() }
     }
 
     /// Encodes the request. Without changes, a cluster of version 1 understands it.
@@ -87,7 +89,9 @@ impl UpgradeRequest {
     pub fn to_arguments(&self) -> Arguments {
         let timeout_ms = i64::try_from(self.timeout.as_millis()).unwrap_or(i64::MAX);
         let mut positional = vec![self.code.to_value(), Value::Int(timeout_ms)];
-        if self.changes != ClassChanges::default() {
+        if self.options != UpgradeOptions::default() {
+            positional.extend([to_value(&self.changes), to_value(&self.options)]);
+        } else if self.changes != ClassChanges::default() {
             positional.push(to_value(&self.changes));
         }
         Arguments { positional, keyword: Vec::new() }
@@ -100,21 +104,18 @@ impl UpgradeRequest {
         else {
             return None;
         };
-        let changes = match rest {
-            [] => ClassChanges::default(),
-            [changes] => from_value(changes).filter(|it| *it != ClassChanges::default())?,
+        let (changes, options) = match rest {
+            [] => Default::default(),
+            [changes] => (unless_default(changes)?, UpgradeOptions::default()),
+            [changes, options] => (from_value(changes)?, unless_default(options)?),
             _ => return None,
         };
         let timeout = Duration::from_millis(timeout_ms.unsigned_abs());
-        Some(Self { code: Code::from_value(code)?, timeout, changes })
+        Some(Self { code: Code::from_value(code)?, timeout, changes, options })
     }
 }
 
-fn to_value(message: &impl Serialize) -> Value {
-    Value::Bytes(postcard::to_stdvec(message).expect("encoding into memory can't fail"))
-}
-
-fn from_value<T: DeserializeOwned>(value: &Value) -> Option<T> {
-    let Value::Bytes(bytes) = value else { return None };
-    postcard::from_bytes(bytes).ok()
+/// A release that lacks an argument refuses it, even if it has no effect.
+fn unless_default<T: DeserializeOwned + Default + PartialEq>(value: &Value) -> Option<T> {
+    from_value(value).filter(|it| *it != T::default())
 }

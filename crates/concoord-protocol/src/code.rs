@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
@@ -59,14 +60,13 @@ impl Code {
     /// Encodes the code as an argument or a result.
     #[must_use]
     pub fn to_value(&self) -> Value {
-        Value::Bytes(postcard::to_stdvec(self).expect("encoding into memory can't fail"))
+        to_value(self)
     }
 
     /// Decodes the result of [`Code::to_value`]; `None` for any other value.
     #[must_use]
     pub fn from_value(value: &Value) -> Option<Self> {
-        let Value::Bytes(bytes) = value else { return None };
-        postcard::from_bytes(bytes).ok()
+        from_value(value)
     }
 }
 
@@ -90,6 +90,55 @@ pub struct Migration {
     pub timeout: Duration,
     /// What happens to the classes.
     pub changes: ClassChanges,
+    /// A state of version 3 encodes these after the rest.
+    #[serde(skip)]
+    pub options: UpgradeOptions,
+}
+
+/// How an upgrade runs. Anything but the default needs version 3.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeOptions {
+    /// Whether the result is discarded.
+    pub is_rehearsal: bool,
+    /// Whether it undoes the last upgrade.
+    pub direction: Direction,
+    /// The bytes of records that the fullest disk has the space to copy, and its member.
+    pub copy_limit: Option<(u64, Address)>,
+}
+
+/// Whether an upgrade undoes the last one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Direction {
+    /// It does not.
+    #[default]
+    Forward,
+    /// It drops new fields that have their defaults, and fails if anything else would be lost.
+    Rollback,
+    /// It drops all new fields.
+    ForcedRollback,
+}
+
+/// What a rollback returns to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PreviousCode {
+    /// The code before the last upgrade.
+    pub code: Arc<Code>,
+    /// The [new names](ClassChanges::renamed) that this upgrade has given.
+    pub renamed: BTreeMap<String, String>,
+}
+
+impl PreviousCode {
+    /// Encodes it as a result.
+    #[must_use]
+    pub fn to_value(&self) -> Value {
+        to_value(self)
+    }
+
+    /// Decodes the result of [`PreviousCode::to_value`]; `None` for any other value.
+    #[must_use]
+    pub fn from_value(value: &Value) -> Option<Self> {
+        from_value(value)
+    }
 }
 
 /// What an upgrade does to the classes, besides replacing the code. A hosted class is added by
@@ -110,18 +159,44 @@ pub struct ClassChanges {
 }
 
 impl ClassChanges {
-    /// Returns the classes of the old code whose objects must be migrated.
+    /// Returns the classes of the old code whose objects are migrated, unless they are spared.
     #[must_use]
     pub fn migrated_classes(&self, old: &Code, new: &Code) -> Vec<String> {
         // Each class may store values of any module. Only additions are sure to change no value.
-        let has_changed = old.fingerprint.differing(&new.fingerprint).into_iter().any(|name| {
-            old.fingerprint.get(name).is_some() && name != RULE && !name.starts_with("class ")
-        });
+        let has_changed = changed_parts(old, new).next().is_some();
         let mut classes = old.classes();
         classes.retain(|class| !self.removed.contains(class));
         classes.retain(|class| has_changed || self.renamed.contains_key(class));
         classes
     }
+
+    /// Returns those of them that version 3 spares if their stored types are unchanged.
+    #[must_use]
+    pub fn sparable_classes(&self, old: &Code, new: &Code) -> Vec<String> {
+        // Another release of a package may store the same types differently.
+        let is_switch =
+            |name| !old.sources.contains_key(name) && new.fingerprint.get(name).is_some();
+        let has_switch = changed_parts(old, new).any(is_switch);
+        let mut classes = self.migrated_classes(old, new);
+        classes.retain(|class| !has_switch && !self.renamed.contains_key(class));
+        classes
+    }
+}
+
+/// Returns the files and packages of the old code that the new one lacks, or has in another version.
+fn changed_parts<'a>(old: &'a Code, new: &'a Code) -> impl Iterator<Item = &'a str> {
+    old.fingerprint.differing(&new.fingerprint).into_iter().filter(|name| {
+        old.fingerprint.get(name).is_some() && *name != RULE && !name.starts_with("class ")
+    })
+}
+
+pub(crate) fn to_value(message: &impl Serialize) -> Value {
+    Value::Bytes(postcard::to_stdvec(message).expect("encoding into memory can't fail"))
+}
+
+pub(crate) fn from_value<T: DeserializeOwned>(value: &Value) -> Option<T> {
+    let Value::Bytes(bytes) = value else { return None };
+    postcard::from_bytes(bytes).ok()
 }
 
 /// Why an upgrade was refused or aborted. The cluster continues with its old code.
@@ -164,4 +239,6 @@ pub enum UpgradeError {
          then repeat the command"
     )]
     Overtaken,
+    #[error("it was a rehearsal, and has succeeded")]
+    Rehearsed,
 }

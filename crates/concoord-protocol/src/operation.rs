@@ -32,7 +32,8 @@ pub enum Operation {
     /// Returns a [`ClassList`](crate::classes::ClassList). A cluster of version 1 may refuse it.
     /// With the argument False, it needs no worker, and lacks the numbers of hosted objects.
     ListClasses,
-    /// Returns the cluster's [`Code`](crate::code::Code::to_value).
+    /// Returns the cluster's [`Code`](crate::code::Code::to_value). From version 3 on, the argument
+    /// True selects the [`PreviousCode`](crate::code::PreviousCode), which may be None.
     GetCode,
     /// Returns the [`Interfaces`](crate::classes::Interfaces) of the hosted and embedded classes.
     GetInterfaces,

@@ -34,7 +34,7 @@ pub(crate) mod migration;
 mod object;
 pub(crate) mod objects;
 mod owned;
-mod parts;
+pub(crate) mod parts;
 pub(crate) mod python;
 pub(crate) mod queries;
 pub(crate) mod record_range;

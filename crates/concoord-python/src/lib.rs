@@ -13,6 +13,7 @@
 mod cli;
 mod client;
 mod compat;
+mod definitions;
 mod driver;
 mod durations;
 mod exceptions;
@@ -44,6 +45,8 @@ mod _concoord {
     use super::client::Client;
     #[pymodule_export]
     use super::compat::compat_release;
+    #[pymodule_export]
+    use super::definitions::Definitions;
     #[pymodule_export]
     use super::driver::functions::Running;
     #[pymodule_export]

@@ -59,7 +59,9 @@ impl Table {
         self.0.id.get().copied()
     }
 
-    pub(crate) fn summary(&self) -> Summary {
+    /// Returns the summary after the last write.
+    #[must_use]
+    pub fn summary(&self) -> Summary {
         *lock(&self.0.summary)
     }
 }

@@ -209,7 +209,7 @@ impl Fake {
             ToWorker::Stored(_) | ToWorker::Skip(..) | ToWorker::Observe { .. } => {
                 unreachable!("it has no answer")
             }
-            ToWorker::ExportPage(..) | ToWorker::MigratePage { .. } => {
+            ToWorker::ExportPage(..) | ToWorker::MigratePage { .. } | ToWorker::CompareTypes(_) => {
                 unreachable!("this worker takes part in no upgrade")
             }
         }

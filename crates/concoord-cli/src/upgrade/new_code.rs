@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use concoord_protocol::code::Code;
-use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::fingerprint::{Fingerprint, UNRECORDED};
 use concoord_server::hosting::local_code;
 use concoord_server::node::config::WorkerSpec;
 
@@ -19,6 +19,13 @@ const PYTHON: &str = "Python";
 /// A fingerprint has a part with this prefix for each class but the first.
 pub(crate) const CLASS_PART: &str = "class ";
 
+pub(super) const JOBS: &str = "concoord.object.jobs.Jobs";
+/// The beginnings of the names of the files and classes of all ready-made classes.
+const READY_MADE_PARTS: &[&str] = &["concoord/object/"];
+/// The same for `Jobs`.
+const JOBS_PARTS: &[&str] =
+    &["concoord/object/job", "concoord/object/_job", "concoord/object/storedjob"];
+
 /// What this host lacks of a class.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Missing {
@@ -32,14 +39,21 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
         return Ok(old.clone());
     }
     if plan.hosted.is_empty() {
-        // A worker without classes ends the parked calls of the last one.
-        let python = old.fingerprint.parts().filter(|(name, _)| *name == PYTHON);
-        return Ok(Code { fingerprint: fingerprint(python)?, ..Code::default() });
+        return without_classes(old);
     }
     let load = |classes: &[String]| -> Result<Code, Failure> {
         let (code, warnings) = local_code(&WorkerSpec::python(&[python.into()], classes.into()))?;
         for warning in warnings {
             note(format!("Warning: {warning}"));
+        }
+        // Another version of `Jobs` converts the stored queues, and no rollback undoes that.
+        if old.has(JOBS) && code.has(JOBS) && !plan.named.iter().any(|it| it == JOBS) {
+            let others = part_of(&code, |name| !is_one_of(name, JOBS_PARTS))?;
+            return with_ready_made(
+                &others,
+                &part_of(old, |name| is_one_of(name, JOBS_PARTS))?,
+                &code.classes(),
+            );
         }
         Ok(code)
     };
@@ -71,6 +85,32 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
         }
     }
     Err(failure)
+}
+
+/// Returns the previous code with the present ready-made classes.
+pub(super) fn for_rollback(previous: &Code, present: &Code) -> Result<Code, Failure> {
+    let base = if previous.is_empty() { &without_classes(present)? } else { previous };
+    let ready_made = part_of(present, |name| is_one_of(name, READY_MADE_PARTS))?;
+    with_ready_made(base, &ready_made, &previous.classes())
+}
+
+/// Returns the code of the worker that ends the parked calls of the last class.
+fn without_classes(old: &Code) -> Result<Code, Failure> {
+    part_of(old, |name| name == PYTHON)
+}
+
+/// Returns the classes, files and packages with such names.
+fn part_of(code: &Code, is_wanted: impl Fn(&str) -> bool) -> Result<Code, Failure> {
+    let mut part = code.clone();
+    part.interfaces.retain(|it| is_wanted(&it.class));
+    part.sources.retain(|file, _| is_wanted(file));
+    let parts =
+        code.fingerprint.parts().filter(|(name, _)| is_wanted(name.trim_start_matches(UNRECORDED)));
+    Ok(Code { fingerprint: fingerprint(parts)?, ..part })
+}
+
+fn is_one_of(name: &str, parts: &[&str]) -> bool {
+    parts.iter().any(|part| name.replace('.', "/").starts_with(part))
 }
 
 /// Refuses code that still has a removed class. Another class has then brought it along.

@@ -26,6 +26,7 @@ pub(super) struct Cluster {
     pub(super) code: Code,
     pub(super) names: Interfaces,
     pub(super) list: ClassList,
+    pub(super) is_version_1: bool,
 }
 
 #[derive(Default)]

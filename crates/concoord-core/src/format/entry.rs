@@ -3,6 +3,7 @@
 //! In each turn the leader proposes the queued commands in as few entries as possible. A durable
 //! leader may collect them for some milliseconds first.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use concoord_protocol::call::{Call, CallId, ConnectionId, ObjectName, Origin, SessionId};
@@ -64,6 +65,8 @@ pub enum Command {
     Fire(u32),
     /// Refuse these calls from now on, because of the space on the disks.
     Disks(Refusing),
+    /// Commit this upgrade, as [`Command::EndUpgrade`] does. These classes keep their tables.
+    CommitSparing(UpgradeId, BTreeSet<String>),
     /// Cancel a call for which the worker has no time, unless a copy of it was applied.
     Refuse(CallId),
 }
@@ -122,6 +125,7 @@ impl Command {
             | Self::Checkpoint(_)
             | Self::Cancel(_)
             | Self::EndUpgrade(..)
+            | Self::CommitSparing(..)
             | Self::PauseForUpgrade(_)
             | Self::FirstQuotas(_)
             | Self::Usage(..)
@@ -162,7 +166,9 @@ impl fmt::Display for Command {
             Self::Refuse(call) => write!(f, "refuse call {}.{}", call.session, call.sequence),
             Self::Penalize(_) => f.write_str("penalize a method"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
-            Self::EndUpgrade(_, Ok(())) => f.write_str("commit the upgrade"),
+            Self::EndUpgrade(_, Ok(())) | Self::CommitSparing(..) => {
+                f.write_str("commit the upgrade")
+            }
             Self::EndUpgrade(_, Err(_)) => f.write_str("abort the upgrade"),
         }
     }

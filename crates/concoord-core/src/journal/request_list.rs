@@ -305,6 +305,7 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         | ToWorker::Stored(_)
         | ToWorker::ExportPage(..)
         | ToWorker::MigratePage { .. }
+        | ToWorker::CompareTypes(_)
         | ToWorker::Restore => &[],
     }
 }

@@ -1,5 +1,6 @@
 //! What each part of the state machine needs while an entry is applied.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use concoord_protocol::call::{CallId, ConnectionId, Outcome, Refusal, SessionId};
@@ -36,7 +37,8 @@ pub(crate) enum Effect {
     /// A checkpoint follows this entry.
     Checkpoint,
     /// The upgrade is committed. The worker must switch to this code, if the code has changed.
-    Upgraded(Option<Arc<Code>>),
+    /// The named classes are spared.
+    Upgraded(Option<Arc<Code>>, BTreeSet<String>),
     /// The upgrade is aborted.
     UpgradeAborted(UpgradeError),
 }

@@ -536,7 +536,7 @@ fn query(
         }
         (Operation::ListHeld, _) => Ok(queries::held(state, arguments)),
         (Operation::ListClasses, _) => Ok(queries::classes(state, objects).to_value()),
-        (Operation::GetCode, _) => Ok(state.catalog.code.to_value()),
+        (Operation::GetCode, _) => Ok(queries::code(state, arguments)),
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (Operation::GetSchemas | Operation::ReadHistory, _) => Ok(Value::None),
         (Operation::ListHeldHosted | Operation::ListFailedTimers, _) => Ok(Value::List(Vec::new())),

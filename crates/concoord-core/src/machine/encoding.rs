@@ -54,6 +54,7 @@ impl Snapshot {
         let is_built_in = |name: &str| builtin::interface(name).is_some();
         let catalog = state.catalog.changed(&code, &ClassChanges::default(), is_built_in);
         state.catalog = Arc::new(catalog.map_err(RestoreError::Classes)?);
+        state.previous_code = None;
         state.view.version = Versions::SUPPORTED.max;
         self.state = captured.encode();
         Ok(captured.state.migration_to(code, Duration::MAX))
@@ -83,8 +84,12 @@ impl CapturedState {
             let ((state, sessions, late), objects) = decode(encoded)?;
             return Ok(Self { state, sessions, objects, late });
         }
-        let ((state, sessions, late, containment, disks), objects) = decode(encoded)?;
-        let mut state = State { containment, ..state };
+        let ((state, sessions, late, containment, disks, previous_code, options), objects) =
+            decode(encoded)?;
+        let mut state = State { containment, previous_code, ..state };
+        if let (Some(upgrade), Some(options)) = (&mut state.upgrade, options) {
+            upgrade.migration.options = options;
+        }
         state.quotas.disks = disks;
         Ok(Self { state, sessions, objects, late })
     }
@@ -92,8 +97,10 @@ impl CapturedState {
     pub(crate) fn encode(&mut self) -> Bytes {
         let Self { state, sessions, objects, late } = &*self;
         if state.has_containment() {
+            let State { containment, quotas, previous_code, upgrade, .. } = state;
+            let options = upgrade.as_ref().map(|it| &it.migration.options);
             return encode(
-                &(state, sessions, late, &state.containment, state.quotas.disks),
+                &(state, sessions, late, containment, quotas.disks, previous_code, options),
                 objects,
             );
         }

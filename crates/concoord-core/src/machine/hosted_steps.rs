@@ -81,7 +81,11 @@ impl HostedSteps {
         let Some(mut upgrade) = at.state.upgrade.take() else { return };
         upgrade.deferred.retain(|(.., step)| !matches!(step, HostedStep::RemoveClass(_)));
         at.emit(Effect::UpgradeAborted(error.clone()));
-        self.resume(at, upgrade, Err(error));
+        self.resume(
+            at,
+            upgrade,
+            if error == UpgradeError::Rehearsed { Ok(()) } else { Err(error) },
+        );
     }
 
     /// Answers the operator of an upgrade that has ended, and sends the steps that it has deferred.

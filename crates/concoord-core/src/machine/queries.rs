@@ -9,10 +9,12 @@ use std::ops::Bound;
 
 use concoord_protocol::call::{Call, ObjectName, Outcome, SessionId};
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
+use concoord_protocol::code::PreviousCode;
 use concoord_protocol::message::Listed;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::search::{self, Search};
 use concoord_protocol::value::{Arguments, Exception, Value};
+use concoord_protocol::version::Version;
 
 use super::applying::outcome_of;
 use super::catalog::FoundClass;
@@ -33,6 +35,14 @@ const OBJECTS_LISTED_MAX: usize = 50;
 struct Parties {
     holders: Vec<(Since, SessionId)>,
     waiters: Vec<(Since, SessionId)>,
+}
+
+/// Returns the present code, or the previous one.
+pub(super) fn code(state: &State, arguments: &Arguments) -> Value {
+    if state.view.version >= Version::V3 && arguments.positional == [Value::Bool(true)] {
+        return state.previous_code.as_ref().map_or(Value::None, PreviousCode::to_value);
+    }
+    state.catalog.code.to_value()
 }
 
 /// Lists the classes.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome};
 use concoord_protocol::classes::ClassChanges;
-use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::code::{Code, Migration, PreviousCode, UpgradeId, UpgradeOptions};
 use concoord_protocol::limits::{SESSION_CALLS_MAX, SESSION_WINDOW};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, View};
@@ -73,9 +73,11 @@ pub(crate) struct State {
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(crate) quotas: Quotas,
     pub(crate) events: Events,
-    /// Version 3 encodes it after the rest.
+    /// Version 3 encodes this and the following field after the rest.
     #[serde(skip)]
     pub(crate) containment: Containment,
+    #[serde(skip)]
+    pub(super) previous_code: Option<PreviousCode>,
 }
 
 impl State {
@@ -112,6 +114,7 @@ impl State {
             code,
             timeout,
             changes: ClassChanges::default(),
+            options: UpgradeOptions::default(),
         }
     }
 
@@ -250,6 +253,7 @@ impl State {
             idempotency_keys: IdempotencyKeys::default(),
             events: self.events.without_records(),
             containment: self.containment.clone(),
+            previous_code: self.previous_code.clone(),
             ..*self
         }
     }

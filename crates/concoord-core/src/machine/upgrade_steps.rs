@@ -1,14 +1,16 @@
 //! What an upgrade does to the state at its beginning and at its commit. The module
 //! `replica::upgrades` describes the protocol between the two.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use concoord_protocol::call::{Call, ObjectName};
-use concoord_protocol::classes::UpgradeRequest;
-use concoord_protocol::code::{Migration, UpgradeError};
+use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
+use concoord_protocol::code::{Direction, Migration, PreviousCode, UpgradeError, UpgradeOptions};
 use concoord_protocol::message::{HostedStep, Listed, Query};
 use concoord_protocol::value::Arguments;
+use concoord_protocol::version::Version;
 
 use super::applying::{Applying, Effect};
 use super::catalog::{Catalog, check_registered};
@@ -81,15 +83,16 @@ fn check_request(
         return Err(UpgradeError::InProgress);
     }
     let request = UpgradeRequest::from_arguments(arguments)
-        .filter(|it| !version1::refuses_upgrade(state, it));
-    let UpgradeRequest { code, timeout, mut changes } =
+        .filter(|it| !version1::refuses_upgrade(state, it))
+        .filter(|it| state.view.version >= Version::V3 || it.options == UpgradeOptions::default());
+    let UpgradeRequest { code, timeout, mut changes, options } =
         request.ok_or(UpgradeError::InvalidRequest)?;
     changes.renamed.retain(|old, new| catalog.resolve(old) != new);
     let is_same = code.fingerprint.differing(&catalog.code.fingerprint).is_empty()
         && code.fingerprint.has_same_unrecorded(&catalog.code.fingerprint)
         && code.classes() == catalog.code.classes();
     let code = if is_same { Arc::clone(&catalog.code) } else { Arc::new(code) };
-    let migration = Migration { changes, ..state.migration_to(code, timeout) };
+    let migration = Migration { changes, options, ..state.migration_to(code, timeout) };
     let next = next_catalog(state, classes, &migration)?;
     if next == **catalog {
         return Ok(None);
@@ -128,9 +131,14 @@ pub(super) fn commit(
     at: &mut Applying<'_>,
     steps: &mut HostedSteps,
     objects: &mut Objects,
+    spared: BTreeSet<String>,
 ) -> Result<(), MissingClass> {
     let pending = at.state.upgrade.as_ref().expect("only a pending upgrade is committed");
     let next = match next_catalog(at.state, objects.classes(), &pending.migration) {
+        Ok(_) if pending.migration.options.is_rehearsal => {
+            steps.abort_upgrade(at, UpgradeError::Rehearsed);
+            return Ok(());
+        }
         Ok(next) => next,
         Err(error) => {
             steps.abort_upgrade(at, error);
@@ -140,8 +148,15 @@ pub(super) fn commit(
     check_registered(&next.embedded, objects.classes())?;
     let mut upgrade = at.state.upgrade.take().expect("it was just checked");
     let new_code = (next.code != at.state.catalog.code).then(|| Arc::clone(&next.code));
+    if new_code.is_some() && at.state.view.version >= Version::V3 {
+        let Migration { changes, options, .. } = &upgrade.migration;
+        let (code, renamed) = (Arc::clone(&at.state.catalog.code), changes.renamed.clone());
+        // A repeated rollback must not bring the bad code back.
+        at.state.previous_code =
+            (options.direction == Direction::Forward).then_some(PreviousCode { code, renamed });
+    }
     at.state.catalog = Arc::new(next);
-    at.emit(Effect::Upgraded(new_code));
+    at.emit(Effect::Upgraded(new_code, spared));
     at.record_upgrade(upgrade.call, &upgrade.migration);
     if !version1::migrates_block(at.state) {
         // A replica that started from an earlier one would need the old Python and packages.
@@ -160,6 +175,20 @@ pub(super) fn commit(
         at.state.directory.rename(old, new);
         at.state.events.class_changed(old, Some(new));
     }
+    redirect_deferred(at, &mut upgrade, &changes, objects.classes());
+    steps.resume(at, upgrade, Ok(()));
+    let catalog = Arc::clone(&at.state.catalog);
+    steps.restrict(at, |state, _| state.upgraded(&catalog));
+    Ok(())
+}
+
+/// Gives deferred calls the new name of their class, or refuses them if it has gone.
+fn redirect_deferred(
+    at: &mut Applying<'_>,
+    upgrade: &mut PendingUpgrade,
+    changes: &ClassChanges,
+    classes: &Classes,
+) {
     upgrade.deferred.retain_mut(|(.., step)| {
         if let HostedStep::Query(_, query) = step
             && let Query::Names(parts, _) = &mut **query
@@ -174,7 +203,7 @@ pub(super) fn commit(
         {
             if changes.removed.contains(class) {
                 if let Some(call) = call {
-                    at.refuse(call, at.state.catalog.refuse_unknown(class, objects.classes()));
+                    at.refuse(call, at.state.catalog.refuse_unknown(class, classes));
                 }
                 return false;
             }
@@ -189,8 +218,4 @@ pub(super) fn commit(
         }
         at.state.catalog.has_worker()
     });
-    steps.resume(at, upgrade, Ok(()));
-    let catalog = Arc::clone(&at.state.catalog);
-    steps.restrict(at, |state, _| state.upgraded(&catalog));
-    Ok(())
 }

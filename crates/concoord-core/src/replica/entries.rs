@@ -241,14 +241,14 @@ impl EntryEffects<'_> {
                 self.actions.note(level, format!("{method}{object} is {state}"));
             }
             Effect::Checkpoint => self.is_checkpoint = true,
-            Effect::Upgraded(code) => {
+            Effect::Upgraded(code, spared) => {
                 self.pass_calls();
                 let classes = code.as_ref().map(|code| code.classes().join(" and "));
                 let classes = classes.filter(|classes| !classes.is_empty());
                 let classes = classes.as_deref().unwrap_or("the classes");
                 let text = format!("upgraded {classes} at entry {}", self.index);
                 self.actions.note(Level::INFO, text);
-                self.actions.extend(code.map(|code| CodeAction::Commit(code).into()));
+                self.actions.extend(code.map(|code| CodeAction::Commit(code, spared).into()));
             }
             Effect::UpgradeAborted(error) => {
                 self.pass_calls();

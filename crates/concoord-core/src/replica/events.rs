@@ -1,5 +1,6 @@
 //! Events, actions and configuration: the interface between a replica and the server.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,8 +179,8 @@ pub enum Event {
     Migrated(UpgradeId, Result<(), ExternalError>),
     /// The worker has restored a snapshot or [loaded other code](CodeAction::Load), or failed to.
     Restored(Result<(), ExternalError>),
-    /// The migration for this upgrade has succeeded, or failed.
-    Prepared(UpgradeId, Result<(), ExternalError>),
+    /// The migration for this upgrade has succeeded and spared these classes, or has failed.
+    Prepared(UpgradeId, Result<BTreeSet<String>, ExternalError>),
     /// The migration for a committed upgrade has failed, so the worker can't continue. The server
     /// tries again, and reports a success with [`Event::WorkerAvailable`].
     MigrationFailedAfterCommit(ExternalError),
@@ -357,8 +358,8 @@ pub enum CodeAction {
     /// migrate them there.
     Prepare(Migration),
     /// Replace the worker by the second one, which has this code. Later requests wait until the
-    /// migration has succeeded. Unfinished snapshots may be lost.
-    Commit(Arc<Code>),
+    /// migration has succeeded. Unfinished snapshots may be lost. Exactly these classes are spared.
+    Commit(Arc<Code>, BTreeSet<String>),
     /// Kill the second worker, if there is one.
     Abort,
 }

@@ -28,7 +28,16 @@
 //! 6. At a commit, the second worker replaces the first one, and the next checkpoint makes the drafts
 //!    the state. At an abort, both are dropped. In both cases the deferred steps then run.
 //!
-//! In version 1, and if the code stays the same, the pause begins at once.
+//! In version 1, and if the code stays the same, the pause begins at once. A *rehearsal* takes all steps,
+//! and the state machine treats its commit as an abort.
+//!
+//! # Spared classes
+//!
+//! From version 3 on, a class keeps its table if the new code reads all types in it as they are. Each
+//! replica judges that by its own list of these types, which has all of them and possibly more. So if any
+//! replica spares a class in the pause, that is right for all. But all must do the same, since a
+//! migration may reorder sets. The reports of step 4 name the spared classes, and the commit has their
+//! union. A replica that has reported then at most drops a draft. Any other may have to migrate more.
 //!
 //! # Classes
 //!
@@ -62,7 +71,7 @@
 //! - `upgrade_leader_dies.txt`: the next leader decides
 //! - `version1_upgrade.txt`: the pause begins at once
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use concoord_protocol::code::{UpgradeError, UpgradeId};
@@ -97,6 +106,8 @@ struct Preparation {
     deadline: Duration,
     /// The results of the stage: this replica's own, and those that its peers have reported.
     results: BTreeMap<ReplicaId, Result<(), ExternalError>>,
+    /// The classes that any of them has spared.
+    spared: BTreeSet<String>,
 }
 
 impl Upgrades {
@@ -130,7 +141,8 @@ impl Upgrades {
         }
         let timeout = if state.is_paused() { migration.timeout } else { Duration::MAX };
         let deadline = facts.now().saturating_add(timeout);
-        self.preparation = Some(Preparation { id, stage, deadline, results });
+        self.preparation =
+            Some(Preparation { id, stage, deadline, results, spared: BTreeSet::new() });
     }
 
     /// Whether the last upgrade has ended before this replica had prepared for it.
@@ -143,6 +155,13 @@ impl Upgrades {
     pub(crate) fn snapshot_installed(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         self.preparation = None;
         self.prepare(facts, actions);
+    }
+
+    /// Notes that a replica has found these classes to need no migration, in the pause.
+    pub(crate) fn spare(&mut self, id: UpgradeId, classes: BTreeSet<String>) {
+        if let Some(preparation) = self.preparation.as_mut().filter(|it| it.id == id) {
+            preparation.spared.extend(classes);
+        }
     }
 
     /// Records the result of a migration, on this replica or on another one.
@@ -168,15 +187,22 @@ impl Upgrades {
         actions: &mut Actions,
     ) -> Option<Command> {
         let preparation = self.preparation.as_ref()?;
+        let spared = &preparation.spared;
         if facts.is_serving_leader() {
             return Some(match (preparation.stage, preparation.decide(facts)?) {
                 (Stage::Background, Ok(())) => Command::PauseForUpgrade(preparation.id),
+                (Stage::Pause, Ok(())) if !spared.is_empty() => {
+                    Command::CommitSparing(preparation.id, spared.clone())
+                }
                 (_, decision) => Command::EndUpgrade(preparation.id, decision),
             });
         }
         let result = preparation.results.get(&facts.id())?.clone();
         let report = match preparation.stage {
             Stage::Background => PeerMessage::Migrated(preparation.id, result),
+            Stage::Pause if result.is_ok() && !spared.is_empty() => {
+                PeerMessage::PreparedSparing(preparation.id, spared.clone())
+            }
             Stage::Pause => PeerMessage::Prepared(preparation.id, result),
         };
         actions.send(facts.serving_leader()?, report);

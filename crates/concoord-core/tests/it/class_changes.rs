@@ -130,8 +130,10 @@ impl Run {
         let mut code = code(&LIST, VERSIONS + position as i64);
         let interface = |class: &&str| Interface { class: (*class).into(), ..LIST.clone() };
         code.interfaces = classes.iter().map(interface).collect();
-        let request =
-            UpgradeRequest { code, timeout: Duration::from_secs(5), changes: changes.clone() };
+        let request = UpgradeRequest {
+            changes: changes.clone(),
+            ..UpgradeRequest::of(code, Duration::from_secs(5))
+        };
         let (method, arguments) = (operation::Operation::Upgrade.method(), request.to_arguments());
         (position, self.world.submit(self.operator, ObjectName::default(), method, arguments))
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::activity::WorkerReport;
 use crate::call::{CallId, EncodedOrigin, Guard, ObjectName, Outcome, SessionId};
 use crate::classes::ClassList;
-use crate::code::{Code, Sources, UpgradeId};
+use crate::code::{Code, Direction, Sources, UpgradeId};
 use crate::error::ExternalError;
 use crate::operation::Operation;
 use crate::state_part::StatePart;
@@ -140,22 +140,40 @@ pub enum ToWorker {
     },
     /// Skip these units of the later step or checkpoint with this number. Nothing follows.
     Skip(u64, Vec<SkippedUnit>),
+    /// Read what other code has exported for [`TablePart::Types`]. [`FromWorker::Restored`] follows,
+    /// with the reason if the table needs a migration.
+    CompareTypes(Version),
 }
 
 /// The first byte of the key of an object in the table of its class. Its name follows.
 pub const OBJECT_KEY: &[u8] = b"o";
+/// The key of the list of the types in such a table.
+pub const TYPES_KEY: &[u8] = b"t";
+/// That list, if the table may contain any type.
+pub const UNKNOWN_TYPES: &str = "unknown";
+
+/// What a worker exports of a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TablePart {
+    /// The objects and items with these keys. One without a record is exported as deleted.
+    Records(Vec<Bytes>),
+    /// Only the header: the objects of all classes are migrated, and change no more.
+    End,
+    /// What the code says about this list of types.
+    Types(Bytes),
+}
 
 /// Some objects of one class that a worker must export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportPage {
     /// The class.
     pub class: String,
-    /// The keys of objects and items. One without a record is exported as deleted.
-    pub keys: Vec<Bytes>,
-    /// Whether the objects of all classes are migrated, and change no more.
-    pub is_last: bool,
+    /// The part of its table.
+    pub part: TablePart,
     /// See [`ClassChanges::renamed`](crate::code::ClassChanges::renamed).
     pub renamed: BTreeMap<String, String>,
+    /// The direction of the upgrade.
+    pub direction: Direction,
     /// The cluster version.
     pub version: Version,
 }

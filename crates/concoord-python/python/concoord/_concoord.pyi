@@ -355,6 +355,15 @@ def sort_key(value: object) -> bytes:
     """Return bytes that sort as the value does. Raise an error if it can't be a key."""
 
 @final
+class Definitions:
+    """Numbers the classes and functions that pickles refer to."""
+
+    def __new__(cls, note_keys: Callable[[Any], None]) -> Definitions:
+        """`note_keys` gets each set, and each dict with a key that is no number or text."""
+    def persistent_id(self, value: object) -> int | None: ...
+    def found(self) -> list[Any]: ...
+
+@final
 class KeptParts:
     """Pickle's hooks for the parts of an object that an undo restores in place."""
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use concoord_protocol::item_key::{self, ItemKey};
-use concoord_protocol::message::ExportPage;
+use concoord_protocol::message::{ExportPage, TablePart};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -37,15 +37,25 @@ pub(crate) fn export(
     objects: &Objects,
     page: ExportPage,
 ) -> impl FnOnce() -> PyResult<Bytes> {
-    let ExportPage { class, keys, renamed, is_last, .. } = page;
+    let ExportPage { class, part, renamed, direction, .. } = page;
+    let mut keys = Vec::new();
+    if let TablePart::Records(records) = &part {
+        keys.clone_from(records);
+        Saver::note_export(objects);
+    }
     let mut wanted: Vec<_> =
         keys.iter().filter_map(|key| Some(key.slice_ref(ItemKey::parse(key)?.head))).collect();
     wanted.dedup();
     wanted.extend(keys.iter().cloned().chain([HEADER.into()]));
     let records = objects.records.lock().get_stored(&class, &wanted);
     let records: BTreeMap<_, _> = wanted.into_iter().zip(records).collect();
-    Saver::note_export(objects);
     move || {
+        if let TablePart::Types(listed) = &part {
+            return objects
+                .host
+                .describe_types(py, &class, listed, &renamed, direction as u8)
+                .map(Bytes::from_owner);
+        }
         let stored = |key: &[u8]| records.get(key)?.as_ref().map(|it| (it.version, &*it.value));
         let (mut page, mut items) = (Vec::new(), Vec::new());
         for key in &keys {
@@ -58,8 +68,8 @@ pub(crate) fn export(
                 items.push((item.name.into(), item.head.into(), item.sort_key.into(), record));
             }
         }
-        let page = (class, stored(HEADER).map(|it| it.1), page, items, is_last);
-        objects.host.export_page(py, page, &renamed).map(Bytes::from_owner)
+        let page = (class, stored(HEADER).map(|it| it.1), page, items, part == TablePart::End);
+        objects.host.export_page(py, page, &renamed, direction as u8).map(Bytes::from_owner)
     }
 }
 

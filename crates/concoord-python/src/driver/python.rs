@@ -88,7 +88,9 @@ python_class! {
         fn show_waits(object: &Contents, name: &str, start_ms: i64) -> Any<'py>;
         fn show_held(object: &Contents, class: &str, name: &str) -> Option<Any<'py>>;
 
-        fn export_page(page: StoredPage<'_>, renamed: &BTreeMap<String, String>) -> PyBackedBytes;
+        fn export_page(page: StoredPage<'_>, renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
+        fn describe_types(class: &str, listed: &[u8], renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
+        fn compare_types(pipe: i32);
         fn migrate_page(pipe: i32, upgrade: (u64, u64, u64)) -> MigratedPage<'py>;
     }
 }

@@ -89,6 +89,11 @@ impl<'py> Service<'py> {
             self.finish_writers(|writer| writer.is_closed)?;
             while let Some(request) = self.connection.next()? {
                 self.units.lock().set_busy();
+                if let ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } = &request
+                    && let Some(first) = calls.first()
+                {
+                    self.units.lock().begin_step(first);
+                }
                 self.serve(request)?;
                 self.units.lock().set_idle();
                 if self.connection.is_flush_due() {
@@ -118,11 +123,6 @@ impl<'py> Service<'py> {
 
     fn serve(&mut self, request: ToWorker) -> PyResult<()> {
         let py = self.py;
-        if let ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } = &request
-            && let Some(first) = calls.first()
-        {
-            self.units.lock().begin_step(first);
-        }
         match request {
             ToWorker::Observe { slow_step, slow_unit } => {
                 self.connection.slow_step = slow_step;
@@ -159,6 +159,10 @@ impl<'py> Service<'py> {
                     migration::migrate(py, driver.objects(), &mut duplicates, pipe, upgrade)
                 })?;
                 self.duplicates = duplicates;
+            }
+            ToWorker::CompareTypes(version) => {
+                let driver = self.driver(version)?;
+                self.restore(|pipe| driver.objects().host.compare_types(py, pipe))?;
             }
             ToWorker::Snapshot(id) => {
                 let host = self.block_host(self.version);

@@ -19,7 +19,7 @@ use concoord_store::Tables;
 use tokio::task::spawn_blocking;
 
 use self::backup_error::{BackupError, or_by_position};
-use crate::hosting::migration::Migrator;
+use crate::hosting::migration::{Migrator, Old};
 use crate::hosting::monitor::Monitor;
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
@@ -201,12 +201,14 @@ async fn migrate_tables(
         worker.set_monitor(
             &Monitor::in_memory().map_err(|error| LoadError(error.to_string()))?.into(),
         );
-        exporter = Some((Rc::new(worker), classes));
+        exporter = Some(Rc::new(worker));
     }
-    let mut migrator =
-        Migrator::start(spec, (store.clone(), tables.clone()), exporter, migration, version)
-            .await?;
-    migrator.migrate_all().await?;
-    tables.extend(migrator.finish().await?.tables.keep(&migration.code.classes()));
+    let (store, migration) = (store.clone(), migration.clone());
+    let kept = migration.code.classes();
+    let old = Old { store, tables: tables.clone(), worker: exporter, migration, version };
+    let mut migrator = Migrator::start(spec, old, Rc::default()).await?;
+    migrator.migrate(&classes).await?;
+    migrator.finish().await?;
+    tables.extend(migrator.into_process().tables.keep(&kept));
     Ok(tables)
 }

@@ -6,80 +6,163 @@
 //!
 //! The migration of an object or an item depends only on its record. So the table may change meanwhile:
 //! each one that a checkpoint writes is migrated again.
+//!
+//! A class is *spared*, and keeps its table, if both workers describe the types in that table alike.
 
+mod pages;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use concoord_protocol::activity::{ClassProgress, MigrationStatus};
 use concoord_protocol::code::{Migration, UpgradeError};
 use concoord_protocol::item_key::{ITEM_KEY, ItemKey};
-use concoord_protocol::message::{ExportPage, OBJECT_KEY};
+use concoord_protocol::message::{ExportPage, OBJECT_KEY, TYPES_KEY, TablePart, UNKNOWN_TYPES};
+use concoord_protocol::quota::Size;
 use concoord_protocol::version::Version;
 use concoord_store::{Follower, Store, StoreError, Table, Tables};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use self::pages::{Pages, count};
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::WorkerSpec;
 use crate::storage::SharedStore;
 
-/// A page of objects that have changed has at most so many.
-const PAGE_OBJECTS: usize = 1000;
-
-/// Such a page ends with the record that exceeds so many bytes.
-const PAGE_BYTES: usize = 1 << 20;
-
 /// A migration in progress.
 pub(crate) struct Migrator {
-    draft: Draft,
-    classes: Vec<MigratedClass>,
-}
-
-/// The worker with the new code, which writes the new tables.
-struct Draft {
-    migration: Migration,
-    version: Version,
+    old: Old,
+    /// The worker with the new code, which writes the drafts.
     new: MigratedProcess,
+    /// The classes that have a draft, each with the keys that were written since.
+    drafted: BTreeMap<String, Follower>,
+    /// The list of types for which each class was last found to need no migration.
+    fitting: BTreeMap<String, Bytes>,
+    status: Rc<RefCell<MigrationStatus>>,
 }
 
-struct MigratedClass {
-    /// The worker with the old code.
-    exporter: Rc<Worker>,
-    name: String,
-    table: Table,
-    written: Follower,
+/// What is migrated.
+pub(crate) struct Old {
+    pub(crate) store: SharedStore,
+    pub(crate) tables: Tables,
+    /// A worker with the old code. Without one, no class can be migrated.
+    pub(crate) worker: Option<Rc<Worker>>,
+    pub(crate) migration: Migration,
+    pub(crate) version: Version,
+}
+
+impl Old {
+    fn table(&self, class: &str) -> Table {
+        self.tables.get(class).cloned().unwrap_or_default()
+    }
+
+    async fn export(&self, class: &str, part: TablePart) -> Result<Bytes, LoadError> {
+        let Migration { changes, options, .. } = &self.migration;
+        let (renamed, direction) = (changes.renamed.clone(), options.direction);
+        let page =
+            ExportPage { class: class.into(), part, renamed, direction, version: self.version };
+        self.worker.as_ref().expect("it has the class").export(Some(page)).await
+    }
+
+    /// What takes longer would not fit into the pause either.
+    async fn in_time<T>(
+        &self,
+        work: impl Future<Output = Result<T, LoadError>>,
+    ) -> Result<T, LoadError> {
+        let late = |_| LoadError("it did not migrate its objects in time: raise --timeout".into());
+        timeout(self.migration.timeout, work).await.map_err(late)?
+    }
+
+    /// Migrates an exported page into the draft of its class.
+    async fn import(
+        &self,
+        class: &str,
+        page: Bytes,
+        new: &mut MigratedProcess,
+    ) -> Result<(), LoadError> {
+        let changes = self.in_time(new.migrate_page(&self.migration, self.version, page)).await?;
+        let name = self.migration.changes.renamed.get(class).map_or(class, String::as_str);
+        let draft = [(name.into(), new.tables.of(name))].into();
+        with_store(&self.store, move |store| store.write_drafts(&draft, &changes)).await?;
+        new.confirm_page().await
+    }
 }
 
 impl Migrator {
-    /// Starts a worker with the new code. `tables` are those of the old code, and `exporter` is a worker
-    /// that has it, with the classes to migrate.
+    /// Starts a worker with the new code. At first, all classes keep their tables.
     pub(crate) async fn start(
         spec: &WorkerSpec,
-        (store, mut tables): (SharedStore, Tables),
-        exporter: Option<(Rc<Worker>, Vec<String>)>,
-        migration: &Migration,
-        version: Version,
+        old: Old,
+        status: Rc<RefCell<MigrationStatus>>,
     ) -> Result<Self, LoadError> {
-        let mut classes = Vec::new();
-        if let Some((exporter, names)) = exporter {
-            for name in names {
-                let table = tables.remove(&name).unwrap_or_default();
-                let (exporter, written) = (Rc::clone(&exporter), table.follow());
-                classes.push(MigratedClass { exporter, name, table, written });
-            }
-        }
-        // The other classes keep their tables. Those of removed ones tell which calls are parked.
-        let tables = WorkerTables::new(store, tables);
-        let new = MigratedProcess::open(spec, Arc::clone(&migration.code), tables).await?;
-        Ok(Self { draft: Draft { migration: migration.clone(), version, new }, classes })
+        // The tables of removed classes tell which calls are parked.
+        let tables = WorkerTables::new(old.store.clone(), old.tables.clone());
+        let new = MigratedProcess::start(spec, Arc::clone(&old.migration.code), tables).await?;
+        let (drafted, fitting) = Default::default();
+        Ok(Self { old, new, drafted, fitting, status })
     }
 
-    /// Migrates all objects and items once.
-    pub(crate) async fn migrate_all(&mut self) -> Result<(), LoadError> {
+    /// Returns those of these classes whose stored records the new code reads as they are.
+    pub(crate) async fn find_spared(
+        &mut self,
+        classes: &[String],
+    ) -> Result<BTreeSet<String>, LoadError> {
+        let Self { old, new, drafted, fitting, status } = self;
+        for class in classes.iter().filter(|class| !drafted.contains_key(*class)) {
+            let table = old.table(class);
+            let types = with_store(&old.store, move |store| types_in(store, &table)).await?;
+            if fitting.remove(class).is_none_or(|checked| checked != types) {
+                let described = old.export(class, TablePart::Types(types.clone())).await?;
+                if let Some(reason) = old.in_time(new.compare_types(described, old.version)).await?
+                {
+                    status.borrow_mut().classes.entry(class.clone()).or_default().reason =
+                        Some(reason);
+                    continue;
+                }
+            }
+            fitting.insert(class.clone(), types);
+        }
+        Ok(fitting.keys().cloned().collect())
+    }
+
+    /// Fails if some member lacks the space for a copy of these classes.
+    pub(crate) fn check_space(&self, classes: &[String]) -> Result<(), LoadError> {
+        let needed = classes.iter().map(|class| self.old.table(class).summary().bytes).sum();
+        match &self.old.migration.options.copy_limit {
+            Some((limit, address)) if needed > *limit => Err(LoadError(format!(
+                "the migration copies {} of objects, and the disk of {address} has space for {} of \
+                 them: delete data, enlarge the disk, or lower its --disk-margin",
+                Size(needed),
+                Size(*limit)
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Gives exactly these classes a draft. Migrates all objects and items of those that had none.
+    pub(crate) async fn migrate(&mut self, classes: &[String]) -> Result<(), LoadError> {
+        let mut tables = self.new.tables.all();
+        for (class, _) in self.drafted.extract_if(.., |class, _| !classes.contains(class)) {
+            self.status.borrow_mut().classes.remove(&class);
+            tables.insert(class.clone(), self.old.table(&class));
+        }
+        let added = Vec::from_iter(classes.iter().filter(|it| !self.drafted.contains_key(*it)));
+        for &class in &added {
+            let table = tables.remove(class).unwrap_or_default();
+            self.drafted.insert(class.clone(), table.follow());
+            let all =
+                move |it: &Store| Ok(count(it, &table, OBJECT_KEY)? + count(it, &table, ITEM_KEY)?);
+            let total = with_store(&self.old.store, all).await?;
+            self.note(class, |it| it.total = total);
+        }
+        self.new.open(tables).await?;
         for prefix in [OBJECT_KEY, ITEM_KEY] {
-            for class in &self.classes {
-                self.draft.migrate_range(class, prefix).await?;
+            for class in &added {
+                self.migrate_pages(class, Pages::with_prefix(prefix.into())).await?;
             }
         }
         Ok(())
@@ -87,107 +170,77 @@ impl Migrator {
 
     /// Migrates the records again that were written since. Returns their number.
     pub(crate) async fn catch_up(&mut self) -> Result<usize, LoadError> {
+        let written =
+            Vec::from_iter(self.drafted.iter().map(|(class, it)| (class.clone(), it.take())));
         let mut count = 0;
-        for class in &self.classes {
-            let mut keys = Vec::from_iter(class.written.take());
+        for (class, mut keys) in written {
             keys.retain(|key| key.starts_with(OBJECT_KEY) || key.starts_with(ITEM_KEY));
             if keys.is_empty() {
                 continue;
             }
             // The migration of an item also depends on its head.
             let is_head =
-                |key: &mut Bytes| ItemKey::parse(key).is_some_and(|it| it.sort_key.is_empty());
-            let heads: Vec<_> = keys.extract_if(.., is_head).collect();
-            let table = class.table.clone();
-            let list = move |store: &Store| {
-                let reader = store.reader()?;
-                for head in heads {
-                    keys.extend(reader.keys(&table, &head, b"", usize::MAX)?);
-                }
-                keys.sort();
-                keys.dedup();
-                Ok(keys)
-            };
-            let mut keys = with_store(&self.draft.new.tables.store(), list).await?;
-            count += keys.len();
-            while !keys.is_empty() {
-                let (table, last) = (class.table.clone(), keys.len().saturating_sub(PAGE_OBJECTS));
-                let mut page = keys.split_off(last);
-                let split = move |store: &Store| {
-                    let rest = page.split_off(fitting(store, &table, &page)?);
-                    Ok((page, rest))
-                };
-                let (page, rest) = with_store(&self.draft.new.tables.store(), split).await?;
-                keys.extend(rest);
-                self.draft.migrate_page(class, page, false).await?;
-            }
+                |key: &Bytes| ItemKey::parse(key).is_some_and(|it| it.sort_key.is_empty());
+            let (heads, others) = keys.into_iter().partition(is_head);
+            count += self.migrate_pages(&class, Pages::new(others, heads)).await?;
         }
         Ok(count)
     }
 
-    /// Takes over the headers, and checks the unique indexes. Returns the worker with the new code.
-    pub(crate) async fn finish(mut self) -> Result<MigratedProcess, LoadError> {
-        for class in &self.classes {
-            self.draft.migrate_page(class, Vec::new(), true).await?;
+    /// Takes over the headers, and makes the checks that need all objects.
+    pub(crate) async fn finish(&mut self) -> Result<(), LoadError> {
+        for class in self.drafted.keys() {
+            let page = self.old.export(class, TablePart::End).await?;
+            self.old.import(class, page, &mut self.new).await?;
         }
-        Ok(self.draft.new)
+        Ok(())
     }
-}
 
-/// Returns how many of these records fit into a page: at least one.
-fn fitting(store: &Store, table: &Table, keys: &[Bytes]) -> Result<usize, StoreError> {
-    let (reader, mut bytes) = (store.reader()?, 0);
-    for (at, key) in keys.iter().enumerate() {
-        bytes += reader.get(table, key)?.map_or(0, |record| record.value.len());
-        if bytes > PAGE_BYTES {
-            return Ok(at + 1);
-        }
+    pub(crate) fn into_process(self) -> MigratedProcess {
+        self.new
     }
-    Ok(keys.len())
-}
 
-impl Draft {
-    async fn migrate_range(
-        &mut self,
-        class: &MigratedClass,
-        prefix: &'static [u8],
-    ) -> Result<(), LoadError> {
-        let mut start = Vec::new();
+    /// Exports each page while the one before is imported. Returns the number of records.
+    async fn migrate_pages(&mut self, class: &str, mut pages: Pages) -> Result<usize, LoadError> {
+        let (mut exported, mut count) = (None, 0);
         loop {
-            let table = class.table.clone();
-            // It reads the values, since their sizes limit the page.
-            let page = move |store: &Store| store.reader()?.page(&table, prefix, &start);
-            let page = with_store(&self.new.tables.store(), page).await?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            start = [last, &[0][..]].concat();
-            self.migrate_page(class, page.into_iter().map(|it| it.0).collect(), false).await?;
+            let (old, table) = (&self.old, self.old.table(class));
+            let keys;
+            (keys, pages) =
+                with_store(&old.store, move |it| Ok((pages.next(it, &table)?, pages))).await?;
+            let size = keys.len();
+            let export = async {
+                if size == 0 {
+                    return Ok(None);
+                }
+                old.export(class, TablePart::Records(keys)).await.map(Some)
+            };
+            let import = async {
+                let Some(page) = exported.take() else { return Ok(()) };
+                old.import(class, page, &mut self.new).await
+            };
+            (exported, ()) = tokio::try_join!(export, import)?;
+            if size == 0 {
+                return Ok(count);
+            }
+            count += size;
+            self.note(class, |it| it.done = it.total.min(it.done + size as u64));
         }
     }
 
-    async fn migrate_page(
-        &mut self,
-        class: &MigratedClass,
-        keys: Vec<Bytes>,
-        is_last: bool,
-    ) -> Result<(), LoadError> {
-        let &mut Self { ref mut new, ref migration, version } = self;
-        let renamed = migration.changes.renamed.clone();
-        let exported = class.exporter.export(Some(ExportPage {
-            class: class.name.clone(),
-            keys,
-            is_last,
-            renamed,
-            version,
-        }));
-        // A page that takes so long would not fit into the pause either.
-        let migrated =
-            timeout(migration.timeout, new.migrate_page(migration, version, exported.await?)).await;
-        let late = |_| LoadError("it did not migrate its objects in time: raise --timeout".into());
-        let changes = migrated.map_err(late)??;
-        let drafts = changes.0.keys().map(|name| (name.clone(), new.tables.of(name))).collect();
-        with_store(&new.tables.store(), move |store| store.write_drafts(&drafts, &changes)).await?;
-        new.confirm_page().await
+    fn note(&self, class: &str, change: impl FnOnce(&mut ClassProgress)) {
+        change(self.status.borrow_mut().classes.entry(class.into()).or_default());
     }
+}
+
+/// Returns the list of the types in a table. One of release 2.1 has none.
+fn types_in(store: &Store, table: &Table) -> Result<Bytes, StoreError> {
+    let reader = store.reader()?;
+    Ok(match reader.get(table, TYPES_KEY)? {
+        Some(record) => record.value,
+        None if reader.keys(table, OBJECT_KEY, b"", 1)?.is_empty() => Bytes::new(),
+        None => UNKNOWN_TYPES.into(),
+    })
 }
 
 /// Checks that a migration deletes no objects by accident.
@@ -196,16 +249,10 @@ pub(crate) async fn check_removed(
     migration: &Migration,
 ) -> Result<(), LoadError> {
     for class in migration.changes.removed.iter().filter(|_| !migration.changes.deletes_objects) {
-        let (store, table) = (old.store(), old.of(class));
-        let count = with_store(&store, move |store| {
-            let (reader, mut start, mut count) = (store.reader()?, Vec::new(), 0);
-            loop {
-                let keys = reader.keys(&table, OBJECT_KEY, &start, PAGE_OBJECTS)?;
-                let Some(last) = keys.last() else { return Ok(count) };
-                (start, count) = ([last, &[0][..]].concat(), count + keys.len() as u64);
-            }
-        });
-        if let count @ 1.. = count.await? {
+        let table = old.of(class);
+        if let count @ 1.. =
+            with_store(&old.store(), move |it| count(it, &table, OBJECT_KEY)).await?
+        {
             return Err(LoadError(UpgradeError::HasObjects(class.clone(), count).to_string()));
         }
     }

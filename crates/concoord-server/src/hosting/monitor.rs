@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use concoord_core::journal::CrashRecord;
 use concoord_os::SharedPage;
+use concoord_protocol::activity::MigrationStatus;
 use concoord_protocol::unit::Mark;
 use concoord_protocol::view::ReplicaId;
 
@@ -31,6 +32,7 @@ pub(crate) struct Monitor {
     pub(super) record: Rc<RefCell<CrashRecord>>,
     pub(crate) statistics: RefCell<Statistics>,
     pub(crate) largest: RefCell<LargestObjects>,
+    pub(crate) migration: Rc<RefCell<MigrationStatus>>,
 }
 
 impl Monitor {
@@ -57,9 +59,9 @@ impl Monitor {
     }
 
     fn with_page_in(file: File) -> io::Result<Self> {
-        let (page, (record, statistics, largest)) =
+        let (page, (record, statistics, largest, migration)) =
             (SharedPage::at_end_of(&file)?, Default::default());
-        Ok(Self { file, page, record, statistics, largest })
+        Ok(Self { file, page, record, statistics, largest, migration })
     }
 
     /// Returns the file that a worker must map.

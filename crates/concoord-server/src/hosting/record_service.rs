@@ -57,7 +57,7 @@ impl WorkerTables {
         self.lock().1.clone()
     }
 
-    /// Replaces the store and the tables. No process may have read them.
+    /// Replaces the store and the tables. A process that has read them must open them again.
     pub(crate) fn replace(&self, store: SharedStore, tables: Tables) {
         *self.lock() = (store, tables);
     }

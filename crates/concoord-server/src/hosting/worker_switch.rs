@@ -9,7 +9,7 @@
 
 mod attempt;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -131,8 +131,8 @@ impl WorkerSwitch {
                     next.progress.last_checkpoint.set(Some(last));
                 }
                 CodeAction::Abort => self.next = None,
-                CodeAction::Commit(_) => {
-                    if !self.try_commit() {
+                CodeAction::Commit(_, spared) => {
+                    if !self.try_commit(spared) {
                         return self.waiting.push_front(action);
                     }
                 }
@@ -171,15 +171,16 @@ impl WorkerSwitch {
             first_checkpoint: self.current.as_ref().map_or(0, |it| it.checkpoints().requested),
             migration,
             progress: Rc::clone(&progress),
+            status: Rc::clone(&self.monitor.migration),
         };
         let task = attempt.repeat(version);
         self.next = Some(NextWorker { progress, _migration: Task::spawn(task) });
     }
 
     /// Switches to the next worker. Returns false if its migration has not succeeded yet.
-    fn try_commit(&mut self) -> bool {
+    fn try_commit(&mut self, spared: &BTreeSet<String>) -> bool {
         let progress = &self.next.as_ref().expect("the core prepares before it commits").progress;
-        progress.is_committed.set(true);
+        progress.committed.get_or_init(|| spared.clone());
         let Some(successor) = progress.result.take() else { return false };
         self.next = None;
         // After a restart, a migration that exports nothing may end before the old worker has its state.
@@ -203,7 +204,7 @@ impl WorkerSwitch {
     fn cancel_migration(&mut self) -> Option<Arc<Code>> {
         self.next = None;
         let committed = self.waiting.iter().rev().find_map(|action| {
-            let WorkerAction::Code(CodeAction::Commit(code)) = action else { return None };
+            let WorkerAction::Code(CodeAction::Commit(code, _)) = action else { return None };
             Some(Arc::clone(code))
         });
         self.waiting.retain(|action| matches!(action, WorkerAction::Read { .. }));

@@ -32,7 +32,11 @@ impl WorkerView {
     }
 
     pub(crate) fn activity_with_largest(&self) -> Activity {
-        Activity { largest: self.monitor.largest.borrow_mut().get(), ..self.activity() }
+        Activity {
+            largest: self.monitor.largest.borrow_mut().get(),
+            migration: self.monitor.migration.borrow().clone(),
+            ..self.activity()
+        }
     }
 
     fn running(&self) -> Option<Running> {

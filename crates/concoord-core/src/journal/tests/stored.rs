@@ -1,6 +1,8 @@
 //! The journal with checkpoints, which go to the store.
 
+use concoord_protocol::code::Direction;
 use concoord_protocol::message::ExportPage;
+use concoord_protocol::message::TablePart;
 use concoord_store::{NamedChanges, Tables};
 
 use super::super::request_list::JOURNAL_CALLS_MAX;
@@ -207,8 +209,8 @@ fn export_that_a_checkpoint_overtakes_is_still_delivered() {
         let mut journal = Journal::new(MINUTE, MINUTE);
         let page = ExportPage {
             class: "class".into(),
-            keys: Vec::new(),
-            is_last: false,
+            part: TablePart::End,
+            direction: Direction::Forward,
             renamed: [].into(),
             version: Version::V2,
         };

@@ -72,7 +72,8 @@ impl Harness {
         if !self.machine.code().interfaces.is_empty() {
             code.fingerprint = Fingerprint::new([("Python".into(), "3".into())].into()).unwrap();
         }
-        let arguments = UpgradeRequest { code, timeout: Duration::MAX, changes }.to_arguments();
+        let arguments =
+            UpgradeRequest { changes, ..UpgradeRequest::of(code, Duration::MAX) }.to_arguments();
         let method = Operation::Upgrade.method();
         self.call_with(3, self.index, &ObjectName::default(), method, arguments.positional);
     }

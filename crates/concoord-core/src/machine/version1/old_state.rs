@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_protocol::call::{CallId, ObjectName};
 use concoord_protocol::classes::ClassChanges;
-use concoord_protocol::code::{Code, Migration, UpgradeId};
+use concoord_protocol::code::{Code, Migration, UpgradeId, UpgradeOptions};
 use concoord_protocol::message::{HostedStep, MethodCall};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::view::View;
@@ -163,7 +163,15 @@ impl OldState {
                     deferred_bytes,
                 } = upgrade;
                 let changes = ClassChanges::default();
-                let migration = Migration { id, time_ms, clock_ms, code, timeout, changes };
+                let migration = Migration {
+                    id,
+                    time_ms,
+                    clock_ms,
+                    code,
+                    timeout,
+                    changes,
+                    options: UpgradeOptions::default(),
+                };
                 let deferred = deferred.into_iter().map(|(unfinished, times, step)| {
                     (unfinished, times, step.into_step(default_class))
                 });
@@ -174,6 +182,7 @@ impl OldState {
             Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };
         State {
             containment: Default::default(),
+            previous_code: None,
             view: self.view,
             sessions: self.sessions,
             time_ms: self.time_ms,

@@ -51,7 +51,7 @@ impl Requests {
             | Effect::SkipUnit(..)
             | Effect::Blocked(..)
             | Effect::Checkpoint
-            | Effect::Upgraded(_)
+            | Effect::Upgraded(..)
             | Effect::UpgradeAborted(_) => {}
         }
     }

@@ -42,6 +42,7 @@ impl RequestKey {
             | Command::Checkpoint(_)
             | Command::Skip(..)
             | Command::EndUpgrade(..)
+            | Command::CommitSparing(..)
             | Command::PauseForUpgrade(_)
             | Command::FirstQuotas(_)
             | Command::Usage(..)

@@ -78,7 +78,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
             format!("StoreDigest {:04x} at {index}", digest & 0xffff)
         }
         PeerMessage::Checkpoint(message) => format!("Checkpoint {message:?}"),
-        PeerMessage::Prepared(_, Ok(())) => "Prepared".into(),
+        PeerMessage::Prepared(_, Ok(())) | PeerMessage::PreparedSparing(..) => "Prepared".into(),
         PeerMessage::Prepared(_, Err(reason)) => format!("Prepared, failed: {reason}"),
         PeerMessage::Unhealthy(problem) => format!("Unhealthy {problem:?}"),
         PeerMessage::Divergence(.., message) => match message {

@@ -176,12 +176,14 @@ impl Cluster {
             }
             CodeAction::Finish => {
                 let id = self.node(node).worker.migrated.take().unwrap();
-                ("migrates the objects that have changed since", Event::Prepared(id, Ok(())))
+                ("migrates the objects that have changed since", Event::Prepared(id, Ok([].into())))
             }
             CodeAction::Prepare(migration) => {
-                ("migrates a copy of its objects", Event::Prepared(migration.id, Ok(())))
+                ("migrates a copy of its objects", Event::Prepared(migration.id, Ok([].into())))
             }
-            CodeAction::Commit(_) => ("switches to the new worker", Event::WorkerAvailable(Ok(()))),
+            CodeAction::Commit(..) => {
+                ("switches to the new worker", Event::WorkerAvailable(Ok(())))
+            }
             CodeAction::Abort => ("keeps the old worker", Event::WorkerAvailable(Ok(()))),
         };
         self.print(format_args!("{node} {text}"));

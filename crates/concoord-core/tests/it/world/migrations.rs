@@ -7,6 +7,7 @@ use bytes::Bytes;
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::message::HostedStep;
+use concoord_protocol::version::Version;
 use concoord_store::{Follower, NamedChanges, StoreError, Table};
 
 use super::hosted_objects::{HostedObjects, StoredTable, TABLE};
@@ -53,6 +54,7 @@ struct NextWorker {
     /// The copy of the table, and the keys that were written since; `None` in version 1.
     draft: Option<(Table, Follower)>,
     is_committed: bool,
+    may_spare: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,7 +112,7 @@ impl World {
         (worker.versions.next, worker.is_broken) = (None, false);
         worker.backlog.clear();
         let committed = worker.waiting.iter().rev().find_map(|action| match action {
-            WorkerAction::Code(CodeAction::Commit(code)) => Some(Versions::of(code)),
+            WorkerAction::Code(CodeAction::Commit(code, _)) => Some(Versions::of(code)),
             _ => None,
         });
         worker.waiting.retain(|action| matches!(action, WorkerAction::Read { .. }));
@@ -153,17 +155,22 @@ impl World {
                     self.replace_worker(node, Table::default());
                     self.record("code loaded");
                 }
-                CodeAction::Migrate(it, _) => self.begin_migration(node, it, Stage::Background),
-                CodeAction::Prepare(it) => self.begin_migration(node, it, Stage::Block),
+                CodeAction::Migrate(it, version) => self.begin_migration(node, it, *version),
+                CodeAction::Prepare(it) => self.begin_migration(node, it, Version::V1),
                 CodeAction::Finish => {
                     let next = worker.versions.next.as_mut().expect("it follows a migration");
                     next.is_paused = true;
                     next.checkpoint = worker.journal.checkpoints().requested;
                 }
                 CodeAction::Abort => worker.versions.next = None,
-                CodeAction::Commit(code) => {
+                CodeAction::Commit(code, spared) => {
                     let next = worker.versions.next.as_mut().expect("it follows a migration");
                     next.is_committed = true;
+                    let suffix = format!(" in {}", next.migration.id.0);
+                    assert!(
+                        spared.iter().all(|it| it.ends_with(&suffix)),
+                        "of another upgrade: {spared:?}"
+                    );
                     if next.stage != Stage::Prepared {
                         return worker.waiting.push_front(action);
                     }
@@ -173,7 +180,8 @@ impl World {
         }
     }
 
-    fn begin_migration(&mut self, node: usize, migration: &Migration, stage: Stage) {
+    fn begin_migration(&mut self, node: usize, migration: &Migration, version: Version) {
+        let stage = if version == Version::V1 { Stage::Block } else { Stage::Background };
         let busy_until = self.now + self.migration_time();
         let worker = &mut self.nodes[node].worker;
         if stage == Stage::Block {
@@ -188,6 +196,7 @@ impl World {
             block: None,
             draft: None,
             is_committed: false,
+            may_spare: version >= Version::V3 && node % 2 == 1,
         });
         self.record("migration started");
     }
@@ -234,8 +243,10 @@ impl World {
                 (next.stage, next.busy_until) = (Stage::Pause, self.now + self.migration_time());
                 self.post(node, Event::Migrated(id, Ok(())));
             } else {
+                // Replicas spare different classes. These have no objects.
+                let spared = next.may_spare.then(|| format!("class of {node} in {}", id.0));
                 next.stage = Stage::Prepared;
-                self.post(node, Event::Prepared(id, Ok(())));
+                self.post(node, Event::Prepared(id, Ok(spared.into_iter().collect())));
             }
         }
         self.nodes[node].worker.versions.next = Some(next);

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback, _waits
 from concoord._host import rules
-from concoord._host.migration import pages
+from concoord._host.migration import pages, stored_types
+from concoord._host.migration.rollback import Direction
 from concoord._host.runtime import copies, determinism, scope, searches, sorted_dict
 from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import inspection, layouts, mappings, records, undo
@@ -195,9 +196,19 @@ class Host:
                 self._json_by_rule[rule] = JsonMethods(classes)
         return self._json_by_rule[rule]
 
-    def export_page(self, page: pages.Page, renamed: dict[str, str]) -> bytes:
+    def export_page(self, page: pages.Page, renamed: dict[str, str], direction: int) -> bytes:
         """Pickle records for a worker with other code."""
-        return pages.export_page(self.hosted, page, renamed)
+        return pages.export_page(self.hosted, page, renamed, Direction(direction))
+
+    def describe_types(
+        self, name: str, listed: bytes, renamed: dict[str, str], direction: int
+    ) -> bytes:
+        """Describe the types in the table of a class, for a worker with other code."""
+        return stored_types.describe(self.hosted, name, listed, renamed, Direction(direction))
+
+    def compare_types(self, pipe: int) -> None:
+        """Read such a description. Raise the reason if the table needs a migration."""
+        stored_types.compare(self.hosted, pipe)
 
     def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.Page:
         """Read such a page, and adapt its objects to this code."""

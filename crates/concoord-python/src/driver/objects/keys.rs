@@ -28,7 +28,7 @@ pub(crate) const FAILED: &[u8] = b"f";
 pub(crate) const DROPPED: &[u8] = b"g";
 const INDEX_ENTRY: &[u8] = b"i";
 pub(crate) const HEADER: &[u8] = b"h";
-pub(crate) const TYPES: &[u8] = b"t";
+pub(crate) const TYPES: &[u8] = concoord_protocol::message::TYPES_KEY;
 
 /// A timer of `call_at` is due at this number plus its milliseconds since 1970.
 pub(crate) const WALL_CLOCK: u64 = 1 << 63;

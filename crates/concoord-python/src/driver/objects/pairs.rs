@@ -39,7 +39,7 @@ impl<'a, 'py> Pair<'a, 'py> {
         let pickled =
             apart(py, objects, owner, || objects.host.dump_pair(py, value, parts.is_some()))?;
         objects.with_types(&owner.class, |types| match parts {
-            Some(parts) => types.add(py, parts, Vec::new()),
+            Some(parts) => types.add(parts, Vec::new()),
             None => types.add_unknown(),
         });
         Ok(Bytes::copy_from_slice(&pickled))

@@ -271,7 +271,7 @@ impl Saver {
                 return Ok(None);
             };
             let timers = object.ask(py, |it| it.signatures(py))?;
-            objects.with_types(&object.key.class, |it| it.add(py, &parts, timers));
+            objects.with_types(&object.key.class, |it| it.add(&parts, timers));
             // The buffer of a pickle may be much larger than its contents.
             record = Some(Bytes::copy_from_slice(&pickled));
         } else {

@@ -4,7 +4,6 @@
 //!
 //! ```text
 //! type shop:Order
-//! attribute shop:Order total
 //! timer expire 1 reason
 //! ```
 //!
@@ -16,30 +15,25 @@
 //! covers all records, but a decision that depends on one must go through the log.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, Hash, Hasher};
 use std::sync::Arc;
 
+use concoord_protocol::message::UNKNOWN_TYPES as UNKNOWN;
 use foldhash::HashSet;
-use pyo3::prelude::*;
-use pyo3::types::PyString;
 
 use super::keys::TYPES;
 use super::records::Records;
 use crate::driver::classes::Class;
-use crate::driver::parts::{Node, Parts};
+use crate::driver::parts::Parts;
 
-const UNKNOWN: &str = "unknown";
-
-/// Objects may use data as the names of attributes.
+/// Timers may use data as the names of arguments.
 const LINES_MAX: usize = 4096;
 const LINE_BYTES_MAX: usize = 512;
 
 #[derive(Default)]
 pub(super) struct TypeList {
     lines: BTreeSet<String>,
-    /// The hash of each class with the names of its attributes, as far as these are listed.
-    listed: HashSet<u64>,
-    hashes: foldhash::quality::RandomState,
+    /// The addresses of the layouts that are listed.
+    listed: HashSet<usize>,
     /// What the store has.
     record: Option<String>,
     /// Whether an object was saved since the last checkpoint.
@@ -87,43 +81,21 @@ impl TypeList {
     }
 
     /// Adds a plain object with the signatures of its timers.
-    pub(super) fn add(&mut self, py: Python<'_>, parts: &Parts, timers: Vec<String>) {
+    pub(super) fn add(&mut self, parts: &Parts, timers: Vec<String>) {
         self.is_used = true;
         if self.lines.contains(UNKNOWN) {
             return;
         }
         let mut lines: Vec<_> = timers.iter().map(|timer| format!("timer {timer}")).collect();
         for node in parts.nodes() {
-            let mut hasher = self.hashes.build_hasher();
-            Arc::as_ptr(&node.layout).hash(&mut hasher);
-            visit_attributes(py, parts, node, |name| name.hash(&mut hasher));
-            if self.listed.insert(hasher.finish()) {
-                let class = &node.layout.name;
-                lines.push(format!("type {class}"));
-                visit_attributes(py, parts, node, |it| {
-                    lines.push(format!("attribute {class} {it}"));
-                });
+            if self.listed.insert(Arc::as_ptr(&node.layout).addr()) {
+                lines.push(format!("type {}", node.layout.name));
             }
         }
         let is_unfit = lines.iter().any(|line| line.len() > LINE_BYTES_MAX || line.contains('\n'));
         self.lines.extend(lines);
-        if is_unfit || self.lines.len().max(self.listed.len()) > LINES_MAX {
+        if is_unfit || self.lines.len() > LINES_MAX {
             self.add_unknown();
-        }
-    }
-}
-
-/// Visits the names of the attributes that a value has. A name that is no `str` makes the list
-/// unknown, as one with a line break does.
-fn visit_attributes(py: Python<'_>, parts: &Parts, node: &Node, mut visit: impl FnMut(&str)) {
-    for ((name, _), value) in node.layout.attributes.iter().zip(parts.of(node)) {
-        if name == "__dict__" {
-            for key in parts.node(value).into_iter().flat_map(|dict| parts.keys(dict)) {
-                let text = key.cast_bound::<PyString>(py).ok().and_then(|it| it.to_str().ok());
-                visit(text.unwrap_or("\n"));
-            }
-        } else if !value.is(&node.layout.unset) {
-            visit(name);
         }
     }
 }

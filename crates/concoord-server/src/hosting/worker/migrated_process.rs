@@ -40,15 +40,32 @@ impl MigratedProcess {
     }
 
     /// Starts a process with the new code, which writes its objects into these tables.
-    pub(crate) async fn open(
+    pub(crate) async fn start(
         spec: &WorkerSpec,
         code: Arc<Code>,
         tables: WorkerTables,
     ) -> Result<Self, LoadError> {
-        let mut process = Process::start(spec, &code, "", &tables).await?;
-        process.tell(&ToWorker::Open).await.map_err(gone)?;
-        next(&mut process.reader).await.map_err(gone)?;
+        let process = Process::start(spec, &code, "", &tables).await?;
         Ok(Self { process, code, tables, block: None })
+    }
+
+    /// Continues with these tables.
+    pub(crate) async fn open(&mut self, tables: Tables) -> Result<(), LoadError> {
+        self.tables.replace(self.tables.store(), tables);
+        self.process.tell(&ToWorker::Open).await.map_err(gone)?;
+        next(&mut self.process.reader).await.map(drop).map_err(gone)
+    }
+
+    /// Returns why a table needs a migration, if it does. The old code has `described` its types.
+    pub(crate) async fn compare_types(
+        &mut self,
+        described: Bytes,
+        version: Version,
+    ) -> Result<Option<String>, LoadError> {
+        match self.process.pass(described, ToWorker::CompareTypes(version)).await {
+            Ok(reason) => Ok(reason),
+            Err(_) => Err(self.process.crash().await),
+        }
     }
 
     /// Starts a process that exports the objects in these tables, with any versions of the packages.

@@ -194,11 +194,32 @@ impl Process {
         restore: ToWorker,
         save: ToWorker,
     ) -> Result<Bytes, LoadError> {
-        let ended = match self.try_convert(state, restore, save).await {
-            Ok(result) => return result.map_err(LoadError),
-            Err(_) => self.end_with_output().await,
+        match self.try_convert(state, restore, save).await {
+            Ok(result) => result.map_err(LoadError),
+            Err(_) => Err(self.crash().await),
+        }
+    }
+
+    pub(super) async fn crash(&mut self) -> LoadError {
+        LoadError(format!(
+            "the worker crashed during the migration: {}",
+            self.end_with_output().await
+        ))
+    }
+
+    /// Passes a state to a request. Returns the reason if the worker refuses it.
+    pub(super) async fn pass(
+        &mut self,
+        state: Bytes,
+        request: ToWorker,
+    ) -> Result<Option<String>, ReadError> {
+        let mut frame = BytesMut::new();
+        write_frame(&request, &mut frame);
+        state_pipes::send(&mut self.writer, &mut frame, state_pipes::write(state)?).await?;
+        let FromWorker::Restored(Err(reason)) = next(&mut self.reader).await? else {
+            return Ok(None);
         };
-        Err(LoadError(format!("the worker crashed during the migration: {ended}")))
+        Ok(Some(reason.to_string()))
     }
 
     /// The outer error means that the worker has crashed; the inner one, that it reported an error.
@@ -208,12 +229,10 @@ impl Process {
         restore: ToWorker,
         save: ToWorker,
     ) -> Result<Result<Bytes, String>, ReadError> {
-        let mut frame = BytesMut::new();
-        write_frame(&restore, &mut frame);
-        state_pipes::send(&mut self.writer, &mut frame, state_pipes::write(state)?).await?;
-        if let FromWorker::Restored(Err(reason)) = next(&mut self.reader).await? {
-            return Ok(Err(reason.to_string()));
+        if let Some(reason) = self.pass(state, restore).await? {
+            return Ok(Err(reason));
         }
+        let mut frame = BytesMut::new();
         let (states, id) = (self.states.get_mut(), SnapshotId::Export(0));
         write_frame(&save, &mut frame);
         state_pipes::send(&mut self.writer, &mut frame, states.read(id)?).await?;

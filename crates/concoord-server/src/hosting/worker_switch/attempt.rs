@@ -2,16 +2,19 @@
 
 mod version1;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_core::replica::Event;
+use concoord_protocol::activity::MigrationStatus;
 use concoord_protocol::code::Migration;
 use concoord_protocol::version::Version;
 use tokio::time::sleep;
 
-use crate::hosting::migration::{Migrator, check_removed};
+use crate::hosting::migration::{Migrator, Old, check_removed};
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
@@ -34,7 +37,8 @@ const FEW_RECORDS: usize = 2000;
 pub(super) struct MigrationProgress {
     /// The last checkpoint of the current worker that changes objects, once the pause has begun.
     pub(super) last_checkpoint: Cell<Option<u64>>,
-    pub(super) is_committed: Cell<bool>,
+    /// The classes that the commit has spared.
+    pub(super) committed: OnceCell<BTreeSet<String>>,
     pub(super) result: Cell<Option<Successor>>,
 }
 
@@ -55,6 +59,7 @@ pub(super) struct Attempt {
     pub(super) first_checkpoint: u64,
     pub(super) migration: Migration,
     pub(super) progress: Rc<MigrationProgress>,
+    pub(super) status: Rc<RefCell<MigrationStatus>>,
 }
 
 impl Attempt {
@@ -70,11 +75,12 @@ impl Attempt {
             let reason = match result {
                 Ok(migrated) => {
                     self.progress.result.set(Some(migrated));
-                    return self.inbox.post(Event::Prepared(id, Ok(())));
+                    // After a commit, this only wakes the replica.
+                    return self.inbox.post(Event::Prepared(id, Ok(BTreeSet::new())));
                 }
                 Err(error) => format!("{:.REASON_CHARS_MAX$}", error.to_string()).into(),
             };
-            self.inbox.post(if self.progress.is_committed.get() {
+            self.inbox.post(if self.progress.committed.get().is_some() {
                 Event::MigrationFailedAfterCommit(reason)
             } else {
                 Event::Prepared(id, Err(reason))
@@ -84,42 +90,85 @@ impl Attempt {
     }
 
     async fn migrate_tables(&self, version: Version) -> Result<Successor, LoadError> {
-        let Self { spec, store, worker, migration, progress, .. } = self;
+        let Self { migration, progress, .. } = self;
+        self.status.replace(MigrationStatus {
+            code: migration.code.digest(),
+            ..MigrationStatus::default()
+        });
         self.await_checkpoint(self.first_checkpoint).await?;
-        let mut migrator = None;
-        if !migration.code.is_empty() {
-            let classes = worker
-                .iter()
-                .flat_map(|old| old.code().classes().into_iter().map(move |it| (old, it)));
-            let tables =
-                classes.map(|(old, class)| (class.clone(), old.tables().of(&class))).collect();
-            let exporter = worker.as_ref().map(|old| {
-                (Rc::clone(old), migration.changes.migrated_classes(old.code(), &migration.code))
-            });
-            let started =
-                Migrator::start(spec, (store.clone(), tables), exporter, migration, version)
-                    .await?;
-            let migrator = migrator.insert(started);
-            migrator.migrate_all().await?;
-            // If objects change faster than they migrate, the pause must take the rest.
-            let mut last = usize::MAX;
-            while let count @ FEW_RECORDS.. = migrator.catch_up().await?
-                && count < last
-            {
-                last = count;
+        if migration.code.is_empty() {
+            self.await_pause(None).await?;
+            return Ok(Successor::NoWorker);
+        }
+        let mut migrator = self.start(version).await?;
+        self.migrate_needed(&mut migrator, version).await?;
+        // Calls may have stored further types meanwhile.
+        self.migrate_needed(&mut migrator, version).await?;
+        // If objects change faster than they migrate, the pause must take the rest.
+        let mut last = usize::MAX;
+        while let count @ FEW_RECORDS.. = migrator.catch_up().await?
+            && count < last
+        {
+            last = count;
+        }
+        self.await_pause(Some(&mut migrator)).await?;
+        loop {
+            let spared = self.migrate_needed(&mut migrator, version).await?;
+            migrator.catch_up().await?;
+            migrator.finish().await?;
+            self.inbox.post(Event::Prepared(migration.id, Ok(spared.clone())));
+            while progress.committed.get().is_none() {
+                sleep(POLL_INTERVAL).await;
+            }
+            if progress.committed.get() == Some(&spared) {
+                return Ok(Successor::Process(Box::new(migrator.into_process())));
             }
         }
-        self.inbox.post(Event::Migrated(migration.id, Ok(())));
-        while progress.last_checkpoint.get().is_none() {
+    }
+
+    async fn start(&self, version: Version) -> Result<Migrator, LoadError> {
+        let tables = self.worker.iter().flat_map(|old| {
+            old.code().classes().into_iter().map(|class| (class.clone(), old.tables().of(&class)))
+        });
+        let (store, worker, migration) =
+            (self.store.clone(), self.worker.clone(), self.migration.clone());
+        let old = Old { store, tables: tables.collect(), worker, migration, version };
+        Migrator::start(&self.spec, old, Rc::clone(&self.status)).await
+    }
+
+    /// Migrates the classes that need it and have no draft yet. Returns the spared ones.
+    async fn migrate_needed(
+        &self,
+        migrator: &mut Migrator,
+        version: Version,
+    ) -> Result<BTreeSet<String>, LoadError> {
+        let Migration { code, changes, .. } = &self.migration;
+        let old = self.worker.as_ref().map(|it| Arc::clone(it.code())).unwrap_or_default();
+        let spared = match self.progress.committed.get() {
+            Some(spared) => spared.clone(),
+            None if version < Version::V3 => BTreeSet::new(),
+            None => migrator.find_spared(&changes.sparable_classes(&old, code)).await?,
+        };
+        let mut classes = changes.migrated_classes(&old, code);
+        classes.retain(|class| !spared.contains(class));
+        if self.progress.committed.get().is_none() {
+            migrator.check_space(&classes)?;
+        }
+        migrator.migrate(&classes).await.map(|()| spared)
+    }
+
+    /// Reports that the pause may begin, and waits until the store has its checkpoint.
+    async fn await_pause(&self, mut migrator: Option<&mut Migrator>) -> Result<(), LoadError> {
+        self.inbox.post(Event::Migrated(self.migration.id, Ok(())));
+        loop {
+            if let Some(number) = self.progress.last_checkpoint.get() {
+                return self.await_checkpoint(number).await;
+            }
             sleep(POLL_INTERVAL).await;
             if let Some(migrator) = &mut migrator {
                 migrator.catch_up().await?;
             }
         }
-        self.await_checkpoint(progress.last_checkpoint.get().unwrap_or_default()).await?;
-        let Some(mut migrator) = migrator else { return Ok(Successor::NoWorker) };
-        migrator.catch_up().await?;
-        Ok(Successor::Process(Box::new(migrator.finish().await?)))
     }
 
     /// Waits until the store has that checkpoint of the old worker. Checks its objects then.
@@ -135,7 +184,7 @@ impl Attempt {
                 return Err(LoadError(reason.to_string()));
             }
             // No later checkpoint can complete it: after the commit, they wait for the new worker.
-            if needs_another && self.progress.is_committed.get() {
+            if needs_another && self.progress.committed.get().is_some() {
                 return Err(LoadError("the checkpoint before the commit is incomplete".into()));
             }
             sleep(POLL_INTERVAL).await;

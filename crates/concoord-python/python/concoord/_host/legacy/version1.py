@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any
 from concoord._host import rules
 from concoord._host.code.classes import CANCELLED_HOOK, LOST_HOOK
 from concoord._host.legacy.shared_waits import Waits
+from concoord._host.migration import by_name
 from concoord._host.migration.export import Export
-from concoord._host.migration.procedure import migrate_all, open_pipe, restoring
+from concoord._host.migration.procedure import migrate_all, open_pipe, restore_error
 from concoord._host.runtime import determinism, scope
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling
@@ -193,7 +194,7 @@ class BlockHost:
 
     def export(self) -> bytes:
         """Return the block for a worker with other code."""
-        return Export(self._value(), {}).dumps()
+        return Export({}).dumps(self._value())
 
     def normalize(self) -> bytes:
         """Return the block, and restore it. Sets then have the order that other replicas get."""
@@ -216,9 +217,13 @@ class BlockHost:
             determinism.begin(upgrade_id, time_ms)
             determinism.end()
             draws.step = ("loading",)
-        with restoring(), open_pipe(pipe) as file:
-            value: Any = pickle.load(file) if file.peek(1) else ([], Waits())  # noqa: S301
-            self._set_state(self._from_value(value))
+        by_name.begin(has_hook=True)
+        try:
+            with open_pipe(pipe) as file:
+                value: Any = pickle.load(file) if file.peek(1) else ([], Waits())  # noqa: S301
+                self._set_state(self._from_value(value))
+        except BaseException as error:
+            raise restore_error(error, "the objects") from None
         self._host.hosted.check_version()
         samples = {name: hosted.create_separate() for name, hosted in self._classes.items()}
         self._scope.clock_ms = clock_ms

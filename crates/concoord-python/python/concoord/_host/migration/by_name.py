@@ -7,7 +7,8 @@ such a class, the values would land in other fields. So an upgrade has these ste
 2. The new worker loads it. The pickle calls the functions `load_*`, which match the names. If the
    new class can't hold the old values, a stand-in holds them.
 3. `__concoord_migrate__` runs. It may set or delete fields, and replace stand-ins.
-4. `set_defaults` fills the new fields that still have no value.
+4. `set_defaults` fills the new fields that still have no value. A model first tries its aliases and
+   validators.
 5. `check` refuses the upgrade if the state contains a stand-in, the value of a removed field, or
    an object that lacks a new field.
 
@@ -19,6 +20,7 @@ A class with its own `__reduce__` or `__setstate__` defines its format itself.
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import gc
@@ -26,11 +28,13 @@ import inspect
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._host import rules
 from concoord._host.code.load import load_class
 from concoord._host.migration.checks import MIGRATE, MigrationError
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling
 from concoord._host.state.model_state import FIELDS_SET, slots_of
+from concoord._values import changed_models, pydantic_models
 from concoord._values.kinds import fields_of, is_generated, is_hashed_by_fields, is_model
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
@@ -65,9 +69,13 @@ class Change(NamedTuple):
 class _Findings:
     """What remains to do for the state that was loaded."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_hook: bool = True) -> None:
+        self.has_hook = has_hook
+        self.changed: list[Any] = []
+        self.lists_all = not has_hook
+        """Whether `changed` has all instances of the changed classes."""
         self.changes: dict[type, Change] = {}
-        self.without_defaults: list[tuple[Any, Names]] = []
+        self.without_defaults: list[tuple[Any, Change]] = []
         self.stand_ins: dict[str, str] = {}
         """For the name of each class, why some of its objects are stand-ins."""
         self.random_defaults: dict[type, str] = {}
@@ -79,16 +87,23 @@ class _Findings:
 _findings = _Findings()
 
 
+def begin(*, has_hook: bool) -> None:
+    """Prepare for step 2, and tell whether there is a step 3."""
+    global _findings
+    _findings = _Findings(has_hook=has_hook)
+
+
 def set_defaults() -> None:
     """Set the new fields of the loaded objects to their defaults, unless they have a value."""
-    for instance, names in _findings.without_defaults:
-        _set_defaults(instance, names)
+    for instance, change in _findings.without_defaults:
+        _set_defaults(instance, change)
 
 
 def check(state: Callable[[], Any]) -> None:
     """Raise `MigrationError` if the value that `state` returns does not fit the new classes."""
-    global _findings
-    findings, _findings = _findings, _Findings()
+    findings = _findings
+    if not findings.changes and not findings.stand_ins and not findings.random_defaults:
+        return
 
     for cls, field in findings.random_defaults.items():
         if cls in findings.unordered:
@@ -106,9 +121,13 @@ def check(state: Callable[[], Any]) -> None:
             _check(value, findings.changes[type(value)])
         return NotImplemented
 
-    if findings.changes or findings.stand_ins:
-        # Pickle visits exactly the objects that are stored.
-        pickling.dumps(state(), reducer_override=visit)
+    if findings.lists_all and not findings.stand_ins:
+        with contextlib.suppress(MigrationError):
+            for instance in findings.changed:
+                visit(instance)
+            return
+    # Pickle visits exactly the objects that are stored.
+    pickling.dumps(state(), reducer_override=visit)
 
 
 def load_definition(class_name: str, path: list[str]) -> Any:
@@ -117,10 +136,14 @@ def load_definition(class_name: str, path: list[str]) -> Any:
 
 
 def load_export(
-    state: Any, fields: list[tuple[type, Names]], keys: list[list[Any]], unordered: list[list[Any]]
+    state: Any,
+    fields: dict[int, tuple[type, Names]],
+    keys: list[list[Any]],
+    unordered: list[list[Any]],
 ) -> Any:
     """Check what an `Export` has noted beside the state. Return the state."""
-    for cls, names in fields:
+    for cls, names in fields.values():
+        _findings.lists_all = False
         _note_change(cls, _change(cls, names))
     for each in keys:
         seen = set()
@@ -132,7 +155,7 @@ def load_export(
                 )
                 raise MigrationError(message)
             seen.add(key)
-    if _findings.without_defaults or _findings.random_defaults:
+    if unordered and (_findings.without_defaults or _findings.random_defaults):
         _findings.unordered = _classes_in(unordered)
     return state
 
@@ -205,7 +228,10 @@ def load_object(cls: Any, names: Names) -> Any:
         problem = (
             f"stored objects of {cls.__qualname__} are of another kind: keep the kind of class"
         )
-    elif removed and _is_immutable(cls) and not _has_own_setstate(cls):
+    elif removed and _is_immutable(cls) and not has_own_setstate(cls):
+        # A hook expects the stand-in.
+        if _can_adapt(cls) and not _findings.has_hook:
+            return cls.__new__(cls)
         problem = _removed(cls, removed[0])
     else:
         return cls.__new__(cls)
@@ -216,26 +242,37 @@ def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
     """Fill what `load_object` has returned."""
     form, names, state = stored
     cls: Any = type(instance)
+    if type(state) is dict and form == "ATTRIBUTES" and _has_only_dict(cls):
+        object.__getattribute__(instance, "__dict__").update(state)
+        return
     if cls is Record:
-        values = _values(Format[form], names, state)
+        values = values_in(Format[form], names, state)
         fields = {name: values.pop(name) for name in names if name in values}
         Record.__init__(instance, instance.__concoord_origin__, fields, values)
         return
     change = _change(cls, names)
-    if not _has_own_setstate(cls):
-        values = _values(Format[form], names, state)
+    if not has_own_setstate(cls):
+        values = values_in(Format[form], names, state)
         if not names and any(name not in values for name in change.added):
             # The class had no fields, so one of its public attributes may have been renamed.
             change = change._replace(removed=_change(cls, _unknown_to(cls, values)).removed)
         _set_values(instance, values)
     elif state is not None:
+        _findings.lists_all = False
         instance.__setstate__(state)
     _note_change(cls, change)
-    if change.added:
+    _findings.changed.append(instance)
+    if change.added or change.removed:
         if is_hashed_by_fields(cls):
-            _set_defaults(instance, change.added)
+            _set_defaults(instance, change)
         else:
-            _findings.without_defaults.append((instance, change.added))
+            _findings.without_defaults.append((instance, change))
+
+
+@functools.cache
+def _has_only_dict(cls: Any) -> bool:
+    has_more = fields_of(cls) is not None or slots_of(cls) or has_own_setstate(cls)
+    return cls is not Record and bool(cls.__dictoffset__) and not has_more
 
 
 def _unknown_to(cls: type, names: Iterable[str]) -> Names:
@@ -248,7 +285,7 @@ def _unknown_to(cls: type, names: Iterable[str]) -> Names:
     )
 
 
-def _values(form: Format, names: Names, state: Any) -> Values:
+def values_in(form: Format, names: Names, state: Any) -> Values:
     """Return the attributes in the result of `__getstate__`."""
     if form is Format.MODEL:
         return {
@@ -310,10 +347,33 @@ def _adapt_to_model(cls: Any, values: Values) -> None:
     values[PRIVATE] = private if private or cls.__private_attributes__ else None
 
 
-def _set_defaults(instance: Any, names: Iterable[str]) -> None:
+def _can_adapt(cls: Any) -> bool:
+    return rules.current.adapts_values and is_model(cls) and changed_models.can_adapt(cls)
+
+
+def _adapt(model: Any, change: Change) -> None:
+    cls: Any = type(model)
+    attributes, given = vars(model), set(getattr(model, FIELDS_SET))
+    stored = {
+        it: attributes.pop(it) for it in (*cls.model_fields, *change.removed) if it in attributes
+    }
+    try:
+        values = pydantic_models.adapt(cls, stored, is_argument=True)
+    except (ValueError, TypeError) as error:
+        raise MigrationError(
+            f"a stored {cls.__qualname__} does not fit the new class: {error}"
+        ) from None
+    attributes.update((it, values[it]) for it in (*cls.model_fields, *values) if it in values)
+    given = given - (stored.keys() - values.keys()) | (values.keys() - stored.keys())
+    object.__setattr__(model, FIELDS_SET, given)
+
+
+def _set_defaults(instance: Any, change: Change) -> None:
     cls: Any = type(instance)
+    if _can_adapt(cls):
+        _adapt(instance, change)
     fields = fields_of(cls) or {}
-    for name in names:
+    for name in change.added:
         if fields[name] is not None and not _stores(instance, name):
             # The `__setattr__` of a frozen class raises an error.
             object.__setattr__(instance, name, _default(cls, name, instance))
@@ -386,5 +446,6 @@ def _is_immutable(cls: type) -> bool:
 
 
 @functools.cache
-def _has_own_setstate(cls: type) -> bool:
+def has_own_setstate(cls: type) -> bool:
+    """Return whether a class defines its format itself."""
     return hasattr(cls, "__setstate__") and not is_generated(cls, "__setstate__")

@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import functools
+import inspect
+from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
+from concoord._host import rules
 from concoord._host.code.index_keys import assigned_in
+from concoord._host.runtime.functions import without_atomic
+from concoord._interface import signature_of
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from concoord._host.waits import ObjectWaits
+    from concoord._host.waits import ObjectWaits, Timer
 
 MIGRATE = "__concoord_migrate__"
 MIGRATE_ITEM = "__concoord_migrate_item__"
@@ -20,6 +25,17 @@ MIGRATE_ITEM = "__concoord_migrate_item__"
 
 class MigrationError(Exception):
     """The objects don't fit the new code. The message says why and what to do."""
+
+
+def hook_of(cls: type) -> str | None:
+    """Return the name of a user's method that migrates the objects or items of a class, if any."""
+    hooks = (it for it in (MIGRATE, MIGRATE_ITEM) if hasattr(cls, it))
+    return next((it for it in hooks if not is_ready_made(getattr(cls, it))), None)
+
+
+def is_ready_made(definition: object) -> bool:
+    """Return whether a class or method is ours. Such hooks only convert from earlier releases."""
+    return str(getattr(definition, "__module__", "")).startswith("concoord.object.")
 
 
 def migrate(instance: Any, name: str) -> None:
@@ -42,17 +58,44 @@ def lacked_attributes(instance: Any) -> set[str]:
     """Return the attributes that an object lacks, although its constructor may set them."""
     cls: Any = type(instance)
     own = object.__getattribute__(instance, "__dict__") if cls.__dictoffset__ else ()
-    return {it for it in _set_by_constructor(cls) if it not in own and not hasattr(cls, it)}
+    return lacked_by_class(cls).difference(own)
 
 
-def check_assigned(old: Any, lacked_before: set[str]) -> None:
+def check_assigned(old: Any, lacked_before: set[Any]) -> None:
     """As `check_attributes`, for a class whose constructor needs arguments."""
     _refuse_missing(old, sorted(lacked_attributes(old) - lacked_before))
 
 
 @functools.cache
-def _set_by_constructor(cls: Any) -> set[str]:
-    return {name for base in cls.__mro__ for name in assigned_in(vars(base).get("__init__"))}
+def lacked_by_class(cls: Any) -> set[str]:
+    """Return the attributes that the constructor may set, and for which the class has no value."""
+    assigned = {name for base in cls.__mro__ for name in assigned_in(vars(base).get("__init__"))}
+    return {name for name in assigned if not hasattr(cls, name)}
+
+
+@functools.lru_cache(maxsize=1024)
+def accepts(cls: Any, method: str, count: int, *names: str) -> bool:
+    """Return False if a method certainly refuses so many positional arguments with these others."""
+    function = inspect.getattr_static(cls, method, None)
+    # Other decorators may add arguments.
+    if type(function) is not FunctionType or hasattr(without_atomic(function), "__wrapped__"):
+        return True
+    try:
+        signature_of(function).bind(None, *range(count), **dict.fromkeys(names))
+    except TypeError:
+        return False
+    return True
+
+
+def misfit_timers(instance: Any, waits: ObjectWaits) -> set[str | int]:
+    """Return the missing methods of timers, and the numbers of timers with wrong arguments."""
+    lacked = {it.method for it in waits.timers if not hasattr(instance, it.method)}
+    return {*lacked, *(it.number for it in waits.timers if not _binds(instance, it))}
+
+
+def _binds(instance: Any, timer: Timer) -> bool:
+    cls: Any = type(instance)
+    return accepts(cls, timer.method, len(timer.args), *timer.kwargs)
 
 
 def _refuse_missing(old: Any, missing: list[str]) -> None:
@@ -67,13 +110,13 @@ def _refuse_missing(old: Any, missing: list[str]) -> None:
 def check_waits(
     waits: ObjectWaits,
     objects: dict[Any, tuple[str, Any]],
-    lacked: Container[str],
+    lacked: Container[str | int],
     *,
     can_wake: bool,
 ) -> None:
     """Raise an error if a timer or a parked call would be lost, or if the migration woke a call.
 
-    `objects` has names and instances. The old class lacked the methods in `lacked`, too.
+    `objects` has names and instances. `lacked` has the `misfit_timers` of the old class.
     """
     for timer in waits.timers:
         name, instance = objects[timer.key]
@@ -82,6 +125,15 @@ def check_waits(
                 f"a timer will call '{timer.method}' of the {type(instance).__name__} object "
                 f"{name!r:.200}, but the new class lacks that method: keep it, or cancel the timer "
                 f"in {MIGRATE}. The same holds for calls of call_when_lost"
+            )
+            raise MigrationError(message)
+        had_misfit = timer.method in lacked or timer.number in lacked
+        if rules.current.checks_timers and not had_misfit and not _binds(instance, timer):
+            arguments = ", ".join(["..."] * len(timer.args) + [f"{it}=..." for it in timer.kwargs])
+            message = (
+                f"a timer will call {timer.method}({arguments}) of the {type(instance).__name__} "
+                f"object {name!r:.200}, but the new method takes other arguments: keep its "
+                f"parameters and give new ones defaults, or replace the timer in {MIGRATE}"
             )
             raise MigrationError(message)
     if not can_wake and any(it.key in objects for it in waits.parked.values()):

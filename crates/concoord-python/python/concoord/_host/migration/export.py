@@ -8,6 +8,7 @@ import functools
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
+from concoord._concoord import Definitions
 from concoord._host.migration.by_name import (
     Format,
     Names,
@@ -19,6 +20,7 @@ from concoord._host.migration.by_name import (
     load_state,
     load_tuple,
 )
+from concoord._host.migration.rollback import Direction, with_defaults
 from concoord._host.state import pickling, sentinels
 from concoord._values.kinds import (
     fields_of,
@@ -36,30 +38,42 @@ PLAIN_KEYS = frozenset({str, int, float, bytes, bool, type(None)})
 
 
 class Export:
-    """A state, and what the new worker must know beside it. Its pickle loads as the state."""
+    """Pickles states, each with what the new worker must know beside it."""
 
-    def __init__(self, state: Any, renamed: dict[type, str]) -> None:
-        """Store the state, and the new names of hosted classes. The rest fills while pickling."""
-        self._renamed = renamed
-        self._state = state
+    def __init__(self, renamed: dict[type, str], direction: Direction = Direction.FORWARD) -> None:
+        """Take the new names of hosted classes."""
+        self._renamed, self._is_rollback = renamed, direction is not Direction.FORWARD
         self._reducers: dict[type, Callable[[Any], Any] | None] = {}
+        self._definitions = Definitions(self._note_keys)
+
+    def dumps(self, state: Any) -> bytes:
+        """Return a pickle that loads as the state."""
+        return self._dumps(state, self._note_keys)
+
+    def dumps_record(self, state: Any) -> bytes:
+        """Return a pickle that has numbers in place of the `definitions`."""
+        return self._dumps(state, self._definitions.persistent_id)
+
+    def definitions(self) -> list[tuple[str, bytes]]:
+        """Return the name and the pickle of each class and function in the records so far."""
+        found = self._definitions.found()
+        return [(it.__name__, pickling.dumps(it, reducer_override=self._reduce)) for it in found]
+
+    def _dumps(self, state: Any, persistent_id: Callable[[Any], Any]) -> bytes:
+        self._state = state
         self._containers: dict[int, Any] = {}
-        self.fields: list[tuple[type, Names]] = []
+        self._fields: dict[int, tuple[type, Names]] = {}
         """The fields of classes that have their own format."""
-        self.keys: list[list[Any]] = []
+        self._keys: list[list[Any]] = []
         """The keys of each dict and set that new code might compare differently."""
-        self.unordered: list[list[Any]] = []
+        self._unordered: list[list[Any]] = []
         """The elements of each set whose order depends on addresses, and so on the replica."""
-
-    def dumps(self) -> bytes:
-        """Return the pickle."""
-        return pickling.dumps(self, reducer_override=self._reduce, persistent_id=self._note_keys)
-
-    def __reduce__(self) -> Any:
-        """Pickle the state first."""
-        return load_export, (self._state, self.fields, self.keys, self.unordered)
+        return pickling.dumps(self, reducer_override=self._reduce, persistent_id=persistent_id)
 
     def _reduce(self, value: Any) -> Any:
+        if value is self:
+            # The rest fills while the state is pickled.
+            return load_export, (self._state, self._fields, self._keys, self._unordered)
         if isinstance(value, (type, FunctionType)):
             return self._reduce_definition(value)
         cls: Any = type(value)
@@ -68,10 +82,11 @@ class Export:
             return sentinels.sentinel, (cls, *names)
         if cls not in self._reducers:
             self._reducers[cls] = _reducer_of(cls)
-            if self._reducers[cls] is None and (fields := fields_of(cls)):
-                self.fields.append((cls, tuple(fields)))
-        reducer = self._reducers[cls]
-        return NotImplemented if reducer is None else reducer(value)
+        if (reducer := self._reducers[cls]) is None:
+            if fields := fields_of(cls):
+                self._fields[id(cls)] = cls, tuple(fields)
+            return NotImplemented
+        return with_defaults(value, reducer(value)) if self._is_rollback else reducer(value)
 
     def _reduce_definition(self, value: Any) -> Any:
         """Refer to a renamed class, and to what is defined inside of it, by the new name."""
@@ -87,9 +102,9 @@ class Export:
             return
         if len(value) > 1 and id(value) not in self._containers:
             self._containers[id(value)] = value
-            self.keys.append(list(value))
-            if not isinstance(value, dict) and _is_hashed_by_address(self.keys[-1]):
-                self.unordered.append(self.keys[-1])
+            self._keys.append(list(value))
+            if not isinstance(value, dict) and _is_hashed_by_address(self._keys[-1]):
+                self._unordered.append(self._keys[-1])
 
 
 def _is_hashed_by_address(keys: list[Any]) -> bool:

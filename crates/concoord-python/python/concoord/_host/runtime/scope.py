@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 from concoord._host.waits import ObjectWaits
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from concoord._concoord import Running
 
 UNCHANGEABLE = ObjectWaits()
@@ -22,13 +24,14 @@ class Separate:
     """The scope of a `with` block. Without `waits`, it may set timers, which never fire."""
 
     class_name = ""
+    first_timer_number: Callable[[], int] | None = None
+    """If it is set, timers get the numbers after its result."""
+    _timers = 0
 
     def __init__(self, name: str = "", waits: ObjectWaits | None = None, clock_ms: int = 0) -> None:
         """Describe the object."""
         self.name, self._waits, self.clock_ms = name, waits, clock_ms
         self.sees_session_ends = False
-        self.last_timer_number: int | None = None
-        """If it is set, timers get the numbers after it."""
         self.lengths: dict[object, int] = {}
         """In a migration: the length of each `SortedDict` of the object, by its number."""
 
@@ -40,10 +43,10 @@ class Separate:
 
     def timer_number(self, last: int) -> int:
         """Return the number for a new timer. `last` is the highest one of the object."""
-        if self.last_timer_number is None:
+        if self.first_timer_number is None:
             return last + 1
-        self.last_timer_number += 1
-        return self.last_timer_number
+        self._timers += 1
+        return self.first_timer_number() + self._timers
 
     def __enter__(self) -> None:
         """Become the current scope."""

@@ -77,13 +77,24 @@ class Layout(NamedTuple):
 
 def layout_of(value: Any) -> Layout:
     """Return the layout of the class of a value, or that of a class as a value."""
-    cls: Any = value if issubclass(type(value), type) else type(value)
-    layout = Layout(cls, f"{cls.__module__}:{cls.__qualname__}")
+    if not issubclass(type(value), type):
+        return layout_of_instances(type(value))
+    is_found = _loads_as_itself(value)
+    return Layout(value, name_of(value), is_opaque=not is_found, is_plain=is_found)
+
+
+def name_of(cls: type) -> str:
+    """Return the name of a class in the list of a table's types."""
+    return f"{cls.__module__}:{cls.__qualname__}"
+
+
+def layout_of_instances(cls: Any) -> Layout:
+    """Return the layout of the values of a class."""
+    layout = Layout(cls, name_of(cls))
     opaque = layout._replace(is_opaque=True, is_plain=False)
-    has_reducer = value is not cls and cls is not complex and cls in copyreg.dispatch_table
-    if has_reducer or not _loads_as_itself(cls):
+    if (cls is not complex and cls in copyreg.dispatch_table) or not _loads_as_itself(cls):
         return opaque
-    if value is cls or cls in CONSTANTS or _is_library_constant(cls):
+    if cls in CONSTANTS or _is_library_constant(cls):
         return layout
     if cls in {datetime.datetime, datetime.time}:
         return layout._replace(attributes=[("tzinfo", operator.attrgetter("tzinfo"))])

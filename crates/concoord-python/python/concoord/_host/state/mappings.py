@@ -49,7 +49,7 @@ def find(
     instance: Any, numbers: Collection[int], name: str, state: Callable[[], Any]
 ) -> dict[int, str]:
     """Return those of these mappings that the `state` contains, each with its dotted attribute."""
-    found = _paths(instance, set(numbers))
+    found = paths(instance, set(numbers))
     if len(found) == len(numbers):
         return found
 
@@ -69,8 +69,8 @@ def find(
     return found
 
 
-def _paths(instance: Any, wanted: set[int]) -> dict[int, str]:
-    """Search level by level, since most mappings are attributes of the object itself."""
+def paths(instance: Any, wanted: set[int]) -> dict[int, str]:
+    """Return the dotted attributes of mappings. It searches level by level: most are at the top."""
     found: dict[int, str] = {}
     slots: dict[int, list[Any]] = {}
     pending, seen = collections.deque([("", instance)]), {id(instance)}

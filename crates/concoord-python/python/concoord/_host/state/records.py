@@ -43,16 +43,16 @@ class RecordFormat:
         value = self._serializer.to_value(instance), waits and waits.state(), sessions_seen
         return value if owned is None else (*value, owned)
 
-    def unpickle(self, name: str, pickled: bytes) -> Contents:
-        """Return the contents of a record, in the current scope."""
-        value, waits, sessions_seen, *rest = pickle.loads(pickled)  # noqa: S301 - from a replica
+    def from_value(self, name: str, loaded: tuple[Any, ...]) -> Contents:
+        """Return the contents for such a tuple, in the current scope."""
+        value, waits, sessions_seen, *rest = loaded
         instance = self._serializer.from_value(value, name)
         return instance, waits and ObjectWaits(waits), sessions_seen, rest[0] if rest else None
 
     def load(self, name: str, pickled: bytes) -> Contents:
-        """Return the same, so that no step can notice it."""
+        """Return the contents of a record, so that no step can notice it."""
         with Apart(), Separate(name):
-            return self.unpickle(name, pickled)
+            return self.from_value(name, pickle.loads(pickled))  # noqa: S301 - from a replica
 
     def dump(self, contents: Contents) -> bytes:
         """Return the record of a plain object. Raise an error if its `__class__` has changed."""

@@ -41,6 +41,11 @@ def names_of(value: Any) -> list[str]:
     return _names.get(value, []) if may_be_one and not getattr(value, "__dict__", None) else []
 
 
+def names_in(cls: type) -> list[str]:
+    """Return the names of all sentinels of a class."""
+    return [name for name, value in _values.items() if type(value) is cls]
+
+
 def sentinel(cls: type, *names: str) -> object:
     """Return the sentinel that has any of these names. Pickles call this function."""
     name = next((it for it in names if it in _values), names[0])

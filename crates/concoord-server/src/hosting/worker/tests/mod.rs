@@ -392,7 +392,7 @@ fn upgrade_that_replaces_a_starting_worker_ends_its_restore() {
             WorkerSpec { commands: vec![vec!["sleep".into(), "60".into()]], ..spec("") };
         let (store, inbox) = (SharedStore::detached(), hosted.inbox.clone());
         let mut switch = WorkerSwitch::new(never_loads, store, inbox, None, monitor());
-        let (code, changes) = Default::default();
+        let (code, changes, options) = Default::default();
         let removal = Migration {
             id: UpgradeId(1),
             time_ms: 0,
@@ -400,13 +400,14 @@ fn upgrade_that_replaces_a_starting_worker_ends_its_restore() {
             code,
             timeout: TIMEOUT,
             changes,
+            options,
         };
         for action in [
             WorkerAction::Code(CodeAction::Load(Arc::clone(hosted.worker.code()), String::new())),
             WorkerAction::Open(Tables::new()),
             WorkerAction::Code(CodeAction::Migrate(removal, Version::V2)),
             WorkerAction::Code(CodeAction::Finish),
-            WorkerAction::Code(CodeAction::Commit(Arc::default())),
+            WorkerAction::Code(CodeAction::Commit(Arc::default(), [].into())),
         ] {
             switch.request(action);
         }

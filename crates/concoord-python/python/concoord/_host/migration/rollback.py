@@ -1,0 +1,131 @@
+"""Adapts stored values to the code before the last upgrade, which lacks their new fields.
+
+Only the newer code knows the defaults and aliases of its fields, so its export adds them to each
+instance. The functions here then drop or rename fields, and leave the rest to `by_name.py`.
+"""
+
+from __future__ import annotations
+
+import collections
+import enum
+import functools
+from typing import Any, NoReturn
+
+from concoord._host.migration import by_name
+from concoord._host.migration.by_name import Format, Names, Values
+from concoord._host.migration.checks import MigrationError, hook_of
+from concoord._host.state.model_state import FIELDS_SET
+from concoord._values import changed_models
+from concoord._values.kinds import fields_of, is_model
+
+FORCE = "Save a backup and add --force, or upgrade to a corrected version"
+
+_lost = collections.Counter[str]()
+"""For each dropped field, how many of its values were not the default."""
+
+
+class Direction(enum.Enum):
+    """As in `concoord_protocol::code`."""
+
+    FORWARD = 0
+    ROLLBACK = 1
+    FORCED_ROLLBACK = 2
+
+
+@functools.cache
+def missing_class(name: str) -> type:
+    """Return a class in place of one that this code lacks. Only dropped fields may contain it."""
+
+    def refuse(*_: object) -> NoReturn:
+        raise MigrationError(f"a stored value has the class {name}, which the earlier code lacks")
+
+    return type(name, (), {"__reduce_ex__": refuse})
+
+
+def irreversible_hook(cls: type, direction: Direction) -> str | None:
+    """Return the migration of a class of the newer code, if it forbids this upgrade."""
+    return hook_of(cls) if direction is Direction.ROLLBACK else None
+
+
+def with_defaults(value: Any, reduced: Any) -> Any:
+    """Change what `export.py` has reduced a value to, so that this module loads it."""
+    cls: Any = type(value)
+    if reduced is NotImplemented or not (fields := fields_of(cls)):
+        return reduced
+    defaulted = [name for name, it in fields.items() if it and _is_default(value, name, it)]
+    if reduced[0] is by_name.load_tuple:
+        return load_tuple, (*reduced[1], defaulted), *reduced[2:]
+    if reduced[0] is not by_name.load_object:
+        return reduced
+    aliases = changed_models.aliases(cls) if is_model(cls) else {}
+    return (
+        load_object,
+        (*reduced[1], aliases),
+        (*reduced[2], defaulted, aliases),
+        None,
+        None,
+        load_state,
+    )
+
+
+def load_tuple(cls: Any, values: Values, defaulted: list[str]) -> Any:
+    """As `by_name.load_tuple`."""
+    kept = _kept(cls, tuple(values), {})
+    _count_lost(cls, values.keys() - kept.keys() - {*defaulted})
+    return by_name.load_tuple(cls, {name: values[name] for name in kept})
+
+
+def load_object(cls: Any, names: Names, aliases: dict[str, list[str]]) -> Any:
+    """As `by_name.load_object`."""
+    return by_name.load_object(cls, tuple(_kept(cls, names, aliases).values()))
+
+
+def load_state(instance: Any, stored: tuple[Any, ...]) -> None:
+    """As `by_name.load_state`."""
+    form, names, state, defaulted, aliases = stored
+    kept = _kept(type(instance), names, aliases)
+    if tuple(kept.values()) != names:
+        values, dropped = by_name.values_in(Format[form], names, state), {*names} - kept.keys()
+        _count_lost(type(instance), dropped.intersection(values).difference(defaulted))
+        state = {kept.get(name, name): it for name, it in values.items() if name not in dropped}
+        if FIELDS_SET in state:
+            state[FIELDS_SET] = {
+                kept.get(it, it) for it in sorted(state[FIELDS_SET]) if it not in dropped
+            }
+        form, names = Format.ATTRIBUTES.name, tuple(kept.values())
+    by_name.load_state(instance, (form, names, state))
+
+
+def check_losses() -> None:
+    """Raise `MigrationError` if values other than defaults were dropped."""
+    if _lost:
+        counts = ", ".join(f"{count:,} of {field}" for field, count in sorted(_lost.items()))
+        raise MigrationError(
+            f"the rollback would lose values that are not the default: {counts}. {FORCE}"
+        )
+
+
+def _is_default(instance: Any, name: str, compute: Any) -> bool:
+    try:
+        return bool(getattr(instance, name) == compute(instance))
+    except MemoryError:
+        raise
+    except Exception:
+        return False
+
+
+def _kept(cls: Any, names: Names, aliases: dict[str, list[str]]) -> dict[str, str]:
+    """Return the stored fields that the class has, each with its name there."""
+    fields = fields_of(cls)
+    if fields is None or by_name.has_own_setstate(cls):
+        return {name: name for name in names}
+    kept: dict[str, str] = {}
+    for name in names:
+        former = [it for it in aliases.get(name, ()) if it not in (*names, *kept.values())]
+        if found := [it for it in (name, *former) if it in fields]:
+            kept[name] = found[0]
+    return kept
+
+
+def _count_lost(cls: type, names: set[str]) -> None:
+    _lost.update(f"{cls.__qualname__}.{name}" for name in names)

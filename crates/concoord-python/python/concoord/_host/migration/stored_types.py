@@ -1,0 +1,147 @@
+"""Decides whether new code reads the records of a class as they are, without reading any of them.
+
+Each table lists its types and timers (`src/driver/objects/type_list.rs`). The old and the new code
+each state *facts* about these: all that a migration would adapt or check. The class is spared if
+each fact of the old code still holds. A fact has a subject, which completes "... has changed".
+"""
+
+from __future__ import annotations
+
+import enum
+import functools
+import importlib
+import inspect
+import pickle
+from typing import TYPE_CHECKING, Any
+
+from concoord._host.migration.checks import (
+    MigrationError,
+    accepts,
+    hook_of,
+    is_ready_made,
+    lacked_by_class,
+)
+from concoord._host.migration.procedure import open_pipe
+from concoord._host.migration.rollback import Direction, irreversible_hook
+from concoord._host.runtime.determinism import Apart
+from concoord._host.runtime.scope import Separate
+from concoord._host.state import layouts, sentinels
+from concoord._index import indexes_of
+from concoord._values.kinds import fields_of, is_generated, is_model
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from concoord._host.code.classes import Classes, HostedClass
+
+Fact = tuple[str, object]
+UNKNOWN = "unknown"
+
+
+def describe(
+    classes: Classes, name: str, listed: bytes, renamed: dict[str, str], direction: Direction
+) -> bytes:
+    """Return the facts of the old code, and the reason if it knows that a migration is needed."""
+    lines, reason = listed.decode().removesuffix("\n").split("\n"), None
+    moved = tuple(f"type {layouts.name_of(classes[it].cls)}." for it in renamed)
+    facts = _facts(classes, name, lines)
+    if UNKNOWN in lines or any(value == repr(UNKNOWN) for _, value in facts):
+        reason = (
+            "some are from an earlier release, are large, or run your code when they are loaded"
+        )
+    elif any(f"{line}.".startswith(moved) for line in lines):
+        reason = "they refer to a renamed class"
+    elif hook := irreversible_hook(classes[name].cls, direction):
+        reason = f"it has {hook}"
+    return pickle.dumps((name, lines, direction, reason, facts))
+
+
+def compare(classes: Classes, pipe: int) -> None:
+    """Read what `describe` has returned. Raise `MigrationError` with a reason to migrate."""
+    with open_pipe(pipe) as file:
+        name, lines, direction, reason, old = pickle.load(file)  # noqa: S301 - from this replica
+    if direction is Direction.FORWARD and (hook := hook_of(classes[name].cls)):
+        raise MigrationError(f"it has {hook}")
+    if reason:
+        raise MigrationError(reason)
+    if lost := old - _facts(classes, name, lines):
+        raise MigrationError(f"{min(subject for subject, _ in lost)} has changed")
+
+
+def _facts(classes: Classes, name: str, lines: list[str]) -> set[tuple[str, str]]:
+    hosted = classes[name]
+    indexed = {
+        part
+        for it in indexes_of(hosted.cls).values()
+        for path in it.attributes
+        for part in path.split(".")
+    }
+    with Apart(), Separate():
+        facts = [*_of_hosted(hosted)]
+        for kind, _, rest in (line.partition(" ") for line in lines):
+            if kind == "type":
+                facts += _of_type(rest, indexed)
+            elif kind == "timer":
+                facts += _of_timer(hosted.cls, rest)
+        if classes.can_wake() and "type concoord._waits:Parked" in lines:
+            facts.append(("the use of _concoord_command", True))
+        return {(subject, repr(value)) for subject, value in facts}
+
+
+def _of_hosted(hosted: HostedClass) -> Iterator[Fact]:
+    cls: Any = hosted.cls
+    indexes = indexes_of(cls).items()
+    yield "its list of indexes", sorted((name, it.attributes, it.unique) for name, it in indexes)
+    yield "its hook for lost sessions", hosted.has_lost_hook
+    yield "its class", layouts.name_of(cls)
+    for base in filter(is_ready_made, cls.__mro__):
+        loader: Any = importlib.import_module(base.__module__).__loader__
+        yield "its release", loader.get_source(base.__module__)
+    sample = getattr(hosted.create_separate(), "__dict__", ())
+    needed = lacked_by_class(cls).union(it for it in sample if not hasattr(cls, it))
+    yield "the list of attributes that __init__ sets", sorted(needed)
+
+
+def _of_type(name: str, indexed: set[str]) -> Iterator[Fact]:
+    module, _, path = name.partition(":")
+    subject = f"the class {module}.{path}"
+    try:
+        cls: Any = functools.reduce(getattr, path.split("."), importlib.import_module(module))
+        layout = layouts.layout_of_instances(cls)
+    except Exception:
+        yield subject, UNKNOWN
+        return
+    format_ = [
+        layout.name,
+        layout.is_plain,
+        [attribute for attribute, _ in layout.attributes],
+        [base for base in cls.__mro__ if base.__module__ in {"builtins", "collections", "enum"}],
+        None if (fields := fields_of(cls)) is None else list(fields),
+        is_generated(cls, "__getstate__"),
+        is_model(cls) and (cls.model_config.get("extra"), sorted(cls.__private_attributes__)),
+        # An index takes the value of the class for an attribute that an object lacks.
+        [_shown(inspect.getattr_static(cls, it, None)) for it in sorted(indexed)],
+    ]
+    yield subject, format_
+    yield from ((f"the sentinel {it}", subject) for it in sentinels.names_in(cls))
+    if issubclass(cls, enum.Enum):
+        members = [(it._name_, it._value_) for it in cls.__members__.values()]
+        # A new flag may rename a stored combination.
+        yield from ((subject, it) for it in ([members] if issubclass(cls, enum.Flag) else members))
+
+
+def _shown(value: Any) -> object:
+    """Return something without an address that changes with an attribute of a class."""
+    try:
+        return type(value) if hasattr(type(value), "__get__") else pickle.dumps(value)
+    except Exception:
+        return type(value)
+
+
+def _of_timer(cls: type, signature: str) -> Iterator[Fact]:
+    method, count, *names = signature.split(" ")
+    subject = f"the method {method} of a timer"
+    if hasattr(cls, method):
+        yield subject, "exists"
+    if count.isdecimal() and accepts(cls, method, int(count), *names):
+        yield subject, signature

@@ -1,0 +1,180 @@
+"""Which classes an upgrade migrates, rehearsals, and rollbacks."""
+
+import json
+
+import pytest
+from support import frames
+from support.cluster import DURABLE, NEVER_ALONE, Cluster
+from support.frames import WorkerProcess
+from support.paths import CLASSES
+
+import concoord
+from concoord.proxy.jobs import Jobs
+
+INVOICE, SHOWN = "ledger.Invoice", "Price(total=7) (Line(text='tea', count=1), Place(row=3))"
+METHOD_EDIT = {'return f"{self.price': 'return f"new {self.price'}
+NEW_FIELDS = {
+    "class State": "class Money(enum.Enum):\n    EUR = 1\n\nclass State",
+    "    total: int": "    total: int\n    money: Money = Money.EUR\n    tip: int = 0",
+    "count: int = 1": "count: int = 1\n    tags: list = dataclasses.field(default_factory=list)",
+    "    row: int": "    row: int\n    seat: int = 0",
+}
+ALIAS = {
+    "    total: int": """    cents: int = pydantic.Field(
+        0, validation_alias=pydantic.AliasChoices("cents", "total"))"""
+}
+HOOK = {"    def show": "    def __concoord_migrate__(self): self.price.total *= 2\n    def show"}
+
+
+def write(folder, edits):
+    source = (CLASSES / "ledger.py").read_text()
+    for old, new in edits.items():
+        assert old in source
+        source = source.replace(old, new)
+    (folder / "ledger.py").write_text(source)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def described():
+    with WorkerProcess(INVOICE) as old:
+        _, listed = old.snapshot()[INVOICE][b"t"]
+        return old.snapshot(lambda number: frames.describe_types(number, INVOICE, listed))
+
+
+@pytest.mark.parametrize(
+    ("edits", "reason"),
+    [
+        (
+            METHOD_EDIT
+            | {
+                "PAID = 2": "PAID = 2\n    LOST = 3",
+                "int = 1": "int = 2",
+                "level):": "level, b=1):",
+            }
+            | {"words: str": "other_words: str"},
+            None,
+        ),
+        ({"OPEN = 1": "OPEN = 3"}, "class ledger.State has changed"),
+        ({"enum.Enum": "enum.IntEnum"}, "class ledger.State has changed"),
+        ({", slots=True": ""}, "class ledger.Line has changed"),
+        ({"Place": "Seat"}, "class ledger.Place has changed"),
+        (ALIAS, "class ledger.Price has changed"),
+        ({"    def show": "    def __del__(self): ...\n    def show"}, "class ledger.Invoice has"),
+        ({"north": "south"}, "class ledger.Invoice has changed"),
+        ({'"region")': '"region", unique=True)'}, "list of indexes"),
+        ({"self.lines =": "self.rows = self.lines ="}, "attributes that __init__ sets"),
+        ({"level):": "level, reason):"}, "method _remind of a timer"),
+        ({"NOBODY": "NONE"}, "sentinel ledger:NOBODY"),
+        (HOOK, "it has __concoord_migrate__"),
+    ],
+)
+def test_class_is_spared_unless_its_stored_types_change(described, tmp_path, edits, reason):
+    with WorkerProcess(INVOICE, folder=write(tmp_path, edits)) as new:
+        _, result = new.ask(frames.compare_types(described))
+    assert reason in str(result) if reason else result is None
+
+
+class Ledger(Cluster):
+    def get(self, cls="Invoice", name=""):
+        return self.enter_context(concoord.connect(self.bootstrap, cls=f"ledger.{cls}", name=name))
+
+    def upgrade(self, edits, *words):
+        write(self.folder, edits)
+        return self.command(*words or [INVOICE])
+
+    def command(self, *words):
+        done = self.run("upgrade", *words, "-b", self.bootstrap)
+        return done.stderr + done.stdout
+
+
+@pytest.fixture
+def ledger(tmp_path):
+    with Ledger(write(tmp_path, {}), DURABLE, NEVER_ALONE) as ledger:
+        ledger.start(INVOICE)
+        ledger.get("Diary").write()
+        yield ledger
+
+
+def test_edit_of_a_method_migrates_nothing_and_is_rolled_back_once(ledger):
+    assert "No object needed a migration" in ledger.upgrade(METHOD_EDIT)
+    assert ledger.get().show() == f"new {SHOWN}"
+    ledger.restart()
+    (ledger.folder / "ledger.py").unlink()
+    assert "No object needed a migration.\nrolled back" in ledger.command("--rollback")
+    assert "no upgrade to undo" in ledger.command("--rollback")
+    assert ledger.get().show() == SHOWN
+
+
+def test_rehearsal_reports_and_changes_nothing(ledger):
+    write(ledger.folder, NEW_FIELDS | HOOK)
+    result = json.loads(ledger.ask("upgrade", INVOICE, "--rehearse", "--json"))
+    assert (result["upgraded"], list(result["migrated"])) == (False, [INVOICE])
+    refused = ledger.upgrade({"level):": "level, reason):"}, INVOICE, "--rehearse")
+    assert "a timer will call _remind(...) of the Invoice object ''" in refused
+    assert ledger.get().show() == SHOWN
+
+
+def test_rollback_drops_defaults_and_counts_other_values(ledger):
+    assert "since the class ledger.Line has changed" in ledger.upgrade(NEW_FIELDS)
+    assert "rehearsal succeeded" in ledger.command("--rollback", "--rehearse")
+    for name in "ab":
+        ledger.get(name=name).set("tip", 5)
+    assert "not the default: 2 of Price.tip." in ledger.command("--rollback")
+    assert "tip=5" in ledger.get(name="a").show()
+    assert "rolled back" in ledger.command("--rollback", "--force")
+    assert ledger.get(name="a").show() == SHOWN
+
+
+def test_rollback_of_a_hook_needs_force_and_runs_none(ledger):
+    ledger.upgrade(HOOK)
+    ledger.upgrade(HOOK | NEW_FIELDS)
+    assert "may have changed the meaning" in ledger.command("--rollback")
+    ledger.command("--rollback", "--force")
+    assert ledger.get().show() == SHOWN.replace("7", "28")
+
+
+def test_rollback_restores_names_and_keeps_ready_made_classes(ledger):
+    edits = ALIAS | {"Invoice": "Bill", "class Diary": "class Extra: ...\nclass Diary"}
+    ledger.upgrade(edits, "--rename", "Invoice=Bill", "ledger.Extra", "Jobs")
+    assert ledger.get("Bill").show() == SHOWN.replace("total", "cents")
+    assert "remove ledger.Extra" in (output := ledger.command("--rollback"))
+    assert ledger.get().show() == SHOWN, output
+    ledger.enter_context(Jobs(ledger.bootstrap)).task(name="mail")(lambda job: None).start()
+    assert "No object needed a migration" in ledger.upgrade(METHOD_EDIT)
+
+
+WAITING_HOOK = """    def __concoord_migrate__(self):
+        sys.stderr.write("migrating\\n")
+        while os.path.exists("wait"):
+            select.select([], [], [], 0.01)
+    def show"""
+
+
+def test_type_that_is_first_stored_during_the_upgrade_is_migrated_everywhere(ledger):
+    ledger.start(INVOICE, 2)
+    waiting = {"import enum": "import enum, os, select, sys", "    def show": WAITING_HOOK}
+    (write(ledger.folder, ALIAS | waiting) / "wait").touch()
+    command = ledger.spawn("upgrade", *ledger.program, "upgrade", INVOICE, "-b", ledger.bootstrap)
+    ledger.until(lambda: all("migrating" in ledger.log(it) for it in range(3)))
+    ledger.get("Diary").write(9)
+    ledger.kill(2)
+    (ledger.folder / "wait").unlink()
+    assert command.wait() == 0
+    assert ledger.get("Diary").read() == "Price(cents=9)"
+    ledger.serve([2])
+    ledger.compare()
+
+
+def test_replica_drops_its_draft_of_a_class_that_another_has_spared(ledger, tmp_path_factory):
+    (folder := tmp_path_factory.mktemp("doubting")).joinpath("doubts").touch()
+    ledger.start(INVOICE, folder=write(folder, {}))
+    only_there = """    if os.path.exists("doubts"):
+        def __concoord_migrate__(self):
+            sys.stderr.write("migrating\\n")
+            self.price = None
+    def show"""
+    ledger.upgrade({"import enum": "import enum, os, sys", "    def show": only_there})
+    assert ledger.get().show() == SHOWN
+    ledger.compare()
+    assert "migrating" in ledger.log(1)
