@@ -55,32 +55,32 @@ class Shop:
         self, stack: contextlib.ExitStack, build: Build, cls: str, count: int, options: Namespace
     ) -> None:
         """Start the replicas, and create the objects."""
-        self.name, self._seconds = build.name, options.seconds
+        self.name, self._options = build.name, options
         self._classes = "-o", cls, "-o", "concoord.object.jobs.Jobs"
-        self._cluster: Cluster = stack.enter_context(
+        self.cluster: Cluster = stack.enter_context(
             servers.replicas(build, cls, DURABLE, count=0, disk=options.folder)
         )
-        self._cluster.start(cls, options.replicas, *self._classes[2:])
+        self.cluster.start(cls, options.replicas, *self._classes[2:])
         for start in range(0, count, PAGE):
-            self._cluster.ask("call", "--json", "create_all", [start, min(start + PAGE, count)])
+            self.cluster.ask("call", "--json", "create_all", [start, min(start + PAGE, count)])
 
     def _bench(self, load: tuple[str, ...]) -> list[str]:
         named = () if "-o" in load else self._classes[:2]
-        return ["bench", "--json", f"--seconds={self._seconds}", *named, *load]
+        return ["bench", "--json", f"--seconds={self._options.seconds}", *named, *load]
 
     def cost(self, load: tuple[str, ...]) -> Figures:
         """Run a load. Return the figures of one replica with its worker."""
-        pids = servers.pids(self._cluster)
+        pids = servers.pids(self.cluster)
         used = cpu_seconds(pids)
-        result = json.loads(self._cluster.ask(*self._bench(load)))
+        result = json.loads(self.cluster.ask(*self._bench(load)))
         used = (cpu_seconds(pids) - used) / len(pids)
         return {"µs/call": used / result["calls"] * 1e6, "MiB": memory_of(pids[0]) / 2**20}
 
     def recovery(self, load: tuple[str, ...], killed: str) -> Figures:
         """Kill all workers or all replicas under a load. Return the time until the next reply."""
-        cluster, numbers = self._cluster, sorted(self._cluster.running)
+        cluster, numbers = self.cluster, sorted(self.cluster.running)
         bench = cluster.spawn("load", *cluster.program, *self._bench(load), "-b", cluster.bootstrap)
-        time.sleep(self._seconds / 2)
+        time.sleep(self._options.seconds / 2)
         start = time.monotonic()
         for n in numbers:
             if killed == "replica":

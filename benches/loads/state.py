@@ -141,7 +141,7 @@ class Run:
 
     def _upgrade(self) -> None:
         with (self.cluster.folder / "hosted.py").open("a") as source:
-            source.write("# A new version.\n")
+            source.write("Account.__concoord_migrate__ = lambda self: None\n")
         with self.measured("upgrade"):
             self.cluster.ask("upgrade", CLASS)
 

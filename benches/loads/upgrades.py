@@ -18,9 +18,9 @@ def run(options: Namespace) -> Rows:
 
 
 def upgrade(cluster: Cluster) -> None:
-    """Install a version with one more comment."""
+    """Install a version with a migration."""
     with (cluster.folder / "hosted.py").open("a") as source:
-        source.write("# A new version.\n")
+        source.write("Store.__concoord_migrate__ = lambda self: None\n")
     cluster.output("upgrade", snapshots.CLASS, *snapshots.at_first_replica(cluster))
     # Include the start of the snapshot that follows.
     time.sleep(1)

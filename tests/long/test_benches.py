@@ -29,6 +29,7 @@ LOADS = {
     "history": (f"{BRIEF} --least 0", "| 64 clients, hosted, durable |"),
     "jobs": (f"{JOBS} --patience 1", "| DBOS | not within 1 s"),
     "locks": ("--seconds 0.5", "ZooKeeper"),
+    "migrations": ("--objects 100 --rounds 1", "| the data |"),
     "objects": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --objects 100", "| Order |"),
     "revisions": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --least 0", "calls/s before"),
     "sleeping-jobs": (f"{JOBS} --sleepers 10 20", "| with sleeping jobs |"),
