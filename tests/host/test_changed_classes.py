@@ -15,6 +15,7 @@ from support import frames
 from support.frames import Raised, WorkerProcess
 
 import concoord
+from concoord._values import dropped_values
 from concoord.proxy.map import Map
 
 if TYPE_CHECKING:
@@ -340,7 +341,7 @@ RENAMING = """cents: int = 0
     @pydantic.model_validator(mode="before")
     @classmethod
     def rename(cls, data):
-        data["cents"] = data.pop("total") * 100
+        data["cents"], data["code"] = f"{data.pop('total')}00", "hashed again"
         return data"""
 
 
@@ -360,7 +361,7 @@ def decoded(monkeypatch, old, data, new):
             (PRICE.format(frozen, "total: int"), PRICE.format(frozen, field), f"code='a!', {shown}")
             for frozen in (False, True)
             for field, shown in [
-                ("cents: float = pydantic.Field(validation_alias='total')", "cents=7.0"),
+                ("cents: int = pydantic.Field(validation_alias='total')", "cents=7"),
                 (RENAMING, "cents=700"),
             ]
         ),
@@ -381,8 +382,13 @@ def test_objects_and_encoded_values_follow_one_rule(upgrade, monkeypatch, old, n
     assert upgrade(*edit) == decoded(monkeypatch, *edit) == f"Price({expected})"
 
 
-def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog):
-    old, new = (PRICE.format(False, f"{it}: int = 0") for it in ("total", "cents"))
+FILTERING = RENAMING.partition('data["cents"]')[0] + "return {'code': data['code'], 'cents': 0}"
+
+
+@pytest.mark.parametrize("fields", ["cents: int = 0", FILTERING])
+def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog, fields):
+    dropped_values._warn_once.cache_clear()
+    old, new = (PRICE.format(False, it) for it in ("total: int = 0", fields))
     decoded(monkeypatch, old, "Price(code='a')", new)
     assert not caplog.text
     decoded(monkeypatch, old, "Price(code='a', total=7)", new)

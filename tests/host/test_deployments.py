@@ -23,6 +23,8 @@ ALIAS = {
     "    total: int": """    cents: int = pydantic.Field(
         0, validation_alias=pydantic.AliasChoices("cents", "total"))"""
 }
+FROZEN = "dataclasses.dataclass(frozen=True, slots=True)"
+ABSTRACT = "total: int\n    @abc.abstractmethod\n    def refund(self): ..."
 HOOK = {"    def show": "    def __concoord_migrate__(self): self.price.total *= 2\n    def show"}
 
 
@@ -58,6 +60,11 @@ def described():
         ({"OPEN = 1": "OPEN = 3"}, "class ledger.State has changed"),
         ({"enum.Enum": "enum.IntEnum"}, "class ledger.State has changed"),
         ({", slots=True": ""}, "class ledger.Line has changed"),
+        (
+            {"import enum": "import attrs, enum", FROZEN: "attrs.frozen(weakref_slot=False)"},
+            "class ledger.Line has",
+        ),
+        ({"import enum": "import abc, enum", "total: int": ABSTRACT}, "class ledger.Price has"),
         ({"Place": "Seat"}, "class ledger.Place has changed"),
         (ALIAS, "class ledger.Price has changed"),
         ({"    def show": "    def __del__(self): ...\n    def show"}, "class ledger.Invoice has"),
@@ -120,10 +127,19 @@ def test_rollback_drops_defaults_and_counts_other_values(ledger):
     assert "rehearsal succeeded" in ledger.command("--rollback", "--rehearse")
     for name in "ab":
         ledger.get(name=name).set("tip", 5)
-    assert "not the default: 2 of Price.tip." in ledger.command("--rollback")
+    assert "lose values of Price.tip (2)." in ledger.command("--rollback")
     assert "tip=5" in ledger.get(name="a").show()
-    assert "rolled back" in ledger.command("--rollback", "--force")
+    assert "rolled back in" in ledger.command("--rollback", "--force")
     assert ledger.get(name="a").show() == SHOWN
+
+
+def test_rollback_counts_the_timers_of_a_new_method(ledger):
+    ledger.upgrade(
+        {"    def show": "    def plan(self): concoord.call_later(99, 'plan')\n    def show"}
+    )
+    ledger.get().plan()
+    assert "lose timers of plan (1)." in ledger.command("--rollback")
+    assert "rolled back in" in ledger.command("--rollback", "--force")
 
 
 def test_rollback_of_a_hook_needs_force_and_runs_none(ledger):

@@ -406,6 +406,8 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
     {
         let state = if request.code.is_empty() && request.changes == ClassChanges::default() {
             "The classes are removed, but the workers still run: repeat the command to stop them."
+        } else if request.options.direction != Direction::Forward {
+            "Nothing was rolled back. If the earlier code needs an edit, install it by an upgrade."
         } else {
             "The cluster continues with its previous code."
         };

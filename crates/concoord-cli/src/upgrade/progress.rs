@@ -78,7 +78,7 @@ pub(super) fn summary(status: &MigrationStatus) -> String {
     let lines = status.classes.iter().filter(|(_, it)| it.total > 0).map(|(class, it)| {
         let reason =
             it.reason.as_ref().map(|reason| format!(", since {reason}")).unwrap_or_default();
-        format!("Migrated the records of {class} ({}){reason}.", grouped(it.total))
+        format!("The records of {class} ({}) needed a migration{reason}.", grouped(it.total))
     });
     lines
         .reduce(|all, line| all + "\n" + &line)

@@ -148,7 +148,8 @@ pub(super) fn commit(
     check_registered(&next.embedded, objects.classes())?;
     let mut upgrade = at.state.upgrade.take().expect("it was just checked");
     let new_code = (next.code != at.state.catalog.code).then(|| Arc::clone(&next.code));
-    if new_code.is_some() && at.state.view.version >= Version::V3 {
+    // Stopping the workers is only the second half of removing the last class.
+    if new_code.as_ref().is_some_and(|it| !it.is_empty()) && at.state.view.version >= Version::V3 {
         let Migration { changes, options, .. } = &upgrade.migration;
         let (code, renamed) = (Arc::clone(&at.state.catalog.code), changes.renamed.clone());
         // A repeated rollback must not bring the bad code back.

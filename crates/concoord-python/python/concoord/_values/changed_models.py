@@ -1,7 +1,7 @@
 """Reads the stored values of a model whose fields have changed, by its aliases and validators.
 
-Stored values are the output of validators, and a second run may change them again. So validation
-gives only those fields for which an alias or a `before` validator of the model has found a value.
+Stored values are the output of validators, and a second run may change them again. So only the
+fields without a stored value get one, and a value that has only moved is not validated.
 """
 
 from __future__ import annotations
@@ -12,10 +12,14 @@ import inspect
 import sys
 from typing import TYPE_CHECKING, Any
 
+from concoord._values import dropped_values
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from concoord._values.adapter import Values
+
+_PROBE = "unknownfield"
 
 
 @functools.lru_cache(maxsize=1024)
@@ -32,63 +36,58 @@ def aliases(cls: Any) -> dict[str, list[str]]:
 @functools.lru_cache(maxsize=1024)
 def can_adapt(cls: Any) -> bool:
     """Return whether `adapt` may change anything."""
-    return bool(aliases(cls) or _before_validators(cls))
+    return bool(aliases(cls) or before_validators(cls))
 
 
-def adapt(cls: Any, stored: Values, validate: Callable[[Values], Any]) -> Values:
+def adapt(cls: Any, stored: Values, validate: Callable[[str, Any], Any]) -> Values:
     """Return the values by their new names. Those that nothing has taken keep their old ones."""
-    declared = cls.model_fields
-    missing, unknown = declared.keys() - stored.keys(), stored.keys() - declared.keys()
-    # An extra field is no sign of a change.
-    if not can_adapt(cls) or not (
-        missing or (unknown and cls.model_config.get("extra") != "allow")
-    ):
+    missing = [name for name in cls.model_fields if name not in stored]
+    if not missing or not can_adapt(cls):
         return stored
     try:
-        data = _prepared(cls, stored)
-        # A field that was only added leaves the others as they are.
-        found = [
-            name
-            for name in declared
-            if name in data and (name in missing or (unknown and data[name] != stored[name]))
-        ]
+        found, taken = _from_validators(cls, stored, missing, validate)
     except MemoryError:
         raise
-    except Exception:
-        # The validators are not meant for stored values.
+    except Exception as error:
+        dropped_values.report(
+            f"a validator of {cls.__qualname__} raises {type(error).__name__} for older values"
+        )
         return stored
-    try:
-        model = validate(_copy(stored)) if found else None
-    except (ValueError, TypeError):
-        if unknown:
-            raise
-        return stored
-    kept = {name: it for name, it in stored.items() if name in declared or name in data}
-    return kept | {name: getattr(model, name) for name in found}
+    for name in missing:
+        if alias := next((it for it in aliases(cls).get(name, ()) if it in stored), None):
+            found.setdefault(name, stored[alias])
+            taken.add(alias)
+    return {it: stored[it] for it in stored if it in cls.model_fields or it not in taken} | found
 
 
-def _prepared(cls: Any, stored: Values) -> Values:
-    """Do what pydantic does before it validates the fields."""
-    data = _copy(stored)
-    for validator in _before_validators(cls):
+def _from_validators(
+    cls: Any, stored: Values, missing: list[str], validate: Callable[[str, Any], Any]
+) -> tuple[Values, set[str]]:
+    """Return what the `before` validators give the missing fields, and the fields that they pop."""
+    if not before_validators(cls):
+        return {}, set()
+    # Validators often change their input.
+    copies, found = copy.deepcopy(stored), {}
+    data = _prepared(cls, dict(copies))
+    for name in missing:
+        if key := next((it for it in (name, *aliases(cls).get(name, ())) if it in data), None):
+            has_moved = any(data[key] is copies[it] for it in copies.keys() - cls.model_fields)
+            found[name] = data[key] if has_moved else validate(name, data[key])
+    popped = stored.keys() - data.keys()
+    # A validator that drops all unknown fields does not mean to give up these.
+    is_meant = found and popped and _PROBE in _prepared(cls, copy.deepcopy(stored) | {_PROBE: "x"})
+    return found, popped if is_meant else set()
+
+
+def _prepared(cls: Any, data: Values) -> Values:
+    for validator in before_validators(cls):
         data = validator.validate_python(data)
-    for name, others in aliases(cls).items():
-        for alias in others:
-            if name not in data and alias in data:
-                data[name] = data[alias] if alias in cls.model_fields else data.pop(alias)
     return data
 
 
-def _copy(values: Values) -> Values:
-    """Copy the input of validators, which often change it and the containers in it."""
-    return {
-        name: copy.copy(it) if type(it) in {list, dict, set} else it for name, it in values.items()
-    }
-
-
 @functools.lru_cache(maxsize=1024)
-def _before_validators(cls: Any) -> list[Any]:
-    """Return them in the order in which they run."""
+def before_validators(cls: Any) -> list[Any]:
+    """Return those of the whole model, in the order in which they run."""
     core, found = sys.modules["pydantic_core"], []
     for each in reversed(cls.__pydantic_decorators__.model_validators.values()):
         if each.info.mode == "before":

@@ -22,11 +22,18 @@ _collected: contextvars.ContextVar[list[str]] = contextvars.ContextVar("dropped 
 def note(cls: type, fields: set[str]) -> None:
     """Report these fields of a class."""
     for field in sorted(fields)[:NAMED_MAX]:
-        text = f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped"
-        if (collected := _collected.get(None)) is None:
-            _warn_once(text)
-        else:
-            collected.append(text)
+        report(
+            f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped: if it has "
+            "a new name, give that field the old one as an alias"
+        )
+
+
+def report(text: str) -> None:
+    """Report any problem with such a model."""
+    if (collected := _collected.get(None)) is None:
+        _warn_once(text)
+    else:
+        collected.append(text)
 
 
 @contextlib.contextmanager
@@ -41,7 +48,6 @@ def collecting() -> Iterator[list[str]]:
 
 @functools.lru_cache(maxsize=1024)
 def _warn_once(text: str) -> None:
-    text += ": if it has a new name, give that field the old one as an alias"
     if rules.is_worker:
         # Replicas get here in different steps, so no handler of the user may run.
         sys.stderr.write(f"WARNING: {text}\n")

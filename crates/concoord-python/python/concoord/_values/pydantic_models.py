@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import sys
+import types
 from typing import Any
 
 from concoord._host import rules
@@ -56,7 +57,7 @@ def take_apart(model: Any) -> Parts:
 def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create a model, or return `None` if the class has other fields."""
     if BUILT not in others:
-        return _from_input(cls, fields, is_argument=is_argument)
+        return cls.model_validate(_checked_input(cls, fields, is_argument=is_argument))
     if not cls.__pydantic_complete__:
         checks.core_schema(cls)
     declared, policy = cls.model_fields, cls.model_config.get("extra")
@@ -86,9 +87,19 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
 
 def adapt(cls: Any, stored: Values, *, is_argument: bool) -> Values:
     """Return the values of a model that had other fields, as `changed_models.adapt` does."""
-    return changed_models.adapt(
-        cls, stored, lambda it: _from_input(cls, it, is_argument=is_argument)
-    )
+
+    def validate(name: str, value: Any) -> Any:
+        _checked_input(cls, {name: value}, is_argument=is_argument)
+        return _field_adapter(cls, name).validate_python((value,))[0]
+
+    return changed_models.adapt(cls, stored, validate)
+
+
+@functools.lru_cache(maxsize=1024)
+def _field_adapter(cls: Any, name: str) -> Any:
+    # A model alone would refuse the configuration.
+    in_tuple = types.GenericAlias(tuple, (cls.model_fields[name].rebuild_annotation(),))
+    return sys.modules["pydantic"].TypeAdapter(in_tuple, config=cls.model_config)
 
 
 def check(model: Any) -> None:
@@ -135,8 +146,8 @@ def _private(cls: Any, others: Values) -> Values | None:
     return private if cls.__private_attributes__ else None
 
 
-def _from_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
-    """Validate input, in which a field may have its name or its alias."""
+def _checked_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
+    """Return input that is safe to validate. Each field may have its name or its alias."""
     hazards = checks.hazards(cls)
     hazard = hazards.anywhere or (hazards.on_replicas if is_argument else None)
     if hazard is not None:
@@ -151,7 +162,7 @@ def _from_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
         data = _by_alias(cls.model_fields, cls.model_config, fields)
     refuse_huge_numbers(data)
     _effort(cls).count(data, call_budget if is_argument else Budget())
-    return cls.model_validate(data)
+    return data
 
 
 @functools.lru_cache(maxsize=1024)

@@ -112,6 +112,7 @@ impl Attempt {
             last = count;
         }
         self.await_pause(Some(&mut migrator)).await?;
+        // This repeats only if the commit spares other classes.
         loop {
             let spared = self.migrate_needed(&mut migrator, version).await?;
             migrator.catch_up().await?;

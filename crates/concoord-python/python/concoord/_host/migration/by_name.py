@@ -357,12 +357,7 @@ def _adapt(model: Any, change: Change) -> None:
     stored = {
         it: attributes.pop(it) for it in (*cls.model_fields, *change.removed) if it in attributes
     }
-    try:
-        values = pydantic_models.adapt(cls, stored, is_argument=True)
-    except (ValueError, TypeError) as error:
-        raise MigrationError(
-            f"a stored {cls.__qualname__} does not fit the new class: {error}"
-        ) from None
+    values = pydantic_models.adapt(cls, stored, is_argument=True)
     attributes.update((it, values[it]) for it in (*cls.model_fields, *values) if it in values)
     given = given - (stored.keys() - values.keys()) | (values.keys() - stored.keys())
     object.__setattr__(model, FIELDS_SET, given)

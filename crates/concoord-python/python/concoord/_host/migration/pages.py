@@ -89,17 +89,17 @@ def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> Page:
     classes.check_version()
     if hook and objects:
         raise MigrationError(
-            f"the last upgrade has run {class_name}.{hook}, which may have changed the meaning of "
+            f"{class_name} has {hook}, which may have changed the meaning of "
             f"values, and a rollback does not undo that. {rollback.FORCE}"
         )
-    if is_last and direction is Direction.ROLLBACK:
-        rollback.check_losses()
+    rollback.check_losses(is_last=is_last)
     migration = _Migration(classes, class_name, upgrade, direction, definitions)
-    objects = [(name, it and (it[0], migration.of_object(name, *it[1:]))) for name, it in objects]
-    items = [
-        (name, head, key, it and (it[0], migration.of_item(name, key, *it[1:])))
-        for name, head, key, it in items
-    ]
+    for at, (name, it) in enumerate(objects):
+        objects[at] = name, it and (it[0], migration.of_object(name, *it[1:]))
+        rollback.end_record((class_name, name), direction)
+    for at, (name, head, key, it) in enumerate(items):
+        items[at] = name, head, key, it and (it[0], migration.of_item(name, key, *it[1:]))
+        rollback.end_record((class_name, head + key), direction)
     return class_name, header, objects, items, is_last
 
 
@@ -120,7 +120,7 @@ class _Migration:
             classes.can_wake(),
             hosted.create_separate(),
         )
-        is_forward = direction is Direction.FORWARD
+        self._is_forward = is_forward = direction is Direction.FORWARD
         self._has_hook = is_forward and hasattr(hosted.cls, MIGRATE)
         self._item_hook = getattr(hosted.cls, MIGRATE_ITEM, None) if is_forward else None
         self._unpickler = _unpickler(definitions, direction)
@@ -129,6 +129,12 @@ class _Migration:
         with sorted_dict.collecting() as created:
             instance, waits, sessions_seen, owned = self._load(name, pickled)
             (upgrade_id, time_ms, clock_ms), key = self._upgrade, (self._hosted.name, name)
+            if waits and not self._is_forward:
+                new = misfit_timers(instance, waits) - lacked
+                rollback.lose_timers(
+                    it.method for it in waits.timers if {it.method, it.number} & new
+                )
+                lacked |= new
             scope = Separate(name, waits or ObjectWaits(), clock_ms)
             scope.sees_session_ends = True
             if rules.current.has_unique_timer_numbers:

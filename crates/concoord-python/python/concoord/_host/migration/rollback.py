@@ -9,7 +9,8 @@ from __future__ import annotations
 import collections
 import enum
 import functools
-from typing import Any, NoReturn
+import sys
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord._host.migration import by_name
 from concoord._host.migration.by_name import Format, Names, Values
@@ -18,10 +19,18 @@ from concoord._host.state.model_state import FIELDS_SET
 from concoord._values import changed_models
 from concoord._values.kinds import fields_of, is_model
 
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
 FORCE = "Save a backup and add --force, or upgrade to a corrected version"
 
-_lost = collections.Counter[str]()
-"""For each dropped field, how many of its values were not the default."""
+COUNTED_MAX = 100_000
+"""With losses in so many records, a rollback fails before its end."""
+
+_lost: list[str] = []
+"""The field of each value that the present record has lost, except defaults."""
+_lost_in: dict[object, list[str]] = {}
+"""The same for the last migration of each record."""
 
 
 class Direction(enum.Enum):
@@ -57,7 +66,9 @@ def with_defaults(value: Any, reduced: Any) -> Any:
         return load_tuple, (*reduced[1], defaulted), *reduced[2:]
     if reduced[0] is not by_name.load_object:
         return reduced
-    aliases = changed_models.aliases(cls) if is_model(cls) else {}
+    # A validator may have converted the value.
+    has_moved = is_model(cls) and not changed_models.before_validators(cls)
+    aliases = changed_models.aliases(cls) if has_moved else {}
     return (
         load_object,
         (*reduced[1], aliases),
@@ -96,13 +107,26 @@ def load_state(instance: Any, stored: tuple[Any, ...]) -> None:
     by_name.load_state(instance, (form, names, state))
 
 
-def check_losses() -> None:
-    """Raise `MigrationError` if values other than defaults were dropped."""
-    if _lost:
-        counts = ", ".join(f"{count:,} of {field}" for field, count in sorted(_lost.items()))
-        raise MigrationError(
-            f"the rollback would lose values that are not the default: {counts}. {FORCE}"
-        )
+def lose_timers(methods: Iterable[str]) -> None:
+    """Note timers that will fail, since they don't fit this code."""
+    _lost.extend(f"timers of {method}" for method in methods)
+
+
+def end_record(key: object, direction: Direction) -> None:
+    """Replace the losses of a record by those since the last call."""
+    _lost_in.pop(key, None)
+    if _lost and direction is Direction.ROLLBACK:
+        _lost_in[key] = _lost.copy()
+    _lost.clear()
+
+
+def check_losses(*, is_last: bool) -> None:
+    """Raise `MigrationError` if anything but defaults is lost."""
+    if len(_lost_in) > (0 if is_last else COUNTED_MAX):
+        counts = collections.Counter(it for lost in _lost_in.values() for it in lost)
+        least = "" if is_last else "at least "
+        listed = ", ".join(f"{what} ({least}{count:,})" for what, count in sorted(counts.items()))
+        raise MigrationError(f"the rollback would lose {listed}. {FORCE}")
 
 
 def _is_default(instance: Any, name: str, compute: Any) -> bool:
@@ -128,4 +152,4 @@ def _kept(cls: Any, names: Names, aliases: dict[str, list[str]]) -> dict[str, st
 
 
 def _count_lost(cls: type, names: set[str]) -> None:
-    _lost.update(f"{cls.__qualname__}.{name}" for name in names)
+    _lost.extend(sys.intern(f"values of {cls.__qualname__}.{name}") for name in names)

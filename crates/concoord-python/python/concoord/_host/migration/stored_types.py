@@ -27,7 +27,7 @@ from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import layouts, sentinels
 from concoord._index import indexes_of
-from concoord._values.kinds import fields_of, is_generated, is_model
+from concoord._values.kinds import fields_of, is_model
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,9 +46,7 @@ def describe(
     moved = tuple(f"type {layouts.name_of(classes[it].cls)}." for it in renamed)
     facts = _facts(classes, name, lines)
     if UNKNOWN in lines or any(value == repr(UNKNOWN) for _, value in facts):
-        reason = (
-            "some are from an earlier release, are large, or run your code when they are loaded"
-        )
+        reason = "not all of their types are known"
     elif any(f"{line}.".startswith(moved) for line in lines):
         reason = "they refer to a renamed class"
     elif hook := irreversible_hook(classes[name].cls, direction):
@@ -98,8 +96,8 @@ def _of_hosted(hosted: HostedClass) -> Iterator[Fact]:
         loader: Any = importlib.import_module(base.__module__).__loader__
         yield "its release", loader.get_source(base.__module__)
     sample = getattr(hosted.create_separate(), "__dict__", ())
-    needed = lacked_by_class(cls).union(it for it in sample if not hasattr(cls, it))
-    yield "the list of attributes that __init__ sets", sorted(needed)
+    needed = sorted(lacked_by_class(cls)), sorted(it for it in sample if not hasattr(cls, it))
+    yield "the list of attributes that __init__ sets", needed
 
 
 def _of_type(name: str, indexed: set[str]) -> Iterator[Fact]:
@@ -117,7 +115,11 @@ def _of_type(name: str, indexed: set[str]) -> Iterator[Fact]:
         [attribute for attribute, _ in layout.attributes],
         [base for base in cls.__mro__ if base.__module__ in {"builtins", "collections", "enum"}],
         None if (fields := fields_of(cls)) is None else list(fields),
-        is_generated(cls, "__getstate__"),
+        [
+            getattr(getattr(cls, it, None), "__module__", "")
+            for it in ("__getstate__", "__setstate__")
+        ],
+        inspect.isabstract(cls),
         is_model(cls) and (cls.model_config.get("extra"), sorted(cls.__private_attributes__)),
         # An index takes the value of the class for an attribute that an object lacks.
         [_shown(inspect.getattr_static(cls, it, None)) for it in sorted(indexed)],

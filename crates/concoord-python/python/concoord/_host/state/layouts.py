@@ -178,7 +178,7 @@ _READERS: dict[type, Callable[[Any], Iterable[Any]]] = {
 def _is_library_constant(cls: type) -> bool:
     name = cls.__module__.partition(".")[0], cls.__qualname__
     return (
-        name in {("zoneinfo", "ZoneInfo"), ("fractions", "Fraction")}
+        name in {("zoneinfo", "ZoneInfo"), ("fractions", "Fraction"), ("pydantic_core", "TzInfo")}
         or standard_module(cls) is not None
     )
 

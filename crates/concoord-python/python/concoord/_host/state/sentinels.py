@@ -42,8 +42,8 @@ def names_of(value: Any) -> list[str]:
 
 
 def names_in(cls: type) -> list[str]:
-    """Return the names of all sentinels of a class."""
-    return [name for name, value in _values.items() if type(value) is cls]
+    """Return the names under which the sentinels of a class are stored."""
+    return [names[0] for value, names in _names.items() if type(value) is cls]
 
 
 def sentinel(cls: type, *names: str) -> object:
