@@ -140,6 +140,7 @@ class LocalObjects:
         self._clock = None if now is None else _Clock(now)
         for cls in classes:
             check_type("each of classes", cls, type, "a class")
+        classes = tuple(map(_hosted, classes))
         classes = (*classes, *needed_by(classes))
         self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in classes}
         self._step = self._clock_ms = 0
@@ -161,7 +162,7 @@ class LocalObjects:
             raise TypeError(f"objects of {key[0]} need concoord.create(proxy, ...)")
         if arguments:
             self._call(key, None, CREATE, **arguments)
-        return cast("T", _Proxy(self, cls, key))
+        return cast("T", _Proxy(self, _hosted(cls), key))
 
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
         """Return the names of the objects of a class in order, as `Session.objects` does."""
@@ -266,7 +267,7 @@ class LocalObjects:
     def _key(self, cls: type, name: str) -> Key:
         check_type("cls", cls, type, "a class")
         check_type("name", name, str, "a str")
-        if cls not in self._names:
+        if (cls := _hosted(cls)) not in self._names:
             message = f"{cls.__name__} is not among the classes of LocalObjects(...)"
             raise TypeError(message)
         return self._names[cls], name
@@ -362,6 +363,14 @@ class _Transaction(Block):
 
     def _run(self, calls: list[Any]) -> Any:
         return self._objects._run_together(calls)  # noqa: SLF001 - of this module
+
+
+def _hosted(cls: type) -> type:
+    """Accept the proxy of a ready-made class in its place, as `Cluster` does."""
+    if cls.__module__.startswith(("concoord.proxy.", "concoord.aio.")) and "_class" in vars(cls):
+        module, _, name = vars(cls)["_class"].rpartition(".")
+        return cast("type", getattr(importlib.import_module(module), name))
+    return cls
 
 
 def _check(part: Any) -> Any:
