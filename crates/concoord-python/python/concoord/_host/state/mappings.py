@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 import pickle
-from types import FunctionType, ModuleType
+from types import FunctionType, GetSetDescriptorType, ModuleType
 from typing import TYPE_CHECKING, Any
 
 from concoord._host.runtime.copies import IMMUTABLE
@@ -49,9 +49,10 @@ def find(
     instance: Any, numbers: Collection[int], name: str, state: Callable[[], Any]
 ) -> dict[int, str]:
     """Return those of these mappings that the `state` contains, each with its dotted attribute."""
-    found = paths(instance, set(numbers))
-    if len(found) == len(numbers):
-        return found
+    for search in _nearby_paths, paths:
+        found = search(instance, set(numbers))
+        if len(found) == len(numbers):
+            return found
 
     def visit(value: Any) -> Any:
         if type(value) is SortedDict and (number := number_of(value)):
@@ -69,8 +70,35 @@ def find(
     return found
 
 
+def _nearby_paths(instance: Any, wanted: set[int]) -> dict[int, str]:
+    """Search only the attributes of ordinary instances. That is far quicker, and mostly enough."""
+    found: dict[int, str] = {}
+    pending, seen = [("", instance)], {id(instance)}
+    for prefix, value in pending:
+        cls = type(value)
+        reader = vars(cls).get("__dict__") if type(cls) is type and cls is not type else None
+        if type(reader) is not GetSetDescriptorType or cls is FunctionType:
+            continue
+        attributes = reader.__get__(value)
+        for name, part in attributes.items() if type(attributes) is dict else ():
+            if type(part) in IMMUTABLE or type(name) is not str or id(part) in seen:
+                continue
+            seen.add(id(part))
+            if type(part) is not SortedDict:
+                pending.append((f"{prefix}{name}."[:PATH_CHARS_MAX], part))
+            elif (number := number_of(part) or 0) in wanted:
+                found.setdefault(number, _printable(prefix + name))
+        if len(found) == len(wanted):
+            break
+    return found
+
+
+def _printable(path: str) -> str:
+    return path[:PATH_CHARS_MAX].encode(errors="replace").decode()
+
+
 def paths(instance: Any, wanted: set[int]) -> dict[int, str]:
-    """Return the dotted attributes of mappings. It searches level by level: most are at the top."""
+    """Return the dotted attributes of mappings. It searches all parts, level by level."""
     found: dict[int, str] = {}
     slots: dict[int, list[Any]] = {}
     pending, seen = collections.deque([("", instance)]), {id(instance)}
@@ -85,7 +113,7 @@ def paths(instance: Any, wanted: set[int]) -> dict[int, str]:
             path = f"{prefix}{key if is_shown else at}"[:PATH_CHARS_MAX]
             if type(part) is SortedDict:
                 if (number := number_of(part) or 0) in wanted:
-                    found.setdefault(number, path.encode(errors="replace").decode())
+                    found.setdefault(number, _printable(path))
             # The order of a set may differ between replicas.
             elif not issubclass(type(part), (set, frozenset, type, FunctionType, ModuleType)):
                 pending.append((f"{path}.", part))
