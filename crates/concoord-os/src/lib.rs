@@ -10,6 +10,7 @@
 //! | [`own_identity`], [`watch_exit`] | a pidfd | a file lock |
 //! | [`signal_on_parent_death`] | `PR_SET_PDEATHSIG` | a thread polls the id of the parent |
 //! | [`track_descendants`], [`descendants`] | `PR_SET_CHILD_SUBREAPER` and `/proc` | a thread polls the process table; a mark in the environment |
+//! | [`descendants_of_thread`] | `/proc` | finds none |
 //! | [`is_from_terminal`] | the kernel is the sender | the process is in the foreground, and the sender outside its session |
 //! | [`Event`] | an eventfd | a pipe |
 //! | [`anonymous_file`] | a memfd | a temporary file |
@@ -54,10 +55,10 @@ use self::portable as system;
 pub use self::shared_page::SharedPage;
 pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
-    descendants, disable_address_randomization, is_from_terminal, kill_first_without_memory,
-    listen_locally, memory_limit, open_direct, own_identity, preallocate, resident_bytes,
-    set_pipe_size, set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death,
-    track_descendants, watch_exit, without_address_randomization,
+    descendants, descendants_of_thread, disable_address_randomization, is_from_terminal,
+    kill_first_without_memory, listen_locally, memory_limit, open_direct, own_identity,
+    preallocate, resident_bytes, set_pipe_size, set_thread_priority, set_unacknowledged_timeout,
+    signal_on_parent_death, track_descendants, watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};

@@ -302,6 +302,22 @@ pub fn anonymous_file() -> io::Result<File> {
     Ok(rustix::fs::memfd_create("concoord", rustix::fs::MemfdFlags::CLOEXEC)?.into())
 }
 
+/// Returns the ids of the processes that a thread has started, and of their descendants.
+#[must_use]
+pub fn descendants_of_thread(thread: u32) -> Vec<u32> {
+    let children = |thread: &Path| -> Vec<u32> {
+        let list = fs::read_to_string(thread.join("children")).unwrap_or_default();
+        list.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
+    };
+    let (mut found, mut seen) = (children(Path::new(&format!("/proc/self/task/{thread}"))), 0);
+    while let Some(pid) = found.get(seen) {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        found.extend(threads.flat_map(|thread| children(&thread.path())));
+        seen += 1;
+    }
+    found
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

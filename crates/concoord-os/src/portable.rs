@@ -151,3 +151,9 @@ pub fn without_address_randomization<T>(spawn: impl FnOnce() -> T) -> T {
 pub fn anonymous_file() -> io::Result<File> {
     tempfile::tempfile()
 }
+
+/// Returns no process: only Linux knows which thread has started one.
+#[must_use]
+pub const fn descendants_of_thread(_thread: u32) -> Vec<u32> {
+    Vec::new()
+}

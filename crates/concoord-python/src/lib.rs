@@ -80,6 +80,12 @@ mod _concoord {
     #[pymodule_export]
     use super::worker::Worker;
 
+    /// Returns the ids of the processes that a thread has started, and of their descendants.
+    #[pyfunction]
+    fn descendants_of_thread(py: Python<'_>, thread: u32) -> Vec<u32> {
+        py.detach(|| concoord_os::descendants_of_thread(thread))
+    }
+
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         module.add("__version__", env!("CARGO_PKG_VERSION"))?;

@@ -42,6 +42,7 @@ __all__ = [
     "convert_old_object",
     "decode",
     "decode_event",
+    "descendants_of_thread",
     "encode",
     "encode_within",
     "history_page",
@@ -393,6 +394,9 @@ def before_fork() -> None:
 
 def close_all() -> None:
     """Close all sessions of this process, so that the cluster releases their locks at once."""
+
+def descendants_of_thread(thread: int) -> list[int]:
+    """Return the ids of the processes that a thread has started, and of their descendants."""
 
 def compat_release() -> str:
     """Return the release whose behaviour `CONCOORD_COMPAT` asks for."""
