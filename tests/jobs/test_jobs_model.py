@@ -23,7 +23,7 @@ from concoord.exception import (
     TooLargeError,
 )
 from concoord.object import jobpage
-from concoord.object.jobpage import JobPage
+from concoord.object._joblines import Lines
 from concoord.object.jobs import Jobs
 from concoord.object.storedjob import FINISHED, STATES, StoredJob
 from concoord.testing import LocalObjects
@@ -244,8 +244,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_queue_behaves_like_its_model(seed, monkeypatch):
-    monkeypatch.setattr(jobpage, "KEYS_MAX", 3 + seed % 3)
+def test_queue_behaves_like_its_model(seed):
     world = World(seed)
     weights = {"start": 5, "take": 4, "report": 9, "manage": 4, "advance": 2}
     weights.update(crash=1, hand_back=1, remove=1)
@@ -253,16 +252,49 @@ def test_queue_behaves_like_its_model(seed, monkeypatch):
         getattr(world, action)()
         if count % 25 == 0:
             world.check()
-    assert len(world.objects.names(JobPage)) > 10
-    for cls, name in (Jobs, "q"), (JobPage, world.objects.names(JobPage)[0]):
-        with pytest.raises(RefusedError):
-            world.objects.remove(cls, name)
+    with pytest.raises(RefusedError):
+        world.objects.remove(Jobs, "q")
     for name in world.jobs:
         world.queue.cancel(name)
         world.queue.delete(name)
-    assert world.objects.names(StoredJob) == world.objects.names(JobPage) == []
+    assert world.objects.names(StoredJob) == []
     assert world.queue.counts()["tasks"] == {}
     assert world.objects.remove(Jobs, "q")
+
+
+@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.long_after(3)
+def test_queue_keeps_its_order_and_its_keys_while_it_is_converted(seed, monkeypatch):
+    def upgrade(queue):
+        queue.lines, queue.conversion = Lines(), jobpage.Conversion()
+
+    monkeypatch.setattr(jobpage, "CONVERTED_MAX", 2)
+    monkeypatch.setattr(Jobs, "upgrade", upgrade, raising=False)
+    monkeypatch.setattr(Jobs, "convert", Jobs._convert, raising=False)
+    monkeypatch.setattr(concoord, "call_later", lambda *_: 0)
+    rng, queue = random.Random(seed), LocalObjects(Jobs).get(Jobs)
+    unfinished, running = {key: [] for key in "abcde"}, {}
+    for number in range(1000):
+        if number == 40:
+            queue.upgrade()
+        if number < 80 and rng.random() < 0.5:
+            key = rng.choice("abcde")
+            unfinished[key].append(queue.start("task", id=f"{key}{number}", key=key))
+        elif rng.random() < 0.3:
+            queue.convert()
+        elif running and rng.random() < 0.4:
+            token = running.pop(name := rng.choice(list(running)))
+            if rng.random() < 0.3:
+                assert queue.hand_back("worker", list(running.values())) == 1
+            else:
+                assert queue.finish(unfinished[name[0]].pop(0), token, b"")
+        elif taken := take(queue):
+            name = taken[0]["id"]
+            assert name == unfinished[name[0]][0]
+            running[name] = taken[0]["token"]
+        elif number > 80 and not any(unfinished.values()):
+            break
+    assert list(queue.counts()["tasks"]["task"]) == ["done"]
 
 
 @pytest.fixture
@@ -396,11 +428,11 @@ def test_call_that_parks_is_checked_alone_for_the_undo(monkeypatch):
     assert (park(100, []), park(101, None)) == (False, False)
 
 
-def test_jobs_end_above_a_quota_although_pages_cannot_split():
+def test_jobs_end_above_a_quota():
     def call(method, *arguments):
         return worker.apply((method, arguments, CallInfo(may_create=False)))[-1]
 
-    count = 2 * jobpage.KEYS_MAX
+    count = 5
     with WorkerProcess("concoord.object.jobs.Jobs") as worker:
         worker.apply(*[("start", ["task"])] * count)
         assert isinstance(call("start", "task").error, QuotaError)

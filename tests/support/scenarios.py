@@ -6,6 +6,7 @@ how entries are divided, further reads, when the store has a checkpoint, and res
 
 import contextlib
 import pickle
+import subprocess
 import sys
 from random import Random
 
@@ -13,6 +14,7 @@ from concoord._concoord import JSON_MARK, encode
 from concoord._host.legacy import shared_waits  # noqa: F401 - blocks name its class
 from support import frames
 from support.frames import CallInfo, WorkerProcess
+from support.paths import ROOT
 
 PUPPETS = "Puppet", "Hooked", "Formatted"
 SMALL, JOBS = "puppets.Small", "concoord.object.jobs.Jobs"
@@ -186,6 +188,14 @@ class Author:
                 self.parked.append(info[:2])
             elif method == "take" and isinstance(outcome, list):
                 self.taken += [(job["id"], job["token"]) for job in outcome]
+
+
+def with_jobs_of_2_1(folder):
+    """Return a prelude that hosts the `Jobs` which clusters below version 3 have stored."""
+    for name in "jobs.py", "storedjob.py", "jobpage.py":
+        show = ["git", "show", f"3f7954e:crates/concoord-python/python/concoord/object/{name}"]
+        (folder / name).write_bytes(subprocess.check_output(show, cwd=ROOT))
+    return f"import concoord.object; concoord.object.__path__.insert(0, {str(folder)!r})"
 
 
 class Workers(contextlib.ExitStack):

@@ -5,7 +5,7 @@ import sysconfig
 
 import pytest
 from long.released import builds
-from support.scenarios import Workers, first_difference
+from support.scenarios import Workers, first_difference, with_jobs_of_2_1
 
 from concoord._host import rules
 
@@ -21,15 +21,20 @@ def old():
         yield workers
 
 
+@pytest.fixture
+def prelude(tmp_path):
+    return with_jobs_of_2_1(tmp_path)
+
+
 @pytest.mark.parametrize("version", [1, 2])
 @pytest.mark.parametrize(("first_seed", "cached_objects"), [(0, 1), (1, 4), (2, 5000)])
-def test_results_are_those_of_release_2_1(old, version, first_seed, cached_objects):
-    with Workers(cached_objects=cached_objects) as new:
+def test_results_are_those_of_release_2_1(old, prelude, version, first_seed, cached_objects):
+    with Workers(cached_objects=cached_objects, prelude=prelude) as new:
         assert first_difference(old, new, range(first_seed, SEEDS, 3), version) is None
 
 
-def test_objects_move_from_version_1_to_2_as_in_release_2_1(old):
-    with Workers(cached_objects=4) as new:
+def test_objects_move_from_version_1_to_2_as_in_release_2_1(old, prelude):
+    with Workers(cached_objects=4, prelude=prelude) as new:
         assert first_difference(old, new, range(SEEDS // 20), 1, 2) is None
 
 
@@ -61,7 +66,7 @@ from concoord._host.waits import ObjectWaits
 
 
 @pytest.mark.parametrize("name", PLANTED)
-def test_planted_change_is_found(old, name):
+def test_planted_change_is_found(old, prelude, name):
     version, change = PLANTED[name]
-    with Workers(prelude=IMPORTS + change) as new:
+    with Workers(prelude=prelude + IMPORTS + change) as new:
         assert first_difference(old, new, range(300), version) is not None

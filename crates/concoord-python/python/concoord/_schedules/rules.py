@@ -162,8 +162,7 @@ def stored_task(
         return None
     # Other schedules need none of these.
     from concoord._jobs.tasks import BaseTask
-    from concoord.object.jobs import COUNT_MAX
-    from concoord.object.storedjob import PRIORITY_MAX, check_name, check_number
+    from concoord.object._jobterms import COUNT_MAX, PRIORITY_MAX, check_name, check_number
 
     if not isinstance(args, list | tuple):
         message = f"args must be a list or a tuple, not {type(args).__name__}"

@@ -1,131 +1,110 @@
-"""The index of a job queue: a sorted set of texts, as a B+ tree whose pages are objects.
+"""Converts the queues of release 2.1, which kept their order in B+ trees of `JobPage` objects.
 
-The root is an attribute of the queue, so a small index has no other page. A change touches one page
-on each level. Full pages are split, and empty ones are removed.
+The upgrade migrates each job, and so builds the index of jobs. Timers of the queue then read that
+index, a part at a time: first the running jobs, which hold slots, then the ready ones in their
+order. Last they remove the pages. The queue serves calls meanwhile. It leaves a job that becomes
+ready to the conversion, unless that has passed its place, so no job overtakes another one.
 """
 
 from __future__ import annotations
 
-import bisect
-import itertools
+import time
+from typing import TYPE_CHECKING, Any
 
 import concoord
-from concoord.exception import QuotaError, RefusedError
+from concoord.exception import RefusedError
+from concoord.object._jobsteps import Steps
+from concoord.object._jobterms import READY, RUNNING, SIGNAL, SLEEPING, TRUSTED, Place, Step, Wait
 
-KEYS_MAX = 256
-"""A page with more keys is split. Three levels then hold at least two million entries."""
+if TYPE_CHECKING:
+    from concoord.object._joblines import Lines
 
-OVERFULL_FACTOR = 16
-"""Above a quota, no page can be created. Pages then grow this much, so that jobs can still end."""
+CONVERTED_MAX = 200
+"""One timer handles so many jobs or pages."""
 
 
 class JobPage:
-    """A page of the index of a job queue. Only `Jobs` uses it."""
+    """A page of a queue of release 2.1. Only `Jobs` uses it."""
 
     def __init__(self) -> None:
-        """Create an empty leaf."""
-        self.keys: list[str] = []
-        """In a leaf, the entries. Otherwise `keys[i]` is the least text of `children[i + 1]`."""
+        """Create an empty page."""
         self.children: list[str] = []
-        """The names of the pages below."""
 
     def __getstate__(self) -> tuple[str, str]:
-        """Join the texts. Each call pickles the pages that it changes, and the roots."""
-        return "\n".join(self.keys), "\n".join(self.children)
+        """Keep the stored form, without the entries."""
+        return "", "\n".join(self.children)
 
     def __setstate__(self, state: tuple[str, str]) -> None:
-        """Split them again."""
-        self.keys, self.children = (text.splitlines() for text in state)
+        """Read the names of the pages below."""
+        self.children = state[1].splitlines()
 
     def __concoord_removing__(self) -> None:
-        """Refuse the removal: no worker would find the jobs of this page again."""
-        if self.keys or self.children:
-            message = "a page is part of a queue, and is removed with its last job"
-            raise RefusedError(message)
+        """Refuse the removal: nothing would remove the pages below."""
+        if self.children:
+            raise RefusedError("a page is part of a queue, which will remove it")
 
     @concoord.internal
-    def fill(self, keys: list[str], children: list[str]) -> None:
-        """Replace the contents."""
-        self.keys, self.children = keys, children
-
-    @concoord.internal
-    def drain(self) -> tuple[list[str], list[str]]:
-        """Remove the page, and return its contents."""
+    def drain(self) -> list[str]:
+        """Remove the page, and return the names of those below it."""
         concoord.remove_self()
-        return self.keys, self.children
-
-    @concoord.internal
-    def add(self, entry: str, spare: str) -> tuple[str, str] | None:
-        """Add an entry. After a split, return the least text and the name of the upper half.
-
-        The names of new pages begin with `spare`.
-        """
-        at = bisect.bisect_right(self.keys, entry)
-        if not self.children:
-            self.keys.insert(at, entry)
-        elif split := _page(self.children[at]).add(entry, spare + "a"):
-            self.keys.insert(at, split[0])
-            self.children.insert(at + 1, split[1])
-        if len(self.keys) <= KEYS_MAX:
-            return None
-        half = len(self.keys) // 2
-        least = self.keys[half]
-        try:
-            _page(spare).fill(self.keys[half + bool(self.children) :], self.children[half + 1 :])
-        except QuotaError:
-            if len(self.keys) > OVERFULL_FACTOR * KEYS_MAX:
-                raise
-            return None
-        del self.keys[half:], self.children[half + 1 :]
-        return least, spare
-
-    @concoord.internal
-    def discard(self, entry: str) -> tuple[bool, bool]:
-        """Remove an entry. Return whether it was there, and whether the page is empty now."""
-        at = bisect.bisect_right(self.keys, entry)
-        if not self.children:
-            is_found = at > 0 and self.keys[at - 1] == entry
-            if is_found:
-                del self.keys[at - 1]
-            return is_found, not self.keys
-        is_found, is_empty = _page(self.children[at]).discard(entry)
-        if is_empty:
-            _page(self.children.pop(at)).drain()
-            if self.keys:
-                del self.keys[max(at - 1, 0)]
-        return is_found, not self.children
-
-    @concoord.internal
-    @concoord.readonly
-    def scan(self, prefix: str, limit: int, start: str = "") -> list[str]:
-        """Return the first entries that begin with `prefix`, from `start` on."""
-        start = max(start, prefix)
-        if not self.children:
-            at = bisect.bisect_left(self.keys, start)
-            following = self.keys[at : at + limit]
-            return list(itertools.takewhile(lambda it: it.startswith(prefix), following))
-        found: list[str] = []
-        for at in range(bisect.bisect_right(self.keys, start), len(self.children)):
-            found += _page(self.children[at]).scan(prefix, limit - len(found), start)
-            if len(found) == limit or at == len(self.keys) or not self.keys[at].startswith(prefix):
-                break
-        return found
+        return self.children
 
 
-def add_at_root(root: JobPage, entry: str, spare: str) -> None:
-    """Add an entry to the tree. If the root splits, the tree gets another level."""
-    if split := root.add(entry, spare):
-        _page(spare + "b").fill(root.keys, root.children)
-        root.fill([split[0]], [spare + "b", split[1]])
+class Conversion:
+    """How far a queue has come."""
+
+    def __init__(self, *roots: JobPage) -> None:
+        """Begin with the roots of its trees."""
+        self.states = [RUNNING, READY]
+        self.start: tuple[Any, ...] = ()
+        """The least order in the first of `states` that has not been read."""
+        self.pages = [name for root in roots for name in root.children]
+
+    def will_reach(self, job: Place) -> bool:
+        """Return whether the conversion will find this ready job."""
+        return RUNNING in self.states or (READY in self.states and job.order >= self.start)
+
+    def advance(self, index: concoord.Index, lines: Lines) -> bool:
+        """Do the next part. Return whether more remains."""
+        if self.states:
+            self._read_jobs(index, lines)
+        else:
+            names, self.pages = self.pages[-CONVERTED_MAX:], self.pages[:-CONVERTED_MAX]
+            for name in names:
+                self.pages += concoord.get(JobPage, name).drain()
+        return bool(self.states or self.pages)
+
+    def _read_jobs(self, index: concoord.Index, lines: Lines) -> None:
+        values = concoord.object_name(), self.states[0]
+        rows = concoord.find(index, *values, start=self.start, limit=CONVERTED_MAX, call="place")
+        for row in rows:
+            job = Place(*row.result)
+            (lines.add_ready if job.state == READY else lines.add_running)(job)
+            self.start = (*job.order, 0)
+        if len(rows) < CONVERTED_MAX:
+            self.states, self.start = self.states[1:], ()
 
 
-def discard_at_root(root: JobPage, entry: str) -> bool:
-    """Remove an entry from the tree, and return whether it was there. The tree may lose levels."""
-    is_found, _ = root.discard(entry)
-    while len(root.children) == 1:
-        root.fill(*_page(root.children[0]).drain())
-    return is_found
-
-
-def _page(name: str) -> JobPage:
-    return concoord.get(JobPage, name)
+def convert_job(job: dict[str, Any]) -> None:
+    """Change the attributes of a `StoredJob`, except for its `order`."""
+    steps, awaited = Steps(), job["awaited"]
+    steps.size, steps.signals = job.pop("size"), list(job["signals"])
+    steps.values.update(((SIGNAL, name), it) for name, it in job.pop("signals").items())
+    for name in "arguments", "result":
+        if (value := job.pop(name)) is not None:
+            steps.write_value(name, value)
+    if awaited is not None or job["state"] == SLEEPING:
+        for timer in job["timers"]:
+            concoord.cancel_later(timer)
+        job["timers"] = [] if awaited else [concoord.call_at(job["due"], "_wake")]
+    for number, (name, old) in enumerate(job["steps"].items()):
+        if name == awaited:
+            seconds = job["due"] and max(0, job["due"] - time.time())
+            steps.write_wait(Wait.of_one(name, old["kind"], seconds), old["started"])
+        else:
+            step = Step(name, old["kind"], old["result"], number, old["ended"] - old["started"])
+            steps.write(step, old["ended"], old["attempt"])
+    queue = concoord.object_name().partition("/")[0].replace("%2F", "/").replace("%25", "%")
+    job.update(steps=steps, awaited=(awaited,) if awaited else (), queue_name=queue)
+    job.update(lane=(TRUSTED, False), losses=0, refusals=0, objection=None)
+    job.update(trace=None, warnings=(), parents=())

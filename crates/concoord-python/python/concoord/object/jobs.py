@@ -1,18 +1,7 @@
 """A queue of jobs that outlive their workers. `concoord.proxy.jobs.Jobs` is its proxy.
 
-Each job is an object of its own. The queue has only counters, the idle workers, and the roots of
-an index. So its size does not depend on the number of jobs. The index has these entries, whose
-fields are separated by tabs:
-
-    ready    next  TASK  PRIORITY,NUMBER                  TASK  ID    a worker may take it
-    ready    over  TASK  KEY  PRIORITY,NUMBER  LIMIT      TASK  ID    its key has no free slot
-    running  WORKER  TOKEN                                TASK  ID
-    STATE    TIME                                         TASK  ID    any other state
-    slot     TASK  KEY  ID                                            a next or running job of a key
-
-So `take` reads only jobs that it may take, however many a limit or an unknown task holds back. The
-entries of STATE have a tree of their own, so a million jobs that sleep or have finished add no
-level to that of the others.
+Each job is an object of its own, and an index lists them by state. The queue has counters, its
+workers, and the `Lines` of the ready jobs. No call costs more because the queue has more jobs.
 
 A `take` that waits is never given a job. It is told to call again, so a worker that has died
 meanwhile costs no job an attempt. If it does not call soon, the other workers are told.
@@ -22,6 +11,7 @@ meanwhile costs no job an attempt. If it does not call soon, the other workers a
 
 from __future__ import annotations
 
+import time
 import uuid
 from typing import Any
 
@@ -33,47 +23,57 @@ from concoord.exception import (
     QuotaError,
     RefusedError,
 )
-from concoord.object.jobpage import JobPage, add_at_root, discard_at_root
-from concoord.object.storedjob import (
+from concoord.object._joblines import LAST, Lines, count
+from concoord.object._jobterms import (
     CANCELLED,
+    COUNT_MAX,
     DEAD,
     DONE,
     FAILED,
     FINISHED,
     LOST,
     PRIORITY_MAX,
+    PROTOCOL,
     READY,
     RUNNING,
+    SIGNAL,
+    SLEEP,
     STATES,
+    STEPS_MAX,
     TIMED_OUT,
+    TRUSTED,
+    WAIT_SECONDS_MAX,
+    Lane,
     Move,
     Outcome,
     Place,
-    StoredJob,
+    Step,
+    check_concurrency,
     check_name,
     check_number,
     check_policy,
 )
+from concoord.object.jobpage import Conversion, JobPage
+from concoord.object.storedjob import StoredJob
 
 KEEP_SECONDS = 7 * 24 * 3600
 
 TASKS_MAX = 1000
 """So many tasks may have jobs in one queue."""
 
-COUNT_MAX = 1000
-"""Limit for the jobs of one worker, for those of one key, and for a page of `find`."""
-
 TAKEN_MAX, TAKEN_BYTES_MAX = 100, 512 << 10
-"""One call takes no further job after these."""
+"""One reply gets no further job after these."""
 
-WAIT_SECONDS_MAX = 60
-"""A call waits no longer. That also forgets the calls of sessions that have ended."""
+TRACE_CHARS_MAX = 1024
 
 HOLDERS_SHOWN = 10
 """`show` names so many of the jobs that hold the slots of a key."""
 
 REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
+
+Taker = tuple[str, bool, dict[str, int | None]]
+"""A worker: its name, whether it is of release 2.1, and the limit of each of its tasks."""
 
 
 class Jobs:
@@ -84,16 +84,29 @@ class Jobs:
     def __init__(self) -> None:
         """Create an empty queue."""
         self.keep: float = KEEP_SECONDS
-        self.active, self.resting = JobPage(), JobPage()
-        self.insertions = 0
+        self.is_paused = False
+        self.lines = Lines()
+        self.conversion: Conversion | None = None
+        self.staff = concoord.SortedDict[str, tuple[int, float, tuple[str, ...]]]()
+        """For each worker: its call of `call_when_lost`, when it has begun, and its tasks."""
         self.tasks: dict[str, dict[str, int]] = {}
         """For each task, the number of its jobs in each state."""
         self.totals = dict.fromkeys(("started", DONE, DEAD, CANCELLED, FAILED, LOST, TIMED_OUT), 0)
-        self.takers: dict[Any, tuple[int, dict[str, int | None]]] = {}
-        """The calls of `take` that wait, each with its timer and the limits of its tasks."""
+        self.takers: dict[Any, tuple[int, Taker]] = {}
+        """The calls of `take` that wait, each with its timer."""
         self.is_reminding = False
         self.planners: set[int] = set()
         """The sessions that have called `permit_rule`."""
+
+    def __concoord_migrate__(self) -> None:
+        """Begin to convert a queue of release 2.1."""
+        old = vars(self)
+        if old.pop("insertions", None) is not None:
+            self.is_paused, self.lines, self.staff = False, Lines(), concoord.SortedDict()
+            self.conversion = Conversion(old.pop("active"), old.pop("resting"))
+            takers = old["takers"].items()
+            self.takers = {call: (timer, ("", True, limits)) for call, (timer, limits) in takers}
+            concoord.call_later(0, "_convert")
 
     @concoord.atomic
     def start(
@@ -112,7 +125,8 @@ class Jobs:
         """Start a job, unless one has this id. Return the id.
 
         Jobs with a greater `priority` run first. At most `per_key` jobs of this task and `key` run
-        at once. `encoded` is `concoord.encode((args, kwargs))`, and replaces those two.
+        at once. `encoded` is `concoord.encode((args, kwargs))`, and replaces those two. `kwargs`
+        may then have the `trace` that the job continues.
         """
         id = uuid.uuid4().hex if id is None else id
         _check_start(task, delay, priority, key, per_key)
@@ -124,6 +138,9 @@ class Jobs:
             raise TypeError(message)
         fields = {"id": id, "task": task, "priority": priority, "key": key, "per_key": per_key}
         fields["arguments"] = _encoded(encoded, (args or (), kwargs or {}))
+        fields["queue_name"] = concoord.object_name()
+        if encoded is not None and kwargs and isinstance(kwargs.get("trace"), str):
+            fields["trace"] = kwargs["trace"][:TRACE_CHARS_MAX]
         queue = concoord.get(type(self), concoord.object_name())
         self._move(_job(id).start(queue, self.totals["started"], delay, fields), "started")
         return id
@@ -157,6 +174,17 @@ class Jobs:
         check_number("seconds", seconds)
         self.keep = seconds
 
+    def pause(self) -> bool:
+        """Give no further job to workers. Return False if the queue was paused already."""
+        was_paused, self.is_paused = self.is_paused, True
+        return not was_paused
+
+    def resume(self) -> bool:
+        """End a pause. Return False if there was none."""
+        was_paused, self.is_paused = self.is_paused, False
+        self._offer_all()
+        return was_paused
+
     def permit_rule(self) -> None:
         """Let the session of the caller set rules of `Schedule` that start jobs here.
 
@@ -179,15 +207,25 @@ class Jobs:
     def counts(self) -> dict[str, Any]:
         """Return the numbers of jobs by state and by task, and of all that have ever ended."""
         states = {it: sum(counts.get(it, 0) for counts in self.tasks.values()) for it in STATES}
-        firsts = [entry for task in self.tasks for entry in self._next(task, 1)]
-        since = min((_job(_id(entry)).summary()["changed"] for entry in firsts), default=None)
+        lines = self.lines.lengths.items()
+        firsts = [job for task, lanes in lines for job in self.lines.first(task, list(lanes), 1)]
+        since = min((_job(it.id).summary()["changed"] for it in firsts), default=None)
         return {
             "states": states,
             "tasks": self.tasks,
             "totals": self.totals,
             "ready_since": since,
             "keep": self.keep,
+            "paused": self.is_paused,
         }
+
+    @concoord.readonly
+    def workers(self) -> list[dict[str, Any]]:
+        """Return the workers, each with its tasks and the number of its jobs."""
+        return [
+            {"name": name, "since": since, "tasks": list(tasks), "running": len(_jobs_of(name))}
+            for name, (_, since, tasks) in self.staff.items()
+        ]
 
     @concoord.readonly
     def find(
@@ -203,23 +241,36 @@ class Jobs:
             message = f"the states are {', '.join(STATES)}, not {state!r:.100}"
             raise ValueError(message)
         found: list[dict[str, Any]] = []
-        start = "" if after is None else after + "\0"
         budget = limit if task is None else COUNT_MAX
-        for each in sorted(STATES) if state is None else [state]:
-            for entry in self._root(each).scan(f"{each}\t", budget, start):
-                budget -= 1
-                if task in (None, entry.split("\t")[-2]):
-                    found.append(_job(_id(entry)).summary())
-                if not budget or len(found) == limit:
-                    return {"jobs": found, "next": entry}
+        rows = _find(*([state] if state else []), after=after or None, limit=budget)
+        for number, row in enumerate(rows, 1):
+            summary = concoord.get(StoredJob, row.name).summary()
+            if task in (None, summary["task"]):
+                found.append(summary)
+            if number == budget or len(found) == limit:
+                return {"jobs": found, "next": row.cursor}
+        return {"jobs": found, "next": None}
+
+    @concoord.readonly
+    def contents(self, state: str, after: str | None = None) -> dict[str, Any]:
+        """For upgrades: return a page of jobs as `find` does, but with their encoded values."""
+        found: list[dict[str, Any]] = []
+        for row in _find(state, after=after, limit=TAKEN_MAX):
+            found.append(concoord.get(StoredJob, row.name).contents())
+            if len(found) == TAKEN_MAX or sum(it["size"] for it in found) > TAKEN_BYTES_MAX:
+                return {"jobs": found, "next": row.cursor}
         return {"jobs": found, "next": None}
 
     @concoord.readonly
     def show(self, id: str) -> dict[str, Any] | None:
         """Return a job with its steps and attempts, or None if there is none."""
+        place = _job(id).place()
+        if place is None:
+            return None
         details = _job(id).details()
-        details["waits_for"] = self._obstacle(details) if details["state"] == READY else None
-        return details if details["state"] else None
+        if details["state"] == READY and (self.is_paused or not details["waits_for"]):
+            details["waits_for"] = self._obstacle(Place(*place))
+        return details
 
     @concoord.readonly
     def outcome(self, id: str) -> Outcome:
@@ -255,48 +306,91 @@ class Jobs:
         check_number("seconds", seconds)
         check_number("the number of tasks", len(tasks), 0, TASKS_MAX)
         limits = {task: policy["concurrency"] for task, policy in tasks.items()}
-        count, entries = min(count, TAKEN_MAX), []
         for task, limit in limits.items():
             check_name("the name of a task", task)
             check_concurrency(limit)
-            entries += self._next(task, min(count, self._room(task, limit)))
-        taken: list[dict[str, Any]] = []
-        for entry in sorted(entries, key=lambda it: it.split("\t")[3])[:count]:
-            *_, order, task, id = entry.split("\t")
-            begun = _job(id).begin(worker, check_policy(tasks[task]))
-            self._move(begun[0] if begun else ((READY, order, task, id, None, 1), None))
-            taken += begun[1:] if begun else ()
-            if sum(it["size"] for it in taken) > TAKEN_BYTES_MAX:
-                break
-        if entries or not seconds:
-            return taken
+        if worker not in self.staff:
+            lost = concoord.call_when_lost(concoord.caller().session, "_forget_worker", worker)
+            self.staff[worker] = lost, time.time(), tuple(tasks)
         # Workers of one program share the dict, which is then pickled once.
-        limits = next((it for _, it in self.takers.values() if it == limits), limits)
+        limits = next((it for _, (_, _, it) in self.takers.values() if it == limits), limits)
+        taker = worker, not all(PROTOCOL in it for it in tasks.values()), limits
+        if not seconds or any(self._lanes(taker, it) for it in limits):
+            return self._give(taker, tasks, min(count, TAKEN_MAX))
         timer = concoord.call_later(min(seconds, WAIT_SECONDS_MAX), "_end_take", _concoord_command)
-        self.takers[_concoord_command] = timer, limits
+        self.takers[_concoord_command] = timer, taker
         raise BlockingReturn(None)
+
+    @concoord.readonly
+    def tokens(self, worker: str) -> list[int]:
+        """For workers: return the tokens of the jobs that they still hold."""
+        return list(_jobs_of(worker))
+
+    @concoord.atomic
+    def store(self, id: str, token: int, steps: list[Any], warnings: list[str]) -> bool:
+        """For workers: store how steps have ended. Return False if the token is no longer valid."""
+        if warnings:
+            if not (job := _held(id, token)):
+                return False
+            job.warn(warnings)
+        # This is the most frequent call, so it saves the inner call of `_held`.
+        try:
+            return all(_job(id).store(token, *it) for it in steps)
+        except QuotaError:  # the job was deleted, and can't be created
+            return False
+
+    @concoord.atomic
+    def poll(
+        self, id: str, token: int, waits: list[Any], number: int, may_suspend: bool
+    ) -> tuple[bool, Any]:
+        """For workers: begin these waits, and end the first in the list if its turn has come.
+
+        If none can end, the job may be suspended until one can. Return whether the worker still
+        holds it, and the outcome of that wait, which gets this number.
+        """
+        check_number("the number of waits", len(waits), 1, STEPS_MAX)
+        check_number("number", number, 0, 1 << 53)
+        if job := _held(id, token):
+            move, outcome = job.poll(waits, number, may_suspend)
+            return not self._move(move), outcome
+        return False, None
+
+    @concoord.atomic
+    def follow(self, id: str, token: int, wait: str, children: list[str]) -> list[Outcome]:
+        """For workers: let a wait last until these jobs end. Return the outcomes of the first ones.
+
+        The others need another call. There are none if the token is no longer valid.
+        """
+        check_name("the name of a step", wait)
+        outcomes: list[Outcome] = []
+        if job := _held(id, token):
+            size, unfinished = 0, []
+            for child in children[:TAKEN_MAX]:
+                outcome: Outcome = None, None, None
+                if concoord.exists(_job(child)):
+                    outcome = _job(child).add_parent(_name_of(id), wait)
+                outcomes.append(outcome)
+                unfinished += [] if outcome[0] in (None, *FINISHED) else [child]
+                if (size := size + len(outcome[1] or b"")) > TAKEN_BYTES_MAX:
+                    break
+            job.add_children(wait, unfinished)
+        return outcomes
 
     @concoord.atomic
     def store_step(self, id: str, token: int, name: str, result: bytes, seconds: float) -> bool:
-        """For workers: store the result of a step. Return False if the token is no longer valid."""
-        check_name("the name of a step", name)
-        check_number("seconds", seconds)
-        # This is the most frequent call, so it saves the inner call of `_held`.
+        """For workers of release 2.1: `store` the result of a step."""
         try:
             return _job(id).store_step(token, name, _encoded(result), seconds)
-        except QuotaError:  # the job was deleted, and can't be created
+        except QuotaError:
             return False
 
     @concoord.atomic
     def suspend(
         self, id: str, token: int, name: str, is_signal: bool, seconds: float | None
     ) -> bytes | None:
-        """For workers: let a job sleep or wait. If its signal is there already, return that."""
-        check_name("the name of a step", name)
-        if seconds is not None or not is_signal:
-            check_number("seconds", seconds)
+        """For workers of release 2.1: let a job sleep or wait, or return its signal."""
         if job := _held(id, token):
-            move = job.suspend(name, "signal" if is_signal else "sleep", seconds)
+            move = job.suspend(name, SIGNAL if is_signal else SLEEP, seconds)
             if isinstance(move, bytes):
                 return move
             self._move(move)
@@ -309,28 +403,48 @@ class Jobs:
         return job is not None and self._move(job.finish(_encoded(result), self.keep))
 
     @concoord.atomic
-    def fail(self, id: str, token: int, error: str, traceback: str, is_fatal: bool) -> bool:
-        """For workers: end an attempt with an error. Return False as `finish` does."""
+    def fail(
+        self,
+        id: str,
+        token: int,
+        error: str,
+        traceback: str,
+        is_fatal: bool,
+        retried: list[Any] | None = None,
+    ) -> bool:
+        """For workers: end an attempt with an error. Return False as `finish` does.
+
+        `retried` has the stored failures that have caused the error. Their steps will run again.
+        """
         if not isinstance(error, str) or not isinstance(traceback, str):
             message = "an error and its traceback must be texts"
             raise TypeError(message)
         job = _held(id, token)
-        return job is not None and self._move(job.fail(FAILED, error, traceback, is_fatal), FAILED)
+        move = job.fail(FAILED, error, traceback, is_fatal, retried or ()) if job else None
+        return self._move(move, FAILED)
+
+    @concoord.atomic
+    def decline(self, id: str, token: int, objection: str) -> bool:
+        """For workers: leave a job to those with other code. Return False as `finish` does."""
+        job = _held(id, token)
+        return job is not None and self._move(job.decline(str(objection)))
 
     @concoord.atomic
     def hand_back(self, worker: str, kept: list[int] | None = None) -> int:
-        """For workers: make their jobs ready again, except those with these tokens. Count them."""
+        """For workers: make their jobs ready again, except those with these tokens. Count them.
+
+        Without `kept`, the worker has stopped.
+        """
         check_name("the name of a worker", worker)
-        count, tokens = 0, set(kept or ())
-        for entry in self.active.scan(f"{RUNNING}\t{worker}\t", 2 * COUNT_MAX):
-            token = int(entry.split("\t")[2])
-            if token not in tokens and (job := _held(_id(entry), token)):
-                count += self._move(job.hand_back())
-        return count
+        if kept is None:
+            self._forget_worker(worker)
+        tokens = set(kept or ())
+        names = [name for token, name in _jobs_of(worker).items() if token not in tokens]
+        return sum(self._move(concoord.get(StoredJob, it).hand_back()) for it in names)
 
     @concoord.internal
     def moved(self, move: Move, outcome: str | None) -> None:
-        """Follow a job whose timer has fired."""
+        """Follow a job that a timer or another job has changed."""
         self._move(move, outcome)
 
     @concoord.internal
@@ -346,7 +460,7 @@ class Jobs:
 
     def __concoord_removing__(self) -> None:
         """Refuse the removal while there are jobs. No worker would find them again."""
-        if self.tasks:
+        if self.tasks or self.conversion:
             message = (
                 "the queue still has jobs: first delete them, or remove the objects of StoredJob "
                 f"whose names begin with {_name_of('')!r}"
@@ -356,111 +470,128 @@ class Jobs:
     def _forget_planner(self, session: int) -> None:
         self.planners.discard(session)
 
-    def _obstacle(self, job: dict[str, Any]) -> str:
-        """Say what a ready job waits for. The queue knows only the workers that wait in `take`."""
-        task, key = job["task"], job["key"]
-        slots = f"slot\t{task}\t{key}\t"
-        if key is not None and self.active.scan(slots + job["id"], 1) != [slots + job["id"]]:
-            holders = [repr(_id(it)) for it in self.active.scan(slots, HOLDERS_SHOWN + 1)]
+    def _forget_worker(self, worker: str) -> None:
+        if worker in self.staff:
+            concoord.cancel_later(self.staff.pop(worker)[0])
+
+    @concoord.atomic
+    def _convert(self) -> None:
+        if self.conversion and self.conversion.advance(StoredJob.by_state, self.lines):
+            concoord.call_later(0, "_convert")
+        else:
+            self.conversion = None
+        # This also replaces the calls from before the upgrade, which have not named their workers.
+        for command in list(self.takers):
+            self._end_take(command)
+
+    def _give(self, taker: Taker, policies: dict[str, Any], most: int) -> list[dict[str, Any]]:
+        """Begin the first jobs that a worker may take."""
+        worker, is_old, limits = taker
+        jobs: list[Place] = []
+        for task, limit in limits.items():
+            room = min(most, self._room(task, limit))
+            jobs += self.lines.first(task, self._lanes(taker, task), room)
+        taken, size = [], 0
+        for job in sorted(jobs, key=lambda it: it.order[1:])[:most]:
+            if size > TAKEN_BYTES_MAX or not self.lines.admits(worker, job.lane, is_old=is_old):
+                continue
+            begun = _job(job.id).begin(worker, check_policy(policies[job.task]))
+            self._move(begun[0] if begun else (job, None))
+            if begun:
+                taken.append(_for_old_worker(begun[1]) if is_old else begun[1])
+                size += begun[1]["size"]
+        return taken
+
+    def _obstacle(self, job: Place) -> str:
+        """Say what a ready job waits for."""
+        if self.is_paused:
+            return "the end of the queue's pause"
+        if self.conversion and self.conversion.will_reach(job):
+            return "the conversion of the queue"
+        if not self.lines.has_slot(job):
+            holders = [repr(it.id) for it in self.lines.holders(job, HOLDERS_SHOWN + 1)]
             holders[HOLDERS_SHOWN:] = ["others"] if holders[HOLDERS_SHOWN:] else []
-            return f"a slot of the key {key!r}, held by {', '.join(holders)}"
-        limits = [limits[task] for _, limits in self.takers.values() if task in limits]
-        if not limits:
-            return f"a worker: no idle one has the task {task!r}"
-        if any(self._room(task, limit) for limit in limits):
+            return f"a slot of the key {job.key!r}, held by {', '.join(holders)}"
+        idle = [it for _, it in self.takers.values() if job.task in it[2]]
+        if not idle:
+            return f"a worker: no idle one has the task {job.task!r}"
+        if any(job.lane in self._lanes(it, job.task) for it in idle):
             return "its turn"
-        return f"the limit of the task {task!r}: concurrency={max(it or 0 for it in limits)}"
+        limits = [it[job.task] for _, _, it in idle]
+        if not any(self._room(job.task, it) for it in limits):
+            limit = max(it or 0 for it in limits)
+            return f"the limit of the task {job.task!r}: concurrency={limit}"
+        if job.lane[0] == TRUSTED or all(is_old for _, is_old, _ in idle):
+            return "a worker of release 2.2 or later, since it has stored a failure"
+        return "a worker without another job whose worker has died"
 
     def _move(self, move: Move | None, event: str | None = None) -> bool:
-        """Update the index and the counters, and wake calls. Return whether there is a move."""
+        """Update the lines and the counters, and wake calls. Return whether there is a move."""
         if move is None:
             return False
         old, new = move
         if old is not None:
-            self._leave(old, keeps_slot=new is not None and new[0] in (READY, RUNNING))
+            self._leave(Place(*old), keeps_slot=new is not None and new[0] in (READY, RUNNING))
         if new is not None:
-            self._arrive(new, has_slot=old is not None and old[0] == RUNNING)
+            self._arrive(Place(*new))
         if event is not None:
             self.totals[event] += 1
         return True
 
-    def _leave(self, place: Place, *, keeps_slot: bool) -> None:
-        state, _, task, id, key, _ = place
-        if discard_at_root(self._root(state), _entry(place)) or (
-            state == READY and discard_at_root(self.active, _blocked_entry(place))
-        ):
-            self._count(task, state, -1)
-        if key is not None and state in (READY, RUNNING) and not keeps_slot:
-            discard_at_root(self.active, f"slot\t{task}\t{key}\t{id}")
-            self._unblock(task, key)
-        if state == RUNNING:
-            self._offer(task)
-
-    def _arrive(self, place: Place, *, has_slot: bool) -> None:
-        state, _, task, _, key, _ = place
-        self._count(task, state, 1)
-        if state == READY and key is not None and not has_slot:
-            self._insert(_blocked_entry(place))
-            self._unblock(task, key)
+    def _leave(self, job: Place, *, keeps_slot: bool) -> None:
+        count(self.tasks, job.task, job.state, -1)
+        if job.state == READY:
+            self.lines.remove_ready(job)
+        elif job.state == RUNNING:
+            self.lines.remove_running(job)
+        else:
             return
-        self._insert(_entry(place))
-        if state == READY:
-            self._offer(task)
-        elif state in FINISHED:
-            self.totals[state] += 1
+        if not keeps_slot:
+            self.lines.free_slot(job)
+            self._offer(job.task)
+        if job.state == RUNNING and job.lane[0] != TRUSTED:
+            self._offer_all()
 
-    def _unblock(self, task: str, key: str) -> None:
-        """Give the free slots of a key to its first jobs. Their limits may differ."""
-        slots = f"slot\t{task}\t{key}\t"
-        while entries := self.active.scan(f"{READY}\tover\t{task}\t{key}\t", 1):
-            *_, order, per_key, _, id = entries[0].split("\t")
-            if len(self.active.scan(slots, int(per_key))) >= int(per_key):
-                return
-            discard_at_root(self.active, entries[0])
-            self._insert(slots + id)
-            self._insert(_entry((READY, order, task, id, key, int(per_key))))
-            self._offer(task)
-
-    def _root(self, entry: str) -> JobPage:
-        return self.active if entry.startswith((READY, RUNNING, "slot")) else self.resting
-
-    def _insert(self, entry: str) -> None:
-        self.insertions += 1
-        add_at_root(self._root(entry), entry, _name_of(str(self.insertions)))
-
-    def _count(self, task: str, state: str, change: int) -> None:
-        counts = self.tasks.setdefault(task, {})
-        counts[state] = counts.get(state, 0) + change
-        if not counts[state]:
-            del counts[state]
-        if not counts:
-            del self.tasks[task]
+    def _arrive(self, job: Place) -> None:
+        count(self.tasks, job.task, job.state, 1)
+        if job.state == RUNNING:
+            self.lines.add_running(job)
+        elif job.state in FINISHED:
+            self.totals[job.state] += 1
+        elif job.state == READY and not (self.conversion and self.conversion.will_reach(job)):
+            self.lines.add_ready(job)
+            self._offer(job.task)
 
     def _room(self, task: str, limit: int | None) -> int:
-        """Return how many ready jobs of a task its limit allows to begin."""
-        counts = self.tasks.get(task, {})
-        ready = counts.get(READY, 0)
-        return ready if limit is None else max(0, min(ready, limit - counts.get(RUNNING, 0)))
+        """Return how many further jobs of a task its limit allows to begin."""
+        running = self.tasks.get(task, {}).get(RUNNING, 0)
+        return COUNT_MAX if limit is None else max(0, limit - running)
 
-    def _next(self, task: str, count: int) -> list[str]:
-        if not count or READY not in self.tasks[task]:
+    def _lanes(self, taker: Taker, task: str) -> list[Lane]:
+        """Return the lanes of a task from which a worker can take a job now."""
+        worker, is_old, limits = taker
+        if self.is_paused or task not in limits or not self._room(task, limits[task]):
             return []
-        return self.active.scan(f"{READY}\tnext\t{task}\t", count)
+        lanes = self.lines.lengths.get(task, ())
+        return [it for it in lanes if self.lines.admits(worker, it, is_old=is_old)]
 
     def _offer(self, task: str) -> None:
         """Wake the first worker that may take a job of this task."""
-        for command, (_, limits) in list(self.takers.items()):
-            if task in limits and self._room(task, limits[task]) and self._end_take(command):
+        for command, (_, taker) in list(self.takers.items()):
+            if self._lanes(taker, task) and self._end_take(command):
                 if self.takers and not self.is_reminding:
                     self.is_reminding = True
                     concoord.call_later(REMIND_SECONDS, "_remind")
                 return
 
+    def _offer_all(self) -> None:
+        for command, (_, taker) in list(self.takers.items()):
+            if any(self._lanes(taker, task) for task in self.lines.lengths):
+                self._end_take(command)
+
     def _remind(self) -> None:
         self.is_reminding = False
-        for command, (_, limits) in list(self.takers.items()):
-            if any(self._room(task, limit) for task, limit in limits.items()):
-                self._end_take(command)
+        self._offer_all()
 
     def _end_take(self, command: Any) -> bool:
         """End a call of `take` that waits. Return False if its client had gone."""
@@ -478,28 +609,30 @@ def _check_start(task: str, delay: float, priority: int, key: str | None, per_ke
         check_name("the key of a job", key)
 
 
-def check_concurrency(limit: int | None) -> None:
-    """Raise an error unless this can be the limit of a task."""
-    if limit is not None:
-        check_number("concurrency", limit, 1, 10**9)
+def _for_old_worker(taken: dict[str, Any]) -> dict[str, Any]:
+    """Return a job as a worker of release 2.1 reads it. Its task has the former names of steps."""
+    steps = [Step(*it) for it in taken.pop("outcomes")]
+    return {**taken, "steps": {it.former_name or it.name: (it.kind, it.result) for it in steps}}
 
 
-def _entry(place: Place) -> str:
-    state, order, task, id, _, _ = place
-    return "\t".join((state, f"next\t{task}\t{order}" if state == READY else order, task, id))
+def _find(*values: str, **options: Any) -> list[concoord.Row]:
+    return concoord.find(StoredJob.by_state, concoord.object_name(), *values, **options)
 
 
-def _blocked_entry(place: Place) -> str:
-    _, order, task, id, key, per_key = place
-    return f"{READY}\tover\t{task}\t{key}\t{order}\t{per_key}\t{task}\t{id}"
-
-
-def _id(entry: str) -> str:
-    return entry.rpartition("\t")[2]
+def _jobs_of(worker: str) -> dict[int, str]:
+    """Return the token and the object of each job that a worker holds."""
+    found: dict[int, str] = {}
+    after = None
+    while rows := _find(
+        RUNNING, start=(worker,), stop=(worker, LAST), after=after, limit=COUNT_MAX
+    ):
+        found.update((it.key[2][1], it.name) for it in rows)
+        after = rows[-1].cursor
+    return found
 
 
 def _name_of(part: str) -> str:
-    """Return the name of a job or a page. No other queue can form it."""
+    """Return the name of the object of a job. No other queue can form it."""
     return concoord.object_name().replace("%", "%25").replace("/", "%2F") + "/" + part
 
 

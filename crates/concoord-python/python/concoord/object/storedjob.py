@@ -2,54 +2,69 @@
 
     start ─▶ ready ─▶ running ─▶ done, dead, cancelled
                ▲         │
-               └─────────┴─ sleeping (delay, sleep, backoff), waiting (for a signal)
+               └─────────┴─ sleeping (delay, sleep, backoff), waiting (for a signal or for jobs)
 
 Clients call only the queue. A method that changes the state returns a `Move`, by which the queue
-updates its index in the same step. Timers pass theirs to the queue.
+updates its lines in the same step. Timers pass theirs to the queue.
 
 A running job belongs to the worker that has its token. It loses the job when its session ends, or
-at the time limit. Values of users are bytes of `concoord.encode`. Steps and attempts are plain
-dicts, which a later version can migrate without the classes of this one.
+at the time limit. Values of users are bytes of `concoord.encode`.
 """
 
 from __future__ import annotations
 
 import random
-import re
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import concoord
 from concoord.exception import NoSuchJobError, TooLargeError
+from concoord.object._jobsteps import Steps, preview
+from concoord.object._jobterms import (
+    ANY_SIGNAL,
+    APART,
+    CANCELLED,
+    CHILDREN,
+    COUNT_MAX,
+    DEAD,
+    DONE,
+    ERROR_CHARS_MAX,
+    FINISHED,
+    LOST,
+    MISSED,
+    READY,
+    RUNNING,
+    SIGNAL,
+    SLEEP,
+    SLEEPING,
+    STATES,
+    STEP,
+    SUSPECT,
+    TIMED_OUT,
+    TRACEBACK_CHARS_MAX,
+    TRUSTED,
+    WAITING,
+    WARNINGS_MAX,
+    Move,
+    Outcome,
+    Step,
+    Wait,
+    check_name,
+    check_number,
+    check_policy,
+    too_large,
+)
+from concoord.object.jobpage import convert_job
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-NOT_IN_NAMES = r"[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]"
-"""Control characters, line breaks and surrogates. Tabs and line breaks would split the index."""
-
-Place = tuple[str, str, str, str, str | None, int]
-"""Where the index has a job: state, order within that state, task, id, key, limit for the key."""
-
-Move = tuple[Place | None, Place | None]
-"""The places of a job before and after a change."""
-
-Outcome = tuple[str | None, bytes | None, str | None]
-"""The state of a job, its result, and its last error."""
-
-READY, RUNNING, SLEEPING, WAITING = "ready", "running", "sleeping", "waiting"
-DONE, DEAD, CANCELLED = FINISHED = "done", "dead", "cancelled"
-STATES = (READY, RUNNING, SLEEPING, WAITING, *FINISHED)
-
-FAILED, LOST, TIMED_OUT = "failed", "lost", "timed_out"
-"""The outcomes that use up an attempt."""
-
-MISSED = "TimeoutError: the signal "
-"""The start of the error of an attempt that has not caught the time-out of `wait_for`."""
-
-NAME_BYTES_MAX = 255
-JOB_BYTES_MAX = 3 << 20
-"""Limit for all values of a job together. A worker gets them in one reply."""
+__all__ = [
+    "FINISHED",
+    "STATES",
+    "StoredJob",
+    "check_name",
+    "check_number",
+    "check_policy",
+    "too_large",
+]
 
 REPLIES_BYTES_MAX = 4 << 20
 """Replicas store the replies of `wait`. If a result would take more in all, clients read it."""
@@ -57,51 +72,61 @@ REPLIES_BYTES_MAX = 4 << 20
 READ_SECONDS = 60
 """Such a job is kept for at least this time."""
 
-STEP_BYTES = 100
-"""What a step or a signal counts beside its name and its value."""
+NEEDED_SECONDS = 3600
+"""A job whose result another one still needs is kept for this much longer."""
 
-STEPS_MAX = 1000
-"""Each step pickles the job, so the cost of all steps grows with the square of their number."""
+DECLINED_SECONDS, DECLINED_SECONDS_MAX = 0.25, 300
+"""The time before a declined job is offered again. It grows by half each time."""
 
 ATTEMPTS_KEPT = 50
-ERROR_CHARS_MAX, TRACEBACK_CHARS_MAX = 500, 4000
-PREVIEW_CHARS_MAX, PREVIEW_BYTES_MAX = 500, 64 << 10
-SECONDS_MAX = 1e10
-PRIORITY_MAX = 1_000_000
 
 
 class StoredJob:
     """A job of a queue. Only `Jobs` uses it."""
+
+    by_state = concoord.Index("queue_name", "state", "order")
 
     def __init__(self) -> None:
         """Create a job that has not been started."""
         self.state: str | None = None
         self.queue: Any = None
         """The queue, as `concoord.get` has returned it."""
-        self.id = self.task = self.order = ""
+        self.queue_name = self.id = self.task = ""
+        self.order: tuple[Any, ...] = ()
+        self.lane = TRUSTED, False
         self.number = self.priority = 0
         """The jobs of a queue are numbered in the order of their start."""
         self.key: str | None = None
         self.per_key = 1
-        self.arguments = b""
-        self.result: bytes | None = None
-        self.steps: dict[str, dict[str, Any]] = {}
-        self.signals: dict[str, bytes] = {}
-        self.size = 0
+        self.trace: str | None = None
+        self.steps = Steps()
         self.policy: dict[str, Any] = {}
         """The options of the task, as the latest worker has them."""
         self.attempt = self.first_attempt = 1
         """`max_attempts` counts from `first_attempt`, which `retry` sets."""
         self.attempts: list[dict[str, Any]] = []
         """One for each stay on a worker. After a sleep, several have the same number."""
-        self.awaited: str | None = None
-        """The step that the job sleeps or waits in."""
+        self.losses = self.refusals = 0
+        """How many workers in a row have died with the job, or have declined it."""
+        self.objection: str | None = None
+        """Why the last worker has declined it."""
+        self.warnings: tuple[str, ...] = ()
+        self.awaited: tuple[str, ...] = ()
+        """The first of these waits that ends makes the job ready."""
+        self.parents: tuple[tuple[str, str], ...] = ()
+        """The objects of the jobs that want the result, each with the name of its wait."""
         self.created = self.changed = 0.0
         self.due: float | None = None
         self.timers: list[int] = []
         """The calls of `call_later` and `call_when_lost` that belong to the present state."""
         self.waiters: dict[Any, int] = {}
         """The calls of `Jobs.wait`, each with its timer."""
+
+    def __concoord_migrate__(self) -> None:
+        """Convert a job of release 2.1."""
+        if "queue_name" not in vars(self):
+            convert_job(vars(self))
+            self.order = self._order()
 
     @concoord.internal
     def start(self, queue: Any, number: int, delay: float, fields: dict[str, Any]) -> Move | None:
@@ -111,9 +136,9 @@ class StoredJob:
                 message = f"the job {self.id!r} exists already, with the task {self.task!r}"
                 raise ValueError(message)
             return None
+        self.steps.put("arguments", fields.pop("arguments"))
         vars(self).update(fields, queue=queue, number=number, created=time.time())
-        self._grow("the arguments", len(self.arguments))
-        return self._enter(SLEEPING, delay, "_wake") if delay else self._enter(READY)
+        return self._ready_after(delay)
 
     @concoord.internal
     def begin(self, worker: str, policy: dict[str, Any]) -> tuple[Move, dict[str, Any]] | None:
@@ -137,9 +162,10 @@ class StoredJob:
             "attempt": self.attempt,
             # An id may be used again after its job was deleted.
             "identity": f"{concoord.object_name()} {self.created} {self.number}",
-            "arguments": self.arguments,
-            "steps": {name: (it["kind"], it["result"]) for name, it in self.steps.items()},
-            "size": self.size,
+            "arguments": self.steps.value("arguments"),
+            "outcomes": [tuple(it) for it in self.steps.all()],
+            "size": self.steps.size,
+            "trace": self.trace,
         }
 
     @concoord.internal
@@ -149,38 +175,91 @@ class StoredJob:
         return self.state == RUNNING and self.attempts[-1]["token"] == token
 
     @concoord.internal
-    def store_step(self, token: int, name: str, result: bytes, seconds: float) -> bool:
-        """Store the result of a step that has taken this long, once. Return `is_held(token)`."""
+    def store(self, token: int, *fields: Any) -> bool:
+        """Store a `Step`, whose fields need no copy as arguments. Return `is_held(token)`."""
         if self.state is None:
             concoord.remove_self()
-        is_held = self.is_held(token)
-        if is_held and name not in self.steps:
-            self._add_step(name, "step", result).update(started=time.time() - seconds)
+        if is_held := self.is_held(token):
+            self.steps.add(Step(*fields).checked(), self.attempt)
         return is_held
 
     @concoord.internal
-    def suspend(self, name: str, kind: str, seconds: float | None) -> Move | bytes:
-        """Begin to sleep or to wait. Return the value of the signal instead, if that is there."""
-        if kind == "signal" and name in self.signals:
-            if name not in self.steps:
-                self._add_step(name, kind, self.signals[name], is_counted=True)
-            return self.signals[name]
-        self._add_step(name, kind, None).update(ended=None)
+    def warn(self, warnings: list[str]) -> None:
+        """Add these texts, each once."""
+        texts = (str(it)[:ERROR_CHARS_MAX] for it in warnings)
+        self.warnings = tuple(dict.fromkeys((*self.warnings, *texts)))[:WARNINGS_MAX]
+
+    @concoord.internal
+    def store_step(self, token: int, name: str, result: bytes, seconds: float) -> bool:
+        """Do `store` for a worker of release 2.1."""
+        return self.store(token, name, STEP, result, self.steps.next_number, seconds)
+
+    @concoord.internal
+    def poll(self, waits: list[Any], number: int, may_suspend: bool) -> tuple[Move | None, Any]:
+        """Do `Jobs.poll`. Return the move of a suspended job, and the outcome of the first wait."""
+        steps, asked = self.steps, [Wait(*it).checked() for it in waits]
+        own, pending = asked[0].name, [it for it in asked if it.name not in steps.outcomes]
+        for wait in pending:
+            steps.begin_wait(wait)
+        names = [it.name for it in pending]
+        first = steps.first_to_end(names)
+        if first and first[0] == own:
+            steps.end_wait(*first, number, self.attempt)
+        if first or pending != asked or not may_suspend:
+            outcome = steps.get(own)
+            return None, outcome and tuple(outcome)
         self._end_stay("suspended")
-        self.awaited = name
-        return self._enter(WAITING if kind == "signal" else SLEEPING, seconds, "_wake")
+        move = self._enter(SLEEPING if all(it.kind == SLEEP for it in asked) else WAITING)
+        self.awaited = tuple(names)
+        self.due = min(filter(None, (steps.waits[it]["due"] for it in names)), default=None)
+        return move, None
+
+    @concoord.internal
+    def suspend(self, name: str, kind: str, seconds: float | None) -> Move | bytes:
+        """Do `poll` for a worker of release 2.1. That can continue only with a signal."""
+        move, outcome = self.poll([Wait.of_one(name, kind, seconds)], self.steps.next_number, True)
+        return move or (outcome and Step(*outcome).result) or self.hand_back()
+
+    @concoord.internal
+    def add_parent(self, parent: str, wait: str) -> Outcome:
+        """Tell that object when this job ends, and keep the result for it. Return the outcome."""
+        if (parent, wait) not in self.parents:
+            if len(self.parents) < COUNT_MAX:
+                self.parents += ((parent, wait),)
+            elif self.state not in FINISHED:
+                raise TooLargeError(f"{COUNT_MAX} jobs wait for the job {self.id!r} already")
+        return self.outcome()
+
+    @concoord.internal
+    def add_children(self, wait: str, ids: list[str]) -> None:
+        """Let a wait last until these jobs have ended."""
+        self.steps.values.update(((CHILDREN, wait, it), b"") for it in ids)
+
+    @concoord.internal
+    def child_ended(self, wait: str, child: str) -> Move | None:
+        """Continue if that job was the last one."""
+        self.steps.values.pop((CHILDREN, wait, child), None)
+        return self._resume()
+
+    @concoord.internal
+    @concoord.readonly
+    def needs_children(self, wait: str) -> bool:
+        """Return whether the job may still ask for the results of this wait."""
+        return self.state not in (None, *FINISHED) and wait not in self.steps.outcomes
 
     @concoord.internal
     def finish(self, result: bytes, keep: float) -> Move:
         """Store the result, and delete the job after `keep` seconds."""
-        self._grow("the result", len(result))
-        self.result = result
+        self.steps.put("result", result)
         self._end_stay(DONE)
         return self._enter(DONE, max(keep, READ_SECONDS) if self._is_large() else keep, "_expire")
 
     @concoord.internal
-    def fail(self, outcome: str, error: str, traceback: str | None, is_fatal: bool) -> Move:
-        """Use up an attempt."""
+    def fail(
+        self, outcome: str, error: str, traceback: str | None, is_fatal: bool, retried: Any = ()
+    ) -> Move:
+        """Use up an attempt. Forget the failures in `retried`."""
+        self.steps.forget_failures(retried)
         self._end_stay(outcome).update(
             error=error[:ERROR_CHARS_MAX], traceback=traceback and traceback[-TRACEBACK_CHARS_MAX:]
         )
@@ -189,9 +268,17 @@ class StoredJob:
             return self._enter(DEAD)
         self.attempt += 1
         longest = min(self.policy["backoff"] * 2 ** min(used - 1, 64), self.policy["max_backoff"])
-        if outcome == LOST or not longest:
-            return self._enter(READY)
-        return self._enter(SLEEPING, longest * random.uniform(0.5, 1), "_wake")  # noqa: S311 - jitter
+        return self._ready_after(0 if outcome == LOST else _jitter(longest))
+
+    @concoord.internal
+    def decline(self, objection: str) -> Move:
+        """Leave a running job to other workers. This uses up no attempt."""
+        if self.refusals and self.attempts[-2]["outcome"] == "declined":
+            del self.attempts[-2]
+        self._end_stay("declined")
+        longest = min(DECLINED_SECONDS * 1.5 ** min(self.refusals, 64), DECLINED_SECONDS_MAX)
+        self.refusals, self.objection = self.refusals + 1, objection[:ERROR_CHARS_MAX]
+        return self._ready_after(_jitter(longest))
 
     @concoord.internal
     def hand_back(self) -> Move:
@@ -202,16 +289,9 @@ class StoredJob:
     @concoord.internal
     def signal(self, name: str, value: bytes) -> Move | bool:
         """Store a signal. Return whether it counts, or the move if the job has waited for it."""
-        is_awaited = self.state == WAITING and name == self.awaited
-        is_late = self.state in (DONE, CANCELLED) or name in self.signals or name in self.steps
-        if is_late and not is_awaited:
+        if self.state in (DONE, CANCELLED) or not self.steps.add_signal(name, value):
             return False
-        if len(self.signals) >= STEPS_MAX:
-            message = f"the job {self.id!r} has {STEPS_MAX} signals already"
-            raise TooLargeError(message)
-        self._grow(f"the signal {name!r}", STEP_BYTES + len(name.encode()) + len(value))
-        self.signals[name] = value
-        return self._resume(value) if is_awaited else True
+        return self._resume() or True
 
     @concoord.internal
     def cancel(self, keep: float) -> Move | None:
@@ -220,10 +300,6 @@ class StoredJob:
             return None
         if self.state == RUNNING:
             self._end_stay(CANCELLED)
-        if self.awaited is not None:
-            # The sleep or wait begins again if the job is retried.
-            self._forget_wait(self.awaited)
-            self.awaited = None
         return self._enter(CANCELLED, keep, "_expire")
 
     @concoord.internal
@@ -232,10 +308,10 @@ class StoredJob:
         if self.state not in (DEAD, CANCELLED):
             return None
         # If the task has caught a time-out, its later steps may have had effects.
-        if self.state == DEAD and self.steps and (self._last_error() or "").startswith(MISSED):
-            name, step = next(reversed(self.steps.items()))
-            if step["kind"] == "signal" and step["result"] is None:
-                self._forget_wait(name)
+        if self.state == DEAD and (self._last_error() or "").startswith(MISSED):
+            for last in self.steps.all()[-1:]:
+                if last.kind in (SIGNAL, ANY_SIGNAL) and last.result is None:
+                    self.steps.discard(last.key)
         self.attempt = self.first_attempt = self.attempt + (self.state == DEAD)
         return self._enter(READY)
 
@@ -245,7 +321,7 @@ class StoredJob:
         if self.state not in FINISHED:
             return None
         concoord.remove_self()
-        return self._place(), None
+        return self.place(), None
 
     @concoord.internal
     def wait(self, command: Any, seconds: float) -> Outcome | None:
@@ -259,7 +335,26 @@ class StoredJob:
     @concoord.readonly
     def outcome(self) -> Outcome:
         """Return the state, the result and the last error."""
-        return self.state, self.result, self._last_error()
+        result = self.steps.value("result") if self.state == DONE else None
+        return self.state, result, self._last_error()
+
+    @concoord.internal
+    @concoord.readonly
+    def place(self) -> tuple[Any, ...] | None:
+        """Return the fields of its `Place`."""
+        if self.state is None:
+            return None
+        return self.state, self.order, self.task, self.id, self.key, self.per_key, self.lane
+
+    @concoord.internal
+    @concoord.readonly
+    def contents(self) -> dict[str, Any]:
+        """Return the encoded values that a later run will read."""
+        steps = self.steps
+        values = [it.result for it in steps.all() if it.kind in (STEP, CHILDREN)]
+        values += [steps.values[SIGNAL, it] for it in steps.signals]
+        found = {"id": self.id, "task": self.task, "size": steps.size}
+        return {**found, "arguments": steps.value("arguments"), "values": values}
 
     @concoord.internal
     @concoord.readonly
@@ -275,15 +370,17 @@ class StoredJob:
     @concoord.readonly
     def details(self) -> dict[str, Any]:
         """Return the summary, the steps and the attempts. Values of users are short texts."""
-        steps = self.steps.items()
+        objection = None if self.state in (RUNNING, *FINISHED) else self.objection
         return {
             **self.summary(),
             "per_key": self.per_key,
-            "arguments": _preview(self.arguments, _call_text),
-            "result": _preview(self.result),
-            "signals": list(self.signals),
-            "steps": [{"name": name, **it, "result": _preview(it["result"])} for name, it in steps],
+            "arguments": preview(self.steps.value("arguments"), _call_text),
+            "result": preview(self.steps.value("result")),
+            "signals": self.steps.signals,
+            "steps": self.steps.describe(self.attempt),
             "attempts": self.attempts,
+            "warnings": list(self.warnings),
+            "waits_for": objection and f"a worker whose code fits: {objection}",
         }
 
     @concoord.atomic
@@ -292,11 +389,17 @@ class StoredJob:
         if self.state is not None:
             error = NoSuchJobError(f"the job {self.id!r} was removed")
             self.queue.end_waits(list(self.waiters), error)
-            self._report((self._place(), None))
+            self._tell_parents()
+            self._report((self.place(), None))
 
     @concoord.atomic
     def _wake(self) -> None:
-        self._report(self._resume(None))
+        self._report(self._enter(READY))
+
+    @concoord.atomic
+    def _pass(self, wait: str) -> None:
+        self.steps.pass_time(wait)
+        self._report(self._resume())
 
     @concoord.atomic
     def _lose(self) -> None:
@@ -310,137 +413,97 @@ class StoredJob:
 
     @concoord.atomic
     def _expire(self) -> None:
+        if any(parent.needs_children(wait) for parent, wait in self._parents()):
+            self.due = time.time() + NEEDED_SECONDS
+            self.timers = [concoord.call_later(NEEDED_SECONDS, "_expire")]
+            return
         concoord.remove_self()
-        self._report((self._place(), None))
+        self._report((self.place(), None))
 
     @concoord.atomic
     def _end_wait(self, command: Any) -> None:
         del self.waiters[command]
         self.queue.end_waits([command], self.outcome())
 
-    def _report(self, move: Move, outcome: str | None = None) -> None:
-        self.queue.moved(move, outcome)
+    def _report(self, move: Move | None, outcome: str | None = None) -> None:
+        if move is not None:
+            self.queue.moved(move, outcome)
 
-    def _resume(self, signal: bytes | None) -> Move:
-        if self.awaited is not None:
-            self.steps[self.awaited].update(ended=time.time(), result=signal)
-            self.awaited = None
+    def _parents(self) -> list[tuple[StoredJob, str]]:
+        parents = [(concoord.get(StoredJob, name), wait) for name, wait in self.parents]
+        return [it for it in parents if concoord.exists(it[0])]
+
+    def _tell_parents(self) -> None:
+        for parent, wait in self._parents():
+            self._report(parent.child_ended(wait, self.id))
+
+    def _resume(self) -> Move | None:
+        """Make a suspended job ready, if one of its waits can end."""
+        first = self.steps.first_to_end(list(self.awaited))
+        if first is None:
+            return None
+        self.steps.end_wait(*first, self.steps.next_number, self.attempt)
         return self._enter(READY)
+
+    def _ready_after(self, seconds: float) -> Move:
+        if not seconds:
+            return self._enter(READY)
+        move = self._enter(SLEEPING)
+        self.due = self.changed + seconds
+        self.timers = [concoord.call_at(self.due, "_wake")]
+        return move
 
     def _enter(self, state: str, seconds: float | None = None, timer: str = "") -> Move:
         """Change the state. After `seconds` in it, call the method `timer`."""
-        before = self._place()
+        before = self.place()
         for number in self.timers:
             concoord.cancel_later(number)
         self.state, self.changed = state, time.time()
         self.due = None if seconds is None else self.changed + seconds
         self.timers = [] if seconds is None else [concoord.call_later(seconds, timer)]
+        self.order, self.awaited = self._order(), ()
         if state == READY:
-            self.order = f"{PRIORITY_MAX - self.priority:07}{self.number:012x}"
-        elif state == RUNNING:
-            self.order = "{worker}\t{token}".format_map(self.attempts[-1])
-        else:
-            self.order = f"{(1 << 48) - round(self.changed * 1000):012x}"  # the newest first
+            self.lane = self._trust(), bool(self.steps.failures or self.refusals)
+        if state in FINISHED:
+            self.steps.drop_waits()
+            self._tell_parents()
         if state in FINISHED and self.waiters:
             outcome = (state, None, None) if self._is_large() else self.outcome()
             self.queue.end_waits(list(self.waiters), outcome)
             while self.waiters:
                 concoord.cancel_later(self.waiters.popitem()[1])
-        return before, self._place()
+        return before, self.place()
+
+    def _order(self) -> tuple[Any, ...]:
+        if self.state == READY:
+            return self.task, -self.priority, self.number
+        if self.state == RUNNING:
+            return self.attempts[-1]["worker"], self.attempts[-1]["token"]
+        return (-round(self.changed * 1000),)
+
+    def _trust(self) -> str:
+        if not self.losses:
+            return TRUSTED
+        is_last = self.attempt - self.first_attempt + 1 >= self.policy["max_attempts"]
+        return APART if is_last or self.losses > 1 else SUSPECT
 
     def _is_large(self) -> bool:
-        return len(self.result or b"") * len(self.waiters) > REPLIES_BYTES_MAX
-
-    def _place(self) -> Place | None:
-        if self.state is None:
-            return None
-        return self.state, self.order, self.task, self.id, self.key, self.per_key
+        result = self.steps.value("result") if self.waiters else None
+        return len(result or b"") * len(self.waiters) > REPLIES_BYTES_MAX
 
     def _end_stay(self, outcome: str) -> dict[str, Any]:
+        if outcome not in ("handed_back", "declined"):
+            self.losses = self.losses + 1 if outcome == LOST else 0
+            self.refusals, self.objection = 0, None
         self.attempts[-1].update(ended=time.time(), outcome=outcome)
         return self.attempts[-1]
 
     def _last_error(self) -> str | None:
         return next((it["error"] for it in reversed(self.attempts) if it["error"]), None)
 
-    def _add_step(
-        self, name: str, kind: str, result: bytes | None, *, is_counted: bool = False
-    ) -> dict[str, Any]:
-        if name in self.steps:
-            message = f"the job {self.id!r} has a step {name!r} already"
-            raise ValueError(message)
-        if len(self.steps) >= STEPS_MAX:
-            message = f"a job may have at most {STEPS_MAX} steps: continue in another job"
-            raise TooLargeError(message)
-        size = STEP_BYTES + len(name.encode()) + (0 if is_counted else len(result or b""))
-        self._grow(f"the result of the step {name!r}", size)
-        now = time.time()
-        step = {"kind": kind, "started": now, "ended": now, "attempt": self.attempt}
-        self.steps[name] = {**step, "result": result}
-        return self.steps[name]
 
-    def _forget_wait(self, name: str) -> None:
-        del self.steps[name]
-        self.size -= STEP_BYTES + len(name.encode())
-
-    def _grow(self, what: str, size: int) -> None:
-        if self.size + size > JOB_BYTES_MAX:
-            raise too_large(what)
-        self.size += size
-
-
-def too_large(what: str) -> TooLargeError:
-    """Return the error for a value that does not fit into its job."""
-    return TooLargeError(
-        f"{what} can't be stored: the values of a job may take 3 MiB together. Store large data "
-        "elsewhere, and pass its address"
-    )
-
-
-def check_name(what: str, text: object) -> None:
-    """Raise an error unless the text can be the name of a task or a step, an id or a key."""
-    if not isinstance(text, str):
-        message = f"{what} must be a str, not {type(text).__name__}"
-        raise TypeError(message)
-    if re.search(NOT_IN_NAMES, text) or not 0 < len(text.encode()) <= NAME_BYTES_MAX:
-        message = (
-            f"{what} must have 1 to {NAME_BYTES_MAX} bytes of UTF-8, without control characters "
-            f"and line breaks: {text!r:.300}"
-        )
-        raise ValueError(message)
-
-
-def check_number(what: str, number: Any, least: float = 0, most: float = SECONDS_MAX) -> None:
-    """Raise an error unless the number is in that range. It must be an int if `most` is one."""
-    kinds = (int,) if isinstance(most, int) else (int, float)
-    if type(number) not in kinds:
-        message = f"{what} must be {'an int' if len(kinds) == 1 else 'a number'}: {number!r:.100}"
-        raise TypeError(message)
-    if not least <= number <= most:
-        message = f"{what} must be between {least} and {most:,.0f}: {number!r:.100}"
-        raise ValueError(message)
-
-
-def check_policy(policy: dict[str, Any]) -> dict[str, Any]:
-    """Return the options of a task that a job needs. Its timers must never fail because of them."""
-    check_number("max_attempts", policy["max_attempts"], 1, 10**9)
-    check_number("backoff", policy["backoff"])
-    check_number("max_backoff", policy["max_backoff"])
-    if policy["time_limit"] is not None:
-        check_number("time_limit", policy["time_limit"], 0.001)
-    return {it: policy[it] for it in ("max_attempts", "backoff", "max_backoff", "time_limit")}
-
-
-def _preview(encoded: bytes | None, text_of: Callable[[Any], str] = repr) -> str | None:
-    if encoded is None:
-        return None
-    try:
-        text = text_of(concoord.decode(encoded)) if len(encoded) <= PREVIEW_BYTES_MAX else None
-    except Exception:
-        text = None
-    if text is None:
-        return f"<{len(encoded)} bytes>"
-    return text if len(text) <= PREVIEW_CHARS_MAX else text[:PREVIEW_CHARS_MAX] + "…"
+def _jitter(longest: float) -> float:
+    return longest * random.uniform(0.5, 1)  # noqa: S311 - no secret
 
 
 def _call_text(arguments: tuple[Any, dict[str, Any]]) -> str:

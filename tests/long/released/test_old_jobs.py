@@ -1,0 +1,58 @@
+"""Jobs that release 2.1 has stored finish with both classes, and with workers of both releases."""
+
+import shutil
+import sys
+
+import pytest
+from long.released.builds import HERE, python_of
+from released.readings import VERSION
+from support.cluster import DURABLE, PATIENCE_SECONDS, Cluster
+
+from concoord.object.jobpage import JobPage
+from concoord.proxy.jobs import Jobs
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+
+
+@pytest.mark.parametrize("worker", ["2.1", "this build"])
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_jobs_in_each_state_finish(tmp_path, monkeypatch, is_upgraded, worker):
+    old, clock = python_of("2.1"), tmp_path / "clock"
+    count = 300 if is_upgraded else 3  # several pages, and several parts of the conversion
+    shutil.copy(HERE / "job_states.py", tmp_path)
+    clock.write_text("0")
+    monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
+    with Cluster(tmp_path, DURABLE, size=1) as cluster:
+        cluster.environment.update(
+            BOOT=cluster.bootstrap, QUEUE="a/b", CONCOORD_TEST_CLOCK=str(clock)
+        )
+        cluster.serve([0], "-o", "concoord.object.jobs.Jobs", program=[old, "-m", "concoord"])
+        filler = cluster.spawn("filler", old, "job_states.py", count)
+        cluster.line_of(filler)
+        cluster.restart("-o", "concoord.object.jobs.Jobs")
+        cluster.until(lambda: cluster.status()["version"] == VERSION)
+        jobs = cluster.enter_context(Jobs(cluster.bootstrap, name="a/b"))
+        before = {it["id"]: jobs.show(it["id"]) for it in jobs.find(limit=1000)["jobs"]}
+        assert all(jobs.counts()["states"].values())
+
+        if is_upgraded:
+            assert list(jobs.session.objects(JobPage))
+            cluster.ask("upgrade", "Jobs")
+            cluster.restart()
+            cluster.until(lambda: not list(jobs.session.objects(JobPage)))
+            for name, shown in before.items():
+                assert jobs.show(name) == {**shown, "warnings": []}
+
+        filler.kill()
+        python = old if worker == "2.1" else sys.executable
+        cluster.spawn("worker", python, "-m", "concoord", "worker", "job_states:jobs")
+        assert all(jobs.handle(it).retry() for it in ("dead", "cancelled"))
+        assert all(jobs.handle(it).signal("go", 7) for it in ("waiting", "cancelled"))
+        (tmp_path / "later").write_text("3700000")
+        (tmp_path / "later").replace(clock)
+        assert [jobs.handle(it).result(PATIENCE_SECONDS) for it in before] == list(before)
+
+    steps = (tmp_path / "a-b.steps").read_text().splitlines()
+    assert len(steps) == len(set(steps)) == 2 * len(before)
+    ordered = [f"{it} {step}" for it in ("running", *range(count)) for step in ("first", "last")]
+    assert [it for it in steps if it in ordered] == ordered
