@@ -20,7 +20,7 @@ from support.paths import CLASSES
 
 import concoord
 from concoord.exception import QuotaError, RefusedError
-from concoord.proxy import AtomicReference, Counter, Lock, Map, Queue
+from concoord.proxy import AtomicReference, Counter, Jobs, Lock, Map, Queue
 from concoord.proxy.schedule import Schedule
 
 if TYPE_CHECKING:
@@ -399,3 +399,19 @@ def test_size_without_its_unit_gets_a_warning(tmp_path) -> None:
         assert re.findall(r"mean (\d+)MiB", cluster.log(0)) in (["512", "256"], ["256", "512"])
         changed = cluster.run("quota", "--quota=50", "-b", cluster.bootstrap)
         assert "--quota is 50 bytes, so writes will be refused" in changed.stderr
+
+
+def test_full_cluster_drains_its_queue(replicas: Limited) -> None:
+    replicas.begin(1, "-oconcoord.object.jobs.Jobs")
+    jobs = Jobs(session=replicas.session)
+    task = jobs.task(lambda job, data: job.step("size", len, data) + job.wait_for("go"))
+    done, cancelled = (task.start(bytes(2 * MIB)) for _ in range(2))
+    replicas.quota("--quota", "1MiB")
+    replicas.until(lambda: replicas.quota()["refusing"] == "writes")
+    assert replicas.quota()["memory"]["used"] < 4 * MIB
+    assert not works(lambda: task.start(b""))
+    assert (cancelled.cancel(), done.signal("go", 1)) == (True, True)
+    with jobs.worker():
+        assert done.result(30) == 2 * MIB + 1
+    assert (done.delete(), cancelled.delete()) == (True, True)
+    replicas.until(lambda: works(lambda: task.start(b"")))

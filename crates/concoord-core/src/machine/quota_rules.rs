@@ -6,6 +6,7 @@ use concoord_protocol::classes::ClassKind;
 use concoord_protocol::interface::INIT;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::Refusing;
+use concoord_protocol::version::Version;
 
 use super::applying::raised;
 use super::catalog::FoundClass;
@@ -15,6 +16,8 @@ use super::state::State;
 /// [`INIT`] with arguments of up to this size empties an object, so it is allowed. The limit is not 0,
 /// since proxies may send default arguments.
 const RESET_BYTES_MAX: usize = 256;
+
+const JOBS: &str = "concoord.object.jobs.Jobs";
 
 /// Returns the outcome of a method call or a creation that a quota refuses. Whether a call would
 /// create a hosted object is left to the worker.
@@ -34,7 +37,7 @@ pub(super) fn check(
         declaration.map_or(Growth::Never, |declaration| declaration.growth(method))
     } else if class.interface.is_read_only(method) {
         Growth::Never
-    } else if refusing == Refusing::Writes {
+    } else if refusing == Refusing::Writes && !drains_queue(state, class, method) {
         Growth::Always
     } else {
         Growth::IfNew
@@ -45,6 +48,11 @@ pub(super) fn check(
         Growth::Always | Growth::IfNew => !class.is_hosted() && is_new(),
     };
     is_refused.then(|| refusal(state)).flatten()
+}
+
+/// Whether a call helps existing jobs to end. Each has a limited size, so their growth is bounded.
+fn drains_queue(state: &State, class: FoundClass<'_>, method: &str) -> bool {
+    state.view.version >= Version::V3 && class.name() == JOBS && method != "start"
 }
 
 /// Returns the outcome for a refused call; `None` within the quotas.
