@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from concoord._argument_types import check_callable, wrong_type
 from concoord._block import open_block, outside_of_block, refuse_in_block
+from concoord._client import tracing
 from concoord._client.base_holder import HOLDER_SLOTS, BaseHolder
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.loop_calls import call, callers, task_caller
@@ -134,6 +136,12 @@ class Proxy(BaseProxy):
             if self._starting_watch is not None:
                 block._starting_watches.add(self._starting_watch)  # noqa: SLF001 - of this package
             return block.join(self._client, method, args, kwargs)
+        if tracing.is_on():
+            send = functools.partial(self._send, method, args, kwargs)
+            return tracing.awaited(self._client, self._class, method, send)
+        return self._send(method, args, kwargs)
+
+    def _send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if self._starting_watch is not None:
             return self._call_watched(self._starting_watch, method, args, kwargs)
         return call(self._client, method, args, kwargs)

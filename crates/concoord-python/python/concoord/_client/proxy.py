@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from concoord._argument_types import check_type
 from concoord._block import outside_of_block
+from concoord._client import tracing
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.batch import Batch
 from concoord._client.blocking import finish
@@ -118,7 +119,7 @@ class Proxy(BaseProxy):
     def _use(self, client: Client) -> None:
         self._client = client
         # Bound once, so that a method calls Rust directly.
-        self._call = client.call
+        self._call = tracing.calls_of(client, self._class)
 
     def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy of the same object whose calls run only while `holder` stays held.
