@@ -15,7 +15,7 @@ def charge(ticket: Ticket, idempotency_key: str) -> None:
     print("charging", ticket.user, ticket.cents, idempotency_key)
 
 
-@jobs.task(max_attempts=10, backoff="10s")
+@jobs.task(max_attempts=10, backoff="10s", strict_steps=True)
 def pay(job: Job, name: str) -> None:
     order = Order(session=jobs.session, name=name)
     job.step("charge", lambda: charge(order.read(), job.step_key))

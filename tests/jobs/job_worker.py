@@ -1,6 +1,7 @@
 """A job worker for tests. It takes the address and the queue. Its steps wait for lines of input."""
 
 import multiprocessing
+import subprocess
 import sys
 import time
 
@@ -39,5 +40,10 @@ def terminate_child(job):
     return child.exitcode
 
 
-jobs.run_forever(concurrency=1)
+@jobs.task
+def convert(job):
+    job.step("run", subprocess.check_call, ["sh", "-c", "sleep 600 & echo started; wait"])
+
+
+jobs.run_forever(concurrency=1, grace=0.1)
 print("stopped", flush=True)

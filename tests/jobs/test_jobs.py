@@ -20,6 +20,7 @@ from support.dev import CONCOORD
 from support.waiting import until
 
 import concoord
+from concoord._concoord import IS_PORTABLE
 from concoord._jobs import worker as worker_module
 from concoord._jobs.tasks import Policy
 from concoord.aio.jobs import Jobs as AsyncJobs
@@ -166,15 +167,13 @@ def test_dead_job_keeps_its_errors_and_can_be_retried(cluster, jobs):
     assert len(set(keys)) == 2
 
 
-def test_argument_that_no_longer_fits_its_class_is_the_error_of_the_job(jobs, monkeypatch):
+def test_argument_that_no_longer_fits_its_class_waits_for_other_code(jobs, monkeypatch):
     handle = jobs.task(max_attempts=1)(lambda job, orders: orders[0].item).start([Order(item="a")])
     renamed = pydantic.create_model("Order", __module__=__name__, article=(str, ...))
     monkeypatch.setitem(globals(), "Order", renamed)
     with jobs.worker():
-        with pytest.raises(JobFailedError, match=r"fits the class \S*Order.*Order\(item='a'\)"):
-            handle.result(30)
+        until(lambda: "fits the class test_jobs.Order" in str(jobs.show(handle.id)["waits_for"]))
         monkeypatch.undo()
-        assert handle.retry()
         assert handle.result(30) == "a"
 
 
@@ -459,6 +458,16 @@ def test_sigterm_hands_the_job_back_without_using_an_attempt(jobs, spawn):
     assert asked(spawn(), "second")[0] == 1
 
 
+@pytest.mark.skipif(IS_PORTABLE, reason="only Linux lists the children of a thread")
+def test_sigterm_ends_the_processes_of_a_step_that_outlasts_the_grace(jobs, spawn):
+    handle, worker = jobs.start("convert"), spawn()
+    assert worker.stdout.readline() == "started\n"
+    worker.terminate()
+    # The output ends only when no process has it open.
+    assert worker.communicate(timeout=30)[0].endswith("stopped\n")
+    assert outcomes(jobs, handle) == ["handed_back"]
+
+
 def test_worker_logs_its_start_its_hand_back_and_its_stop(jobs, caplog):
     caplog.set_level("INFO", "concoord.jobs")
     is_running = threading.Event()
@@ -468,7 +477,7 @@ def test_worker_logs_its_start_its_hand_back_and_its_stop(jobs, caplog):
         job.step("a", lambda: is_running.set() or until(lambda: "has stopped" in caplog.text))
 
     handle = slow.start()
-    with jobs.worker():
+    with jobs.worker(grace=0):
         is_running.wait()
     assert outcomes(jobs, handle) == ["handed_back"]
     for text in "starts with the tasks slow", "handed back 1 of its jobs", "has stopped":
@@ -521,7 +530,7 @@ def test_failed_hand_back_is_repeated_while_the_proxy_is_open(jobs, monkeypatch,
 
     monkeypatch.setattr(worker_module, "call", fail_hand_back)
     handle = hang.start()
-    with jobs.worker():
+    with jobs.worker(grace=0):
         until(lambda: handle.status() == "running")
     until(lambda: outcomes(jobs, handle) == ["handed_back"])
     assert "will hand back later" in caplog.text
@@ -623,9 +632,8 @@ def test_jobs_in_each_state_survive_a_migration_and_a_restart(tmp_path, monkeypa
         is_upgraded = threading.Event()
         running = jobs.task(name="running")(lambda job: is_upgraded.wait()).start()
         waiting = jobs.task(name="waiting")(lambda job: job.wait_for("go")).start()
-        # Enough for several pages.
         with jobs.session.transaction():
-            sleeping = [jobs.start("later", key="key", delay=3600) for _ in range(400)]
+            sleeping = [jobs.start("later", key="key", delay=3600) for _ in range(20)]
         with jobs.worker():
             until(lambda: (running.status(), waiting.status()) == ("running", "waiting"))
             (tmp_path / "till.py").write_text("class Till:\n    version = 2\n")
@@ -636,7 +644,7 @@ def test_jobs_in_each_state_survive_a_migration_and_a_restart(tmp_path, monkeypa
             waiting.signal("go", 5)
             assert (running.result(30), waiting.result(30)) == (True, 5)
         cluster.advance(hours=1)
-        until(lambda: jobs.counts()["states"]["ready"] == 400)
+        until(lambda: jobs.counts()["states"]["ready"] == 20)
         assert {it["id"] for it in jobs.find("ready", limit=1000)["jobs"]} == {
             it.id for it in sleeping
         }

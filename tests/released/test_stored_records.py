@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import shutil
+import threading
 
 import pytest
 from released.readings import DAY, RELEASED, text
 from released.stored_data import Stored
 from released.write_records import NAMES, DispatchProxy, add_once, queue_of, read
 from support.cluster import PATIENCE_SECONDS
+
+from concoord._jobs.fit import unfit_jobs
+from concoord.exception import NoSuchMethodError
 
 
 @pytest.fixture
@@ -33,8 +38,22 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, source):
         assert read(session, name, recorded["position"]) == recorded["values"]
         assert add_once(gateway, name) == {"result": 2}
 
-    stored.advance(DAY + 60)
     jobs = queue_of(session, "by this build")
+    with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
+        jobs.workers()
+    if source == "backup":
+        stored.ask("classes", "--write", stored.folder / "code")
+        shutil.rmtree(stored.folder / "code/concoord", ignore_errors=True)
+        assert "concoord upgrade Jobs" in str(unfit_jobs(session).gaps)
+        is_upgraded = threading.Event()
+        running = jobs.task(lambda job: job.step("wait", is_upgraded.wait) and job.attempt).start()
+        with jobs.worker():
+            stored.until(lambda: running.status() == "running")
+            stored.ask("upgrade", "Jobs", folder=stored.folder / "code")
+            stored.until(jobs.workers)
+            is_upgraded.set()
+            assert running.result(PATIENCE_SECONDS) == 1
+    stored.advance(DAY + 60)
     with jobs.worker():
         for name in NAMES:
             recorded = stored.recorded[name]

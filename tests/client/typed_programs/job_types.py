@@ -21,7 +21,9 @@ async def fetch(url: str) -> bytes:
 @jobs.task(max_attempts=5, backoff="10s")
 def invoice(job: Job, customer: str, copies: int = 1) -> str:
     assert_type(job.step("charge", charge, customer), int)
-    job.step("charge", charge, copies)  # arg-type ArgumentType
+    job.step("charge", charge, copies)  # call-overload ArgumentType
+    assert_type(job.step("card", charge, customer, former_name="charge"), int)
+    assert_type(job.result_of("child", unannotated.start()), int)
     return customer
 
 

@@ -38,6 +38,7 @@ from concoord._duration import Duration, to_seconds, with_units
 from concoord._findings import checking
 from concoord._host.local_objects import LocalObjects
 from concoord._interface import module_name
+from concoord._jobs.local import LocalJobs
 from concoord.proxy import Counter
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-__all__ = ["Cluster", "LocalObjects", "Replica"]
+__all__ = ["Cluster", "LocalJobs", "LocalObjects", "Replica"]
 
 COUNTER = "concoord.object.counter.Counter"
 CHECK_READONLY = "CONCOORD_CHECK_READONLY"

@@ -1,1 +1,6 @@
-"""The clients of job queues: tasks, handles, and the loop of a job worker."""
+"""The client's side of jobs: tasks, and the workers that run them.
+
+worker ─▶ execution ─▶ task ─▶ job ─▶ run ─┬─▶ ledger   which steps have ended, and how
+or local                                   ├─▶ pace     threads or asyncio
+                                           └─▶ hold     the calls to the queue
+"""

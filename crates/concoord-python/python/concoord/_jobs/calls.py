@@ -7,16 +7,18 @@ The type arguments are the results: values for threads, and coroutines for async
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
 from typing import Any, Generic, Literal, TypeVar, cast
 
-from concoord._concoord import decode
+from concoord._client.upgrade_advice import outdated_class
 from concoord._duration import Duration, to_seconds
-from concoord._jobs.values import encode_for_job
-from concoord.exception import JobCancelledError, JobFailedError
-from concoord.object.jobs import WAIT_SECONDS_MAX
-from concoord.object.storedjob import CANCELLED, DEAD, DONE, FINISHED
+from concoord._jobs.run import current
+from concoord._jobs.start import JOBS
+from concoord._jobs.values import encode_for_job, value_of
+from concoord.exception import NoSuchMethodError
+from concoord.object._jobterms import DONE, FINISHED, WAIT_SECONDS_MAX
 
 State = Literal["ready", "running", "sleeping", "waiting", "done", "dead", "cancelled"]
 
@@ -30,6 +32,7 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     """The methods of a queue that only pass a call on."""
 
     _call: Any
+    _client: Any
     _awaited_result: Any
 
     def find(
@@ -54,6 +57,13 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
         return cast("Nothing", self._call("keep_finished", to_seconds("seconds", seconds)))
 
+    async def _call_new(self, method: str) -> Any:
+        """Call a method that the class of release 2.1 lacks."""
+        try:
+            return await self._awaited_result(self._call(method))
+        except NoSuchMethodError as error:
+            raise outdated_class(self._client, JOBS, error) from None
+
 
 class BaseHandle(Generic[Changed]):
     """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
@@ -61,13 +71,14 @@ class BaseHandle(Generic[Changed]):
     def __init__(self, jobs: QueueCalls[Any, Any, Any], id: str) -> None:
         """Refer to a job. Programs get handles from `Task.start` and `Jobs.handle`."""
         self.id, self._jobs = id, jobs
+        self.queue: str = jobs._client.name  # noqa: SLF001 - of this module
 
     def signal(self, name: str, value: object = None) -> Changed:
         """Send a value to `job.wait_for(name)`, now or later. Return False if it comes too late."""
         return self._call("signal", name, encoded=encode_for_job(f"the signal {name!r}", value))
 
     def cancel(self) -> Changed:
-        """Cancel the job. A running task ends at its next step. Return False if it has finished."""
+        """Cancel the job. Its worker notices within a second. Return False if it has ended."""
         return self._call("cancel")
 
     def retry(self) -> Changed:
@@ -86,6 +97,12 @@ class BaseHandle(Generic[Changed]):
         return await self._jobs._awaited_result(self._call(method, *args))  # noqa: SLF001 - of this package
 
     async def _result(self, timeout: Duration | None) -> Any:
+        with contextlib.ExitStack() as stack:
+            if (run := current.get()) and run.hold.client.name == self.queue:
+                stack.enter_context(run.blocked(self.id))
+            return value_of(self.id, await self._final_outcome(timeout))
+
+    async def _final_outcome(self, timeout: Duration | None) -> Any:
         timeout = math.inf if timeout is None else to_seconds("timeout", timeout)
         deadline = time.monotonic() + timeout
         state, result, error = await self._outcome()
@@ -97,13 +114,7 @@ class BaseHandle(Generic[Changed]):
             state, result, error = await self._outcome("wait", seconds)
             if state == DONE and result is None:  # too large for all that have waited
                 state, result, error = await self._outcome()
-        if state == DEAD:
-            message = f"the job {self.id!r} is dead: {error}"
-            raise JobFailedError(message)
-        if state == CANCELLED:
-            message = f"the job {self.id!r} was cancelled"
-            raise JobCancelledError(message)
-        return decode(result)
+        return state, result, error
 
     def __repr__(self) -> str:
         """Return the id and the queue."""

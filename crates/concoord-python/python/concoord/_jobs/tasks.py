@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
+import inspect
 import uuid
+import weakref
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar
 
+from concoord._client import tracing
 from concoord._duration import Duration, to_seconds
 from concoord._interface import signature_of
 from concoord._jobs.values import encode_for_job
-from concoord.object.jobs import COUNT_MAX, check_concurrency
-from concoord.object.storedjob import check_name, check_number, check_policy
+from concoord.object._jobterms import (
+    COUNT_MAX,
+    PROTOCOL,
+    check_concurrency,
+    check_name,
+    check_number,
+    check_policy,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -29,6 +39,12 @@ if TYPE_CHECKING:
         def _signature(self, *args: Unpack[Ts]) -> R_co: ...
 
 
+Hook = TypeVar("Hook", bound="Callable[[Any], object]")
+
+DEFINED: weakref.WeakSet[BaseTask] = weakref.WeakSet()
+"""All tasks of this process."""
+
+
 class TaskOptions(TypedDict, total=False):
     """The options of `Jobs.task`. `Policy` has their defaults."""
 
@@ -39,6 +55,7 @@ class TaskOptions(TypedDict, total=False):
     time_limit: Duration | None
     concurrency: int | None
     per_key: int
+    strict_steps: bool
 
 
 class StartOptions(TypedDict, total=False):
@@ -70,10 +87,13 @@ class BaseTask:
         function: Callable[..., Any],
         name: str | None = None,
         per_key: int = 1,
+        *,
+        strict_steps: bool = False,
         **policy: Any,
     ) -> None:
         """Check the options. Programs get tasks from `Jobs.task`."""
-        self.function = function
+        self.function, self.strict_steps = function, strict_steps
+        self.hooks = jobs._hooks  # noqa: SLF001 - of this module
         self.name: str = function.__name__ if name is None else name
         self.queue: str = jobs._client.name  # noqa: SLF001 - of this module
         for option in "backoff", "max_backoff", "time_limit":
@@ -81,23 +101,37 @@ class BaseTask:
                 policy[option] = to_seconds(option, policy[option])
         self.per_key, self.policy = per_key, Policy(**policy)
         self._jobs: Any = jobs
-        self._parameters = signature_of(function)
+        self.parameters = signature_of(function)
         check_name("the name of a task", self.name)
         check_number("per_key", per_key, 1, COUNT_MAX)
         check_policy(vars(self.policy))
         check_concurrency(self.policy.concurrency)
         try:
-            self._parameters.bind_partial(None)
+            self.parameters.bind_partial(None)
         except TypeError:
             message = f"the task {self.name} needs a first parameter, which gets the job"
             raise TypeError(message) from None
 
+    @property
+    def is_async(self) -> bool:
+        """Whether it runs in the event loop of its worker."""
+        return inspect.iscoroutinefunction(self.function)
+
+    @property
+    def is_decorated(self) -> bool:
+        """Whether its parameters are those of another function."""
+        return hasattr(self.function, "__wrapped__")
+
+    def offer(self) -> dict[str, Any]:
+        """Return what a worker tells the queue about the task."""
+        return {**vars(self.policy), PROTOCOL: 2}
+
     def _start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Start a job with the options that are among `kwargs`."""
         options = {it: kwargs.pop(it) for it in StartOptions.__annotations__ if it in kwargs}
-        given = self._parameters.bind_partial(None, *args, **kwargs).arguments
+        given = self.parameters.bind_partial(None, *args, **kwargs).arguments
         for name in options:
-            if name in self._parameters.parameters and name not in given:
+            if name in self.parameters.parameters and name not in given:
                 message = (
                     f"{name}= is an option of start. "
                     f"To pass it to the task, write task.start_with()({name}=...)"
@@ -107,7 +141,7 @@ class BaseTask:
 
     def _start_with(self, options: Mapping[str, Any], /, *args: Any, **kwargs: Any) -> Any:
         """Check the arguments here, where the mistake is made, and start the job."""
-        self._parameters.bind(None, *args, **kwargs)
+        self.parameters.bind(None, *args, **kwargs)
         return self._jobs.start(self.name, args, kwargs, per_key=self.per_key, **options)
 
     def __repr__(self) -> str:
@@ -125,6 +159,23 @@ class Registry:
         """The tasks that a worker of this proxy runs, by their names."""
         return {}
 
+    @functools.cached_property
+    def _hooks(self) -> list[Callable[[Any], Any]]:
+        return []
+
+    def around(self, hook: Hook, /) -> Hook:
+        """Run code around each run of each task. The first hook is the outermost.
+
+        `hook` gets the job. It is a generator that yields once, or returns a context manager.
+        """
+        inner = inspect.unwrap(hook)
+        if inspect.isasyncgenfunction(inner) or inspect.iscoroutinefunction(inner):
+            raise TypeError("a hook can't be an async def, since it also runs in threads")
+        self._hooks.append(
+            contextlib.contextmanager(hook) if inspect.isgeneratorfunction(hook) else hook
+        )
+        return hook
+
     def _register(self, cls: type[BaseTask], function: Any, options: TaskOptions) -> Any:
         if function is None:
             return lambda decorated: self._register(cls, decorated, options)
@@ -132,6 +183,7 @@ class Registry:
         if self.tasks.setdefault(task.name, task) is not task:
             message = f"there is a task {task.name!r} already: give this one another name="
             raise ValueError(message)
+        DEFINED.add(task)
         return task
 
 
@@ -147,4 +199,7 @@ def start_arguments(
     arguments = {**options, "id": uuid.uuid4().hex if given is None else given, "encoded": encoded}
     if "delay" in options:
         arguments["delay"] = to_seconds("delay", options["delay"])
+    if trace := tracing.context():
+        # The class of release 2.1 ignores this argument, but would refuse a new one.
+        arguments["kwargs"] = {"trace": trace}
     return arguments

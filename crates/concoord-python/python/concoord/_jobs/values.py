@@ -1,12 +1,21 @@
-"""Encodes the values of a job, in no more memory than a job may take."""
+"""Encodes the values of a job, in no more memory than a job may take, and reads them."""
 
 from __future__ import annotations
 
-from concoord._concoord import encode_within
-from concoord.exception import TooLargeError
+from typing import Any
+
+from concoord._concoord import decode, encode_within
+from concoord._values import instances
+from concoord.exception import (
+    FatalJobError,
+    JobCancelledError,
+    JobFailedError,
+    NoSuchJobError,
+    TooLargeError,
+)
 
 BYTES_MAX = 3 << 20
-"""As in `concoord.object.storedjob`, which a worker must import only from the cluster's code."""
+"""As in `concoord.object._jobterms`, which a worker must import only from the cluster's code."""
 
 
 def encode_for_job(what: str, value: object) -> bytes:
@@ -18,3 +27,39 @@ def encode_for_job(what: str, value: object) -> bytes:
             "data elsewhere, and pass its address"
         )
     return encoded
+
+
+def encoded_result(what: str, value: Any) -> bytes:
+    """Encode a result. If that fails, another attempt would only repeat the effects."""
+    try:
+        return encode_for_job(what, value)
+    except TooLargeError as error:
+        raise FatalJobError(*error.args) from None
+    except Exception as error:
+        message = f"{what} can't be stored: {error}"
+        raise FatalJobError(message) from error
+
+
+def read_stored(encoded: bytes) -> tuple[Any, str | None]:
+    """Decode a value. Name a class that this process has, but that a part of it does not fit."""
+    with instances.misfits() as misfits:
+        value = decode(encoded)
+    return value, misfits[0].__concoord_class__ if misfits else None
+
+
+def value_of(job: str, outcome: tuple[Any, ...], *, returns_error: bool = False) -> Any:
+    """Return the result of a job that has ended, or raise the error that says why it has none."""
+    state, result, last_error = outcome
+    error: Exception
+    match state:
+        case "done":
+            return decode(result)
+        case "dead":
+            error = JobFailedError(f"the job {job!r} is dead: {last_error}")
+        case "cancelled":
+            error = JobCancelledError(f"the job {job!r} was cancelled")
+        case _:
+            error = NoSuchJobError(f"the queue has no job {job!r}")
+    if returns_error:
+        return error
+    raise error

@@ -1,75 +1,93 @@
 """A job worker: takes jobs while it has room, runs their tasks, and reports how they ended.
 
-An event loop makes these calls. `async def` tasks run in it, and the others in threads. The worker
+An event loop takes the jobs. `async def` tasks run in it, and the others in threads. The worker
 holds its jobs through the session of its proxy, and has a name under which it hands them back: when
 it stops, and after a `take` whose reply was lost.
-"""
 
-# ruff: noqa: SLF001 - a worker drives the jobs of `attempt.py`
+Its hold on a job and its work end together. If the queue takes a job away, the task is cancelled or
+begins no further step. If the worker stops, it hands each job back once its work has ended, and
+cuts off only the work that outlasts the grace.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
-import inspect
 import os
-import queue
 import secrets
 import signal
 import socket
 import threading
-import traceback
 from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
-from concoord._concoord import decode
-from concoord._jobs.attempt import PASSING, RETRY_SECONDS, AsyncJob, Job, encoded_result, log
-from concoord._values import instances
-from concoord.exception import ClosedError, ConcoordError, FatalJobError, JobInterrupted
-from concoord.object.jobs import COUNT_MAX
-from concoord.object.storedjob import ERROR_CHARS_MAX, TRACEBACK_CHARS_MAX, check_number
+from concoord._client.upgrade_advice import outdated_class
+from concoord._duration import Duration, to_seconds
+from concoord._jobs import django_connections, execution
+from concoord._jobs.hold import PASSING, RETRY_SECONDS, Hold, Phase, log
+from concoord._jobs.pace import LoopPace
+from concoord._jobs.run import Run
+from concoord._jobs.start import JOBS
+from concoord._jobs.threads import Threads
+from concoord.exception import ClosedError, ConcoordError
+from concoord.object._jobterms import COUNT_MAX, check_number
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Coroutine, Iterator
 
-    from concoord._jobs.attempt import BaseJob
     from concoord._jobs.tasks import BaseTask, Registry
 
 CONCURRENCY = 10
 
+GRACE_SECONDS = 8
+"""With the time for the rest, this stays below the 10 s after which Docker kills a process."""
+
+CLEAN_UP_SECONDS = 0.5
+"""How long the work that is cut off has for its `finally` blocks."""
+
 HAND_BACK_SECONDS = 5
 """How long a worker that stops waits for the cluster."""
 
-Outcome = bytes | BaseException
-"""How a task has ended: with an encoded result, or with an exception."""
+WATCH_SECONDS, LOOK_SECONDS = 0.5, 0.05
+"""How often a worker asks the queue which jobs it still holds, and how often it looks at them."""
 
 
 class Worker:
     """Runs the tasks of a proxy."""
 
-    def __init__(self, jobs: Registry, concurrency: int) -> None:
+    def __init__(self, jobs: Registry, concurrency: int, grace: Duration) -> None:
         """Prepare to run so many jobs at once."""
+        self._grace = to_seconds("grace", grace)
+        check_number("grace", self._grace)
         check_number("concurrency", concurrency, 1, COUNT_MAX)
         if not jobs.tasks:
             message = f"{jobs!r} has no tasks: define them with @jobs.task before a worker starts"
             raise ValueError(message)
-        self._client, self._tasks, self._concurrency = jobs._client, dict(jobs.tasks), concurrency
+        self._client = jobs._client  # noqa: SLF001 - of this package
+        self._tasks, self._concurrency = dict(jobs.tasks), concurrency
         self._name = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(4)}"
-        self._running: dict[asyncio.Task[None], BaseJob] = {}
-        self._warned: set[str] = set()
-        """The tasks that have had a job with another `per_key`."""
-        self._threads = _Threads()
+        self._running: dict[asyncio.Future[None], Run] = {}
+        self._limits: dict[Run, asyncio.TimerHandle] = {}
+        self._warned: set[str | None] = set()
+        """The tasks that have had a job with another `per_key`, and None for an old class."""
+        self._threads = Threads()
         self._has_room = asyncio.Event()
         self._stopped: futures.Future[BaseException | None] = futures.Future()
+        self._ends_processes = False
 
     def stop(self, error: BaseException | None = None) -> None:
-        """Make `run` return, or raise this error. Any thread may call it, any number of times."""
-        with contextlib.suppress(futures.InvalidStateError):
+        """Make `run` return, or raise this error. A second call ends the grace. Thread-safe."""
+        try:
             self._stopped.set_result(error)
+        except futures.InvalidStateError:
+            self._grace = 0
+
+    def terminate(self) -> None:
+        """Do `stop` for a signal, which is meant for the processes of the tasks, too."""
+        self._ends_processes = True
+        self.stop()
 
     async def run(self) -> None:
         """Run jobs until `stop`, a cancellation, or the end of the proxy. Then hand them back."""
@@ -77,20 +95,62 @@ class Worker:
         log.info(
             "the worker %s of %r starts with the tasks %s", self._name, self._client.name, tasks
         )
-        taking = asyncio.create_task(self._take_forever())
-        taking.add_done_callback(self._end)
+        taking, watching = self._spawn(self._take_forever()), self._spawn(self._watch_forever())
         try:
-            error = await asyncio.wrap_future(self._stopped)
-            if error is not None and not isinstance(error, ClosedError):
-                raise error
+            if (error := await asyncio.wrap_future(self._stopped)) is not None:
+                self._grace = 0
+                if not isinstance(error, ClosedError):
+                    raise error
         finally:
-            for job in self._running.values():
-                job._has_left = True
-            for each in (taking, *self._running):
-                each.cancel()
-            self._threads.close()
-            await self._hand_back(taking)
-            log.info("the worker %s has stopped", self._name)
+            taking.cancel()
+            try:
+                await self._let_work_end()
+            finally:
+                watching.cancel()
+                self._threads.close()
+                await self._hand_back(taking)
+                log.info("the worker %s has stopped", self._name)
+
+    async def _let_work_end(self) -> None:
+        if not self._running:
+            return
+        clock = asyncio.get_running_loop().time
+        began, returning = clock(), self._spawn(self._hand_back_idle_jobs())
+        log.info("the worker %s gives running steps %g s to end", self._name, self._grace)
+        for run in self._running.values():
+            run.hold.enter(Phase.STOPPING)
+        try:
+            while self._running and clock() < began + self._grace:
+                # A stop costs no attempt, so a job goes back before its time limit.
+                for work, run in self._running.items():
+                    if (
+                        run in self._limits
+                        and self._limits[run].when() < clock() + CLEAN_UP_SECONDS
+                    ):
+                        _cut_off(run)
+                        work.cancel()
+                await asyncio.wait(self._running, timeout=LOOK_SECONDS)
+        finally:
+            returning.cancel()
+            for run in self._running.values():
+                log.info("%r is cut off, so its running step will be repeated", run.hold)
+                _cut_off(run)
+            if self._ends_processes:
+                self._threads.end_processes()
+        if self._running:
+            await asyncio.wait(self._running, timeout=CLEAN_UP_SECONDS)
+
+    async def _hand_back_idle_jobs(self) -> None:
+        while True:
+            self._has_room.clear()
+            with contextlib.suppress(ConcoordError):  # `_hand_back` follows in any case
+                await self._keep_only_running()
+            await self._has_room.wait()
+            await asyncio.sleep(LOOK_SECONDS)  # jobs that end together share a call
+
+    async def _keep_only_running(self) -> None:
+        kept = [run.hold.taken["token"] for run in self._running.values()]
+        self._log_hand_back(await self._call("hand_back", kept))
 
     async def _hand_back(self, taking: asyncio.Task[None]) -> None:
         try:
@@ -110,18 +170,17 @@ class Worker:
             log.info("the worker %s has handed back %d of its jobs", self._name, count)
 
     async def _take_forever(self) -> None:
-        policies = {name: vars(task.policy) for name, task in self._tasks.items()}
+        policies = {name: task.offer() for name, task in self._tasks.items()}
         is_unsure = False
         while True:
-            while len(self._running) >= self._concurrency:
+            while (room := self._room()) <= 0:
                 self._has_room.clear()
                 await self._has_room.wait()
             try:
                 if is_unsure:
-                    kept = [job.token for job in self._running.values()]
-                    self._log_hand_back(await self._call("hand_back", kept))
+                    await self._keep_only_running()
                     is_unsure = False
-                taken = await self._call("take", policies, self._concurrency - len(self._running))
+                taken = await self._call("take", policies, room)
             except PASSING as error:
                 log.warning("the worker of %r will try again: %s", self._client.name, error)
                 is_unsure, taken = True, []
@@ -132,130 +191,100 @@ class Worker:
     async def _call(self, method: str, *args: Any) -> Any:
         return await call(self._client, method, (self._name, *args), {})
 
+    def _room(self) -> int:
+        # A job that waits for another one takes no place, or that might never get one.
+        places = self._concurrency + sum(bool(it.blocked_by) for it in self._running.values())
+        return min(places, COUNT_MAX) - len(self._running)
+
+    async def _watch_forever(self) -> None:
+        while True:
+            earlier = set(self._running.values())
+            await asyncio.sleep(WATCH_SECONDS)
+            if any(it.blocked_by for it in self._running.values()):
+                self._has_room.set()
+            runs = earlier.intersection(self._running.values())
+            if all(it.hold.has_old_class for it in runs):
+                continue
+            # If the queue can't say it, a job learns of its loss when it stores something.
+            with contextlib.suppress(ConcoordError):
+                held = set(await self._call("tokens"))
+                for hold in (it.hold for it in runs):
+                    # A job may also be leaving by a call of its own.
+                    if hold.taken["token"] not in held and not hold.pace.lock.locked():
+                        hold.lose()
+            for run in runs:
+                if run.hold.is_lost:
+                    _cut_off(run)
+
     def _begin(self, taken: dict[str, Any]) -> None:
-        task = self._tasks[taken["task"]]
-        is_async = inspect.iscoroutinefunction(task.function)
-        job = (AsyncJob if is_async else Job)(self._client, taken)
-        if taken["per_key"] not in (None, task.per_key) and task.name not in self._warned:
+        loop, task = asyncio.get_running_loop(), self._tasks[taken["task"]]
+        run = Run(Hold(self._client, taken), is_strict=task.strict_steps)
+        self._warn_once(task, run)
+        work: asyncio.Future[None]
+        if task.is_async:
+            work = asyncio.create_task(_work_in_loop(task, run))
+        else:
+            work = self._threads.run(lambda: _work_in_thread(task, run, loop))
+        self._running[work] = run
+        if task.policy.time_limit is not None:
+            self._limits[run] = loop.call_later(task.policy.time_limit, _time_out, task, run, work)
+        work.add_done_callback(self._end)
+
+    def _warn_once(self, task: BaseTask, run: Run) -> None:
+        per_key = run.hold.taken["per_key"]
+        if per_key not in (None, task.per_key) and task.name not in self._warned:
             self._warned.add(task.name)
             text = "%r was started with per_key=%d, so per_key=%d of its task does not apply to it"
-            log.warning(text, job, taken["per_key"], task.per_key)
-        running = asyncio.create_task(self._run_job(task, job, taken["arguments"]))
-        self._running[running] = job
-        running.add_done_callback(self._end)
+            log.warning(text, run.hold, per_key, task.per_key)
+        if run.hold.has_old_class and None not in self._warned:
+            self._warned.add(None)
+            problem = "jobs run by the rules of release 2.1, which stores no caught failure"
+            log.warning("%s", outdated_class(self._client, JOBS, problem))
 
-    def _end(self, running: asyncio.Task[None]) -> None:
-        self._running.pop(running, None)
-        self._has_room.set()
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        task.add_done_callback(self._end)
+        return task
+
+    def _end(self, work: asyncio.Future[None]) -> None:
+        if run := self._running.pop(work, None):
+            run.hold.enter(Phase.LEFT)
+            if limit := self._limits.pop(run, None):
+                limit.cancel()
+            self._has_room.set()
         # A worker that may not report must stop, or it would hold its jobs for ever.
-        if not running.cancelled() and (error := running.exception()):
+        if not work.cancelled() and (error := work.exception()):
             self.stop(error)
 
-    async def _run_job(self, task: BaseTask, job: BaseJob, arguments: bytes) -> None:
-        work: asyncio.Future[Outcome]
-        if isinstance(job, AsyncJob):
-            work = asyncio.create_task(_await_task(task, job, arguments))
-        else:
-            work = self._threads.run(lambda: _call_task(task, job, arguments))
-        try:
-            await asyncio.wait([work], timeout=task.policy.time_limit)
-            if not work.done():
-                # The job counts the attempt by its own timer. A thread ends at its next step.
-                log.error("%r has passed its time limit of %g s", job, task.policy.time_limit)
-            elif not job._has_left:
-                with contextlib.suppress(JobInterrupted):
-                    await _report(job, work.result())
-        finally:
-            job._has_left = True
-            work.cancel()
+
+def _work_in_thread(task: BaseTask, run: Run, loop: asyncio.AbstractEventLoop) -> None:
+    django_connections.close_old()
+    execution.in_thread(task, run, lambda it: asyncio.run_coroutine_threadsafe(it, loop).result())
+    django_connections.close_old()
 
 
-def _decoded(arguments: bytes) -> Any:
-    """Return the arguments of a task. Another attempt may find a worker whose classes fit them."""
-    with instances.misfits() as misfits:
-        decoded = decode(arguments)
-    if misfits:
-        message = (
-            f"an argument of the job no longer fits the class {misfits[0].__concoord_class__}. "
-            f"Let the class accept what was stored, and retry the job: {misfits[0]!r:.300}"
-        )
-        raise TypeError(message)
-    return decoded
+async def _work_in_loop(task: BaseTask, run: Run) -> None:
+    await django_connections.close_old_of_loop()
+    await execution.in_loop(task, run)
+    await django_connections.close_old_of_loop()
 
 
-def _call_task(task: BaseTask, job: BaseJob, arguments: bytes) -> Outcome:
-    try:
-        args, kwargs = _decoded(arguments)
-        return encoded_result("the result", task.function(job, *args, **kwargs))
-    except BaseException as error:
-        return error
+def _time_out(task: BaseTask, run: Run, work: asyncio.Future[None]) -> None:
+    """Free the place of a job. That counts the attempt by a timer of its own."""
+    if run.hold.phase is not Phase.LEFT:
+        log.error("%r has passed its time limit of %g s", run.hold, task.policy.time_limit)
+    _cut_off(run)
+    work.cancel()
 
 
-async def _await_task(task: BaseTask, job: BaseJob, arguments: bytes) -> Outcome:
-    try:
-        args, kwargs = _decoded(arguments)
-        return encoded_result("the result", await task.function(job, *args, **kwargs))
-    except KeyboardInterrupt:
-        raise
-    except BaseException as error:
-        return error
+def _cut_off(run: Run) -> None:
+    """Cancel a task. Python can't stop a thread, which ends at its next step."""
+    run.hold.enter(Phase.LEFT)
+    if isinstance(pace := run.hold.pace, LoopPace):
+        pace.cancel()
 
 
-async def _report(job: BaseJob, outcome: Outcome) -> None:
-    if isinstance(outcome, bytes):
-        try:
-            is_accepted = await job._await_call("finish", outcome)
-        except FatalJobError as error:
-            return await _report(job, error)
-    else:
-        log.error("%r has failed", job, exc_info=outcome)
-        summary = traceback.TracebackException.from_exception(outcome).format_exception_only()
-        line = " ".join("".join(summary).split())[:ERROR_CHARS_MAX]
-        texts = line, _traceback.user_text(outcome)[-TRACEBACK_CHARS_MAX:]
-        sendable = [it.encode(errors="backslashreplace").decode() for it in texts]
-        is_accepted = await job._await_call("fail", *sendable, isinstance(outcome, FatalJobError))
-    return None if is_accepted else job._refused()
-
-
-class _Threads:
-    """Threads for tasks. Unlike those of an executor, they don't keep the process from ending."""
-
-    def __init__(self) -> None:
-        self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._count = self._idle = 0
-
-    def run(self, function: Callable[[], Outcome]) -> asyncio.Future[Outcome]:
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[Outcome] = loop.create_future()
-
-        def end(outcome: Outcome) -> None:
-            self._idle += 1
-            if not future.done():
-                future.set_result(outcome)
-
-        def work() -> None:
-            outcome = contextvars.Context().run(function)
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(end, outcome)
-
-        if self._idle:
-            self._idle -= 1
-        else:
-            threading.Thread(target=self._serve, name="concoord-job", daemon=True).start()
-            self._count += 1
-        self._work.put(work)
-        return future
-
-    def close(self) -> None:
-        for _ in range(self._count):
-            self._work.put(None)
-
-    def _serve(self) -> None:
-        for work in iter(self._work.get, None):
-            work()
-
-
-def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
+def run_until_signal(jobs: Registry, concurrency: int, grace: Duration) -> None:
     """Run a worker until SIGTERM or SIGINT, which only the main thread gets, or until `close`."""
     is_main = threading.current_thread() is threading.main_thread()
     numbers = (signal.SIGTERM, signal.SIGINT) if is_main else ()
@@ -271,9 +300,9 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
     os.register_at_fork(after_in_child=restore)
 
     async def run() -> None:
-        worker = Worker(jobs, concurrency)
+        worker = Worker(jobs, concurrency, grace)
         for number in numbers:
-            asyncio.get_running_loop().add_signal_handler(number, worker.stop)
+            asyncio.get_running_loop().add_signal_handler(number, worker.terminate)
         await worker.run()
 
     try:
@@ -283,9 +312,9 @@ def run_until_signal(jobs: Registry, concurrency: int = CONCURRENCY) -> None:
 
 
 @contextlib.contextmanager
-def in_thread(jobs: Registry, concurrency: int) -> Iterator[None]:
+def in_thread(jobs: Registry, concurrency: int, grace: Duration) -> Iterator[None]:
     """Run a worker during a `with` block. Its end raises the error that has stopped the worker."""
-    worker, errors = Worker(jobs, concurrency), []
+    worker, errors = Worker(jobs, concurrency, grace), []
 
     def run() -> None:
         try:

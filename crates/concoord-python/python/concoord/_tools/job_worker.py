@@ -8,7 +8,7 @@ import sys
 from concoord._host.code import class_names
 from concoord._host.code.load import LoadError, load_module
 from concoord._jobs.tasks import Registry
-from concoord._jobs.worker import run_until_signal
+from concoord._jobs.worker import GRACE_SECONDS, run_until_signal
 from concoord._tools.terminal import HarmlessFormatter, complain
 from concoord.exception import ConcoordError, RefusedError
 
@@ -31,8 +31,11 @@ def find_jobs(module_name: str, variable: str) -> Registry:
 
 
 def main() -> int:
-    """Run the command with the arguments `MODULE:JOBS CONCURRENCY [BOOT]`. Return the exit code."""
+    """Take `MODULE:JOBS CONCURRENCY [BOOT] [--grace=SECONDS]`. Return the exit code."""
     _, target, concurrency, *boot = sys.argv
+    # The command may be of another release than this package.
+    has_grace = boot and boot[-1].startswith("--grace=")
+    grace = float(boot.pop().partition("=")[2]) if has_grace else GRACE_SECONDS
     module_name, _, variable = target.partition(":")
     is_path = "/" in module_name or module_name.endswith(".py") or not module_name.split(".")[0]
     if is_path or not variable.isidentifier():
@@ -45,7 +48,7 @@ def main() -> int:
         handler = logging.StreamHandler()
         handler.setFormatter(HarmlessFormatter("%(asctime)s %(levelname)s %(message)s"))
         logging.basicConfig(level=logging.INFO, handlers=[handler])
-        run_until_signal(jobs, concurrency=int(concurrency))
+        run_until_signal(jobs, int(concurrency), grace)
     except LoadError as error:
         return _fail(NOT_FOUND, error)
     except ConcoordError as error:

@@ -22,10 +22,10 @@ from typing import (
 
 from concoord._client.aio import Proxy
 from concoord._jobs import tasks
-from concoord._jobs.attempt import AsyncJob, Job
 from concoord._jobs.calls import BaseHandle, QueueCalls, State
+from concoord._jobs.job import AsyncJob, Job
 from concoord._jobs.start import JOBS
-from concoord._jobs.worker import CONCURRENCY, Worker, logged
+from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, Worker, logged
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -149,14 +149,30 @@ class Jobs(
         """Return the handle of a job, without a call."""
         return Handle(self, id)
 
-    async def run_forever(self, concurrency: int = CONCURRENCY) -> None:
+    async def pause(self) -> bool:
+        """Give no further job to workers. Return False if the queue was paused already."""
+        return cast("bool", await self._call_new("pause"))
+
+    async def resume(self) -> bool:
+        """End a pause. Return False if there was none."""
+        return cast("bool", await self._call_new("resume"))
+
+    async def workers(self) -> list[dict[str, Any]]:
+        """Return the workers, each with its tasks and the number of its jobs."""
+        return cast("list[dict[str, Any]]", await self._call_new("workers"))
+
+    async def run_forever(
+        self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
+    ) -> None:
         """Run so many jobs at once in this event loop. A cancellation hands them back."""
-        await Worker(self, concurrency).run()
+        await Worker(self, concurrency, grace).run()
 
     @contextlib.asynccontextmanager
-    async def worker(self, concurrency: int = CONCURRENCY) -> AsyncIterator[None]:
+    async def worker(
+        self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
+    ) -> AsyncIterator[None]:
         """Run jobs in the background during an `async with` block. Its end hands them back."""
-        worker = Worker(self, concurrency)
+        worker = Worker(self, concurrency, grace)
         running = asyncio.create_task(logged(worker))
         try:
             yield

@@ -21,10 +21,10 @@ from concoord._client.blocking import finish
 from concoord._client.proxy import Proxy
 from concoord._concoord import Client
 from concoord._jobs import tasks
-from concoord._jobs.attempt import AsyncJob, Job
 from concoord._jobs.calls import BaseHandle, QueueCalls, State
+from concoord._jobs.job import AsyncJob, Job
 from concoord._jobs.start import JOBS
-from concoord._jobs.worker import CONCURRENCY, in_thread, run_until_signal
+from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, in_thread, run_until_signal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -149,6 +149,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         - `time_limit`: how long the job may stay on a worker.
         - `concurrency`: how many jobs of the task may run at once, on all workers together.
         - `per_key`: the same for its jobs with one `key`. Default 1.
+        - `strict_steps`: stop before a new step if the task has skipped a stored one.
         """
         return self._register(Task, function, options)
 
@@ -170,14 +171,30 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         """Return the handle of a job, without a call."""
         return Handle(self, id)
 
-    def run_forever(self, concurrency: int = CONCURRENCY) -> None:
+    def pause(self) -> bool:
+        """Give no further job to workers. Return False if the queue was paused already."""
+        return cast("bool", finish(self._call_new("pause")))
+
+    def resume(self) -> bool:
+        """End a pause. Return False if there was none."""
+        return cast("bool", finish(self._call_new("resume")))
+
+    def workers(self) -> list[dict[str, Any]]:
+        """Return the workers, each with its tasks and the number of its jobs."""
+        return cast("list[dict[str, Any]]", finish(self._call_new("workers")))
+
+    def run_forever(self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS) -> None:
         """Run so many jobs at once, until SIGTERM or Ctrl-C. Then hand them back, and return.
+
+        Running steps have the time `grace` to end, or until a second signal.
 
         Outside of the main thread, it runs until the proxy is closed. Failures and the loss of
         contact with the cluster are logged to `concoord.jobs`.
         """
-        run_until_signal(self, concurrency)
+        run_until_signal(self, concurrency, grace)
 
-    def worker(self, concurrency: int = CONCURRENCY) -> AbstractContextManager[None]:
+    def worker(
+        self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
+    ) -> AbstractContextManager[None]:
         """Run jobs in the background during a `with` block. Its end hands them back."""
-        return in_thread(self, concurrency)
+        return in_thread(self, concurrency, grace)

@@ -1,0 +1,129 @@
+"""Whether stored jobs fit the code of this process. Workers ask for one job, upgrades for all."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._client.proxy import Proxy
+from concoord._jobs.start import JOBS
+from concoord._jobs.tasks import DEFINED, BaseTask
+from concoord._jobs.values import read_stored
+from concoord.exception import NoSuchMethodError
+from concoord.object._jobterms import READY, RUNNING, SLEEPING, WAITING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from concoord._client.session import Session
+
+CHECKED_MAX = 20_000
+
+
+class MisfitError(Exception):
+    """A job does not fit. The message has none of its values, so it is the same for many jobs."""
+
+
+class Misfit(NamedTuple):
+    """The jobs of a task that don't fit for the same reason."""
+
+    queue: str
+    task: str
+    reason: str
+    jobs: int
+    example: str
+    """The id of one."""
+
+
+class Report(NamedTuple):
+    """What `unfit_jobs` has found, and what it could not check."""
+
+    misfits: list[Misfit]
+    gaps: list[str]
+
+
+def read_arguments(task: BaseTask | None, encoded: bytes) -> tuple[Any, dict[str, Any]]:
+    """Decode the arguments of a job, or raise `MisfitError`."""
+    args, kwargs = _read("an argument", encoded)
+    # A decorator may add or consume arguments, so only the call shows whether they fit.
+    if task and not task.is_decorated:
+        check_binding(task, args, kwargs)
+    return args, kwargs
+
+
+def check_binding(task: BaseTask, args: Any, kwargs: dict[str, Any]) -> None:
+    """Raise `MisfitError` unless the task has parameters for these arguments."""
+    bind = task.parameters.bind_partial if task.is_decorated else task.parameters.bind
+    try:
+        bind(None, *args, **kwargs)
+    except TypeError as error:
+        raise MisfitError(f"the arguments don't fit the task: {error}") from None
+
+
+def unfit_jobs(session: Session, limit: int = CHECKED_MAX) -> Report:
+    """Check the unfinished jobs against the classes and tasks that this process has imported.
+
+    It reads a page at a time, and up to `limit` jobs of each queue. It imports nothing. A job that
+    changes its state meanwhile may be missed or counted twice. The cluster must host `Jobs`.
+    """
+    report = Report([], [])
+    for name in session.objects(JOBS):
+        tasks = {it.name: it for it in DEFINED if it.queue == name}
+        found, gaps = collections.defaultdict(list), set()
+        with _Queue(session=session, name=name) as queue:
+            jobs = queue.unfinished()
+            for job in itertools.islice(jobs, limit):
+                if reason := _reason(job, tasks):
+                    found[job["task"], reason].append(job["id"])
+                if not tasks:
+                    gaps.add("its tasks are not imported, so their parameters are not checked")
+                if "arguments" not in job:
+                    gaps.add("its values can be checked only after `concoord upgrade Jobs`")
+            if next(jobs, None):
+                gaps.add(f"only its first {limit:,} jobs are checked")
+        report.misfits.extend(Misfit(name, *it, len(ids), ids[0]) for it, ids in found.items())
+        report.gaps.extend(f"the queue {name!r}: {it}" for it in sorted(gaps))
+    return report
+
+
+class _Queue(Proxy):
+    _class = JOBS
+
+    def unfinished(self) -> Iterator[dict[str, Any]]:
+        for state in READY, RUNNING, SLEEPING, WAITING:
+            after = None
+            while True:
+                try:
+                    page = self._call("contents", state, after=after)
+                except NoSuchMethodError:
+                    page = self._call("find", state, after=after)
+                yield from page["jobs"]
+                if (after := page["next"]) is None:
+                    break
+
+
+def _reason(job: dict[str, Any], tasks: dict[str, BaseTask]) -> str | None:
+    task = tasks.get(job["task"])
+    if tasks and task is None:
+        return "the queue has no such task"
+    try:
+        if "arguments" in job:
+            arguments = read_arguments(None, job["arguments"])
+            if task:
+                check_binding(task, *arguments)
+        for value in job.get("values", ()):
+            _read("a signal or the result of a step", value)
+    except MisfitError as error:
+        return str(error)
+    return None
+
+
+def _read(what: str, encoded: bytes) -> Any:
+    try:
+        value, misfit = read_stored(encoded)
+    except Exception as error:
+        raise MisfitError(f"{what} can't be read: {type(error).__name__}") from error
+    if misfit:
+        raise MisfitError(f"{what} no longer fits the class {misfit}")
+    return value

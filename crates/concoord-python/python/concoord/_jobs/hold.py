@@ -1,0 +1,188 @@
+"""A worker's hold on a job: whether it lasts, and the calls that need it.
+
+This is the one place that knows the class `Jobs` of release 2.1, which a cluster may still store.
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+from typing import TYPE_CHECKING, Any
+
+from concoord._block import outside_of_block
+from concoord._client import loop_calls
+from concoord._client.upgrade_advice import outdated_class
+from concoord._concoord import Client
+from concoord._jobs.pace import LoopPace, ThreadPace
+from concoord._jobs.start import JOBS
+from concoord.exception import (
+    CallCancelledError,
+    CallTimeoutError,
+    FatalJobError,
+    JobInterrupted,
+    ObjectRemovedError,
+    QuotaError,
+    SessionExpiredError,
+    TooLargeError,
+    UnreachableError,
+)
+from concoord.object._jobterms import SIGNAL, STEP, Step
+
+if TYPE_CHECKING:
+    from concoord.object._jobterms import Outcome, StepKey, Wait
+
+PASSING = (
+    CallCancelledError,
+    CallTimeoutError,
+    ObjectRemovedError,
+    QuotaError,
+    SessionExpiredError,
+    UnreachableError,
+)
+"""The errors after which a worker repeats a call. All its calls but `take` are safe to repeat."""
+
+RETRY_SECONDS = 0.5
+
+log = logging.getLogger("concoord.jobs")
+
+
+class Phase(enum.IntEnum):
+    """How far a run has come. It never goes back."""
+
+    WORKING = enum.auto()
+    STOPPING = enum.auto()
+    """No step begins. The task may still finish, fail or sleep."""
+    INTERRUPTED = enum.auto()
+    """Nothing that the task does counts, but running steps are still stored."""
+    LEFT = enum.auto()
+    """The job is no longer with this worker."""
+
+
+class Hold:
+    """A job that `take` has returned. Each call raises `JobInterrupted` once the job has left."""
+
+    def __init__(self, client: Any, taken: dict[str, Any]) -> None:
+        """Take a `Client`, or what a unit test has in its place."""
+        self.client, self.taken = client, taken
+        self.pace: ThreadPace | LoopPace = ThreadPace()
+        self.has_old_class = "outcomes" not in taken
+        self.is_lost = False
+        self._session = client.health()[2]
+        self._reached = [Phase.WORKING]
+
+    @property
+    def phase(self) -> Phase:
+        """The latest phase that any thread has entered."""
+        return max(self._reached)
+
+    def enter(self, phase: Phase) -> None:
+        """Go on to a phase, unless the run has passed it."""
+        if phase > self.phase:
+            self._reached.append(phase)
+
+    def lose(self) -> None:
+        """Note that the queue has taken the job away."""
+        if self.phase is not Phase.LEFT:
+            self.is_lost = True
+            log.warning("%r was cancelled or has moved on, so its late result is dropped", self)
+        self.enter(Phase.LEFT)
+
+    def is_in_doubt(self) -> bool:
+        """Return whether the job is lost, or may be: no reply has come for the session timeout."""
+        state, _, session, _ = self.client.health()
+        if session != self._session:
+            self.lose()
+        return self.phase is Phase.LEFT or state == "doubtful"
+
+    def interruption(self) -> JobInterrupted:
+        """Return the exception that ends the task."""
+        return JobInterrupted(f"{self!r} is no longer with this worker")
+
+    def require_new_class(self, feature: str) -> None:
+        """Name the upgrade, if the cluster needs one."""
+        if self.has_old_class:
+            raise outdated_class(self.client, JOBS, f"{feature} can't be used")
+
+    def stored(self) -> list[Step]:
+        """Return the outcomes of earlier runs."""
+        if not self.has_old_class:
+            return [Step(*it) for it in self.taken["outcomes"]]
+        steps = enumerate(self.taken["steps"].items())
+        return [Step(name, kind, result, number) for number, (name, (kind, result)) in steps]
+
+    async def store(self, steps: list[Step], warnings: list[str]) -> None:
+        """Store outcomes and warnings. The old class takes only results."""
+        if not self.has_old_class:
+            await self._demand("store", list(map(tuple, steps)), warnings)
+            return
+        for it in steps:
+            if it.kind == STEP:
+                await self._demand("store_step", it.former_name or it.name, it.result, it.seconds)
+
+    async def poll(self, waits: list[Wait], number: int, *, may_suspend: bool) -> Step | None:
+        """Return the outcome of the first wait, if any. The old class knows only that wait."""
+        own, is_held, outcome = waits[0], True, None
+        if not self.has_old_class:
+            sent = list(map(tuple, waits))
+            is_held, outcome = await self._call("poll", sent, number, may_suspend)
+        elif may_suspend:
+            value = await self._call("suspend", own.name, own.kind == SIGNAL, own.seconds)
+            is_held, outcome = value is not None, (own.name, SIGNAL, value, number)
+        if not is_held:
+            self.enter(Phase.LEFT)
+            raise self.interruption()
+        return None if outcome is None else Step(*outcome)
+
+    async def follow(self, wait: str, children: list[str]) -> list[Outcome]:
+        """Return the outcomes of the first of these jobs, and let the wait last until they end."""
+        return list(await self._demand("follow", wait, children))
+
+    async def finish(self, result: bytes) -> None:
+        """End the job."""
+        await self._leave("finish", result)
+
+    async def fail(
+        self, error: str, traceback: str, retried: list[StepKey], *, is_fatal: bool
+    ) -> None:
+        """End the attempt."""
+        await self._leave(
+            "fail", error, traceback, is_fatal, *([] if self.has_old_class else [retried])
+        )
+
+    async def decline(self, objection: str) -> None:
+        """Leave the job to other workers. With the old class, that costs an attempt."""
+        if self.has_old_class:
+            await self.fail(f"TypeError: {objection}", "", [], is_fatal=False)
+        else:
+            await self._leave("decline", objection)
+
+    async def _leave(self, method: str, *args: Any) -> None:
+        async with self.pace.lock:
+            await self._demand(method, *args)
+            self.enter(Phase.LEFT)
+
+    async def _demand(self, method: str, *args: Any) -> Any:
+        """Make a call whose reply is false if the token is no longer valid."""
+        if reply := await self._call(method, *args):
+            return reply
+        self.lose()
+        raise self.interruption()
+
+    async def _call(self, method: str, *args: Any) -> Any:
+        args = self.taken["id"], self.taken["token"], *args
+        while self.phase is not Phase.LEFT:
+            try:
+                with outside_of_block():
+                    if isinstance(self.pace, LoopPace) and isinstance(self.client, Client):
+                        return await loop_calls.call(self.client, method, args, {})
+                    return self.client.call(method, *args)
+            except PASSING as error:
+                log.warning("%r will repeat its call: %s", self, error)
+            except TooLargeError as error:
+                raise FatalJobError(str(error)) from None
+            await self.pace.sleep(RETRY_SECONDS)
+        raise self.interruption()
+
+    def __repr__(self) -> str:
+        """Return the id, the task and the attempt."""
+        return "<Job {id!r} of {task}, attempt {attempt}>".format_map(self.taken)

@@ -1,0 +1,118 @@
+"""Runs the tasks of a proxy in a unit test: the same queue and the same runs, without a cluster."""
+
+# ruff: noqa: SLF001 - it redirects the calls of a proxy
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+from typing import TYPE_CHECKING, Any
+
+from concoord._client import aio
+from concoord._duration import Duration
+from concoord._host.local_objects import LocalObjects
+from concoord._jobs import execution
+from concoord._jobs.hold import Hold
+from concoord._jobs.run import Run
+from concoord.object._jobterms import FINISHED
+from concoord.object.jobs import Jobs
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from typing_extensions import Self
+
+    from concoord._jobs.tasks import BaseTask, Registry
+
+
+class LocalJobs:
+    """During a `with` block, a proxy of `Jobs` uses a queue in this process.
+
+    >>> with LocalJobs(jobs) as local:
+    ...     handle = invoice.start("bob")
+    ...     local.advance(days=3)
+    ...     assert handle.result() == "receipt for bob"
+
+    Jobs run one at a time, and only inside of `run`, `advance` and `handle.result`.
+    """
+
+    def __init__(self, jobs: Registry, objects: LocalObjects | None = None) -> None:
+        """Pass `objects` if its classes start jobs. It must host `Jobs`."""
+        self.objects = objects or LocalObjects(Jobs)
+        self._jobs: Any = jobs
+        self._client = _Client(self.objects, jobs._client.name)
+
+    def __enter__(self) -> Self:
+        """Redirect the calls of the proxy, its tasks and its handles."""
+        self._remote_call = self._jobs._call
+        self._jobs._call = self._await if isinstance(self._jobs, aio.Proxy) else self._call
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Let the proxy call its cluster again."""
+        self._jobs._call = self._remote_call
+
+    def run(self) -> None:
+        """Run jobs in this thread until none is ready."""
+        for task, run in self._ready():
+            if task.is_async:
+                contextvars.Context().run(asyncio.run, execution.in_loop(task, run))
+            else:
+                contextvars.Context().run(execution.in_thread, task, run, asyncio.run)
+
+    async def run_async(self) -> None:
+        """Do `run` in a test that has an event loop."""
+        for task, run in self._ready():
+            work = (
+                execution.in_loop(task, run)
+                if task.is_async
+                else asyncio.to_thread(execution.in_thread, task, run, asyncio.run)
+            )
+            await contextvars.Context().run(asyncio.create_task, work)
+
+    def advance(self, seconds: Duration = 0, **units: float) -> None:
+        """Run the ready jobs, let this time pass, and run those that are ready then."""
+        self.run()
+        self.objects.advance(seconds, **units)
+        self.run()
+
+    def _ready(self) -> Iterator[tuple[BaseTask, Run]]:
+        while True:
+            self.objects.advance()
+            offers = {name: it.offer() for name, it in self._jobs.tasks.items()}
+            if not (taken := self._client.call("take", "local", offers, 1, 0)):
+                return
+            task = self._jobs.tasks[taken[0]["task"]]
+            yield task, Run(Hold(self._client, taken[0]), is_strict=task.strict_steps)
+
+    def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        if method != "wait":
+            return self._client.call(method, *args, **kwargs)
+        self.run()
+        return self._final_outcome(args[0])
+
+    async def _await(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        if method != "wait":
+            return self._client.call(method, *args, **kwargs)
+        await self.run_async()
+        return self._final_outcome(args[0])
+
+    def _final_outcome(self, job: str) -> Any:
+        state, _, error = outcome = self._client.call("outcome", job)
+        if state not in FINISHED:
+            reason = f" after {error}" if error else ""
+            raise TimeoutError(f"the job {job!r} is {state}{reason}: only advance lets time pass")
+        return outcome
+
+
+class _Client:
+    """What a `Hold` needs of a client."""
+
+    def __init__(self, objects: LocalObjects, name: str) -> None:
+        self.name, self._queue = name, objects.get(Jobs, name)
+
+    def call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        return getattr(self._queue, method)(*args, **kwargs)
+
+    def health(self) -> tuple[str, float, int, int]:
+        return "connected", 0, 1, 0

@@ -1,0 +1,75 @@
+"""The threads in which a worker runs tasks. Unlike an executor's, they let the process end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import os
+import queue
+import signal
+import threading
+from typing import TYPE_CHECKING
+
+from concoord._concoord import descendants_of_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Threads:
+    """Grows to as many threads as are busy at once."""
+
+    def __init__(self) -> None:
+        """Start none yet."""
+        self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._count = self._idle = 0
+        self._busy: set[int] = set()
+
+    def run(self, function: Callable[[], None]) -> asyncio.Future[None]:
+        """Call a function with empty context variables."""
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[None] = loop.create_future()
+
+        def end(error: Exception | None) -> None:
+            self._idle += 1
+            if not future.done():
+                future.set_exception(error) if error else future.set_result(None)
+
+        def work() -> None:
+            error = None
+            try:
+                contextvars.Context().run(function)
+            except Exception as raised:
+                error = raised
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(end, error)
+
+        if self._idle:
+            self._idle -= 1
+        else:
+            threading.Thread(target=self._serve, name="concoord-job", daemon=True).start()
+            self._count += 1
+        self._work.put(work)
+        return future
+
+    def end_processes(self) -> None:
+        """Send SIGTERM to the processes that busy threads have started. Only Linux lists them."""
+        for thread in list(self._busy):
+            for process in descendants_of_thread(thread):
+                with contextlib.suppress(OSError):
+                    # One with a process group of its own is meant to stay.
+                    if os.getpgid(process) == os.getpgrp():
+                        os.kill(process, signal.SIGTERM)
+
+    def close(self) -> None:
+        """Let each thread end once it is idle."""
+        for _ in range(self._count):
+            self._work.put(None)
+
+    def _serve(self) -> None:
+        thread = threading.get_native_id()
+        for work in iter(self._work.get, None):
+            self._busy.add(thread)
+            work()
+            self._busy.discard(thread)

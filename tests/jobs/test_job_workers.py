@@ -1,0 +1,232 @@
+"""A worker's hold on its jobs, and what surrounds a task, on one replica."""
+
+import asyncio
+import enum
+import json
+import subprocess
+import sys
+import threading
+import time
+
+import pytest
+from support.waiting import until
+
+from concoord._jobs import run as run_module
+from concoord._jobs.fit import unfit_jobs
+from concoord.proxy.jobs import Jobs
+from concoord.testing import Cluster
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1, Jobs) as it:
+        yield it
+
+
+@pytest.fixture
+def jobs(cluster, request):
+    with Jobs(cluster.address, name=request.node.name) as jobs:
+        yield jobs
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_stop_stores_running_steps_and_hands_each_job_back_when_it_rests(jobs, caplog, is_async):
+    caplog.set_level("INFO", "concoord.jobs")
+    calls = []
+
+    def work(name):
+        calls.append(name)
+        until(lambda: "gives running steps" in caplog.text)
+        until(lambda: name == "quick" or handles[0].status() == "ready")
+
+    def plain(job):
+        job.step("work", work, job.id)
+        job.step("next", calls.append, "next")
+
+    async def awaiting(job):
+        await asyncio.gather(job.step("work", asyncio.to_thread, work, job.id))
+        await asyncio.gather(job.step("next", calls.append, "next"))
+
+    task = jobs.task(max_attempts=1)(awaiting if is_async else plain)
+    handles = [task.start(id=it) for it in ("quick", "slow")]
+    with jobs.worker(grace=50):
+        until(lambda: len(calls) == 2)
+    assert ([it.status() for it in handles], len(calls)) == (["ready"] * 2, 2)
+    with jobs.worker():
+        assert [it.result(30) for it in handles] == [None] * 2
+    assert sorted(calls) == ["next", "next", "quick", "slow"]
+
+
+def test_cancellation_reaches_both_kinds_of_tasks_and_frees_their_places(jobs):
+    seen = []
+
+    @jobs.task
+    def plain(job):
+        seen.append(job.lost)
+        seen.append(until(lambda: job.lost))
+        job.step("send", seen.append, "sent")
+
+    @jobs.task
+    async def awaiting(job):
+        seen.append(job.lost)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            seen.append(job.lost)
+
+    last = jobs.task(lambda job: seen)
+    with jobs.worker(concurrency=1):
+        for task in plain, awaiting:
+            handle = task.start()
+            until(lambda: seen[-1:] == [False])
+            handle.cancel()
+            until(lambda: seen[-1])
+        assert last.start().result(30) == [False, True] * 2
+
+
+def test_parent_that_blocks_in_result_leaves_room_for_its_child(jobs):
+    child = jobs.task(name="child")(lambda job: 1)
+    parent = jobs.task(name="parent")(lambda job: child.start().result(30)).start()
+    with jobs.worker(concurrency=1):
+        assert parent.result(30) == 1
+    assert "use job.result_of" in jobs.show(parent.id)["warnings"][0]
+
+
+def test_job_in_a_thread_ends_while_a_step_blocks_the_loop(jobs, monkeypatch):
+    monkeypatch.setattr(run_module, "BLOCKING_SECONDS", 0)
+    is_blocked = threading.Event()
+    plain = jobs.task(lambda job: is_blocked.wait()).start()
+
+    @jobs.task
+    async def blocking(job):
+        await job.step("get", until, lambda: is_blocked.set() or plain.status() == "done")
+
+    handle = blocking.start()
+    with jobs.worker():
+        handle.result(30)
+    assert "asyncio.to_thread" in jobs.show(handle.id)["warnings"][0]
+
+
+def test_paused_queue_gives_its_workers_no_job(jobs):
+    task = jobs.task(name="task")(lambda job: jobs.workers())
+    assert (jobs.pause(), jobs.pause(), jobs.counts()["paused"]) == (True, False, True)
+    handle = task.start()
+    with jobs.worker():
+        assert until(jobs.workers)[0]["running"] == 0
+        assert jobs.show(handle.id)["waits_for"] == "the end of the queue's pause"
+        assert jobs.resume()
+        assert [(it["tasks"], it["running"]) for it in handle.result(30)] == [(["task"], 1)]
+    assert jobs.workers() == []
+
+
+@pytest.mark.long
+def test_outage_counts_towards_delays_and_sleeps():
+    with Cluster(1, Jobs, durable=True) as cluster, Jobs(cluster.address) as jobs:
+        task = jobs.task(lambda job: job.sleep("nap", 10))
+        with jobs.worker():
+            task.start()
+            task.start(delay=10)
+            until(lambda: jobs.counts()["states"]["sleeping"] == 2)
+        cluster.replicas[0].kill()
+        time.sleep(10)
+        cluster.restart()
+        back = jobs.show(task.start().id)["created"]
+        until(lambda: jobs.counts()["states"]["ready"] == 3)
+        assert max(it["changed"] for it in jobs.find()["jobs"]) < back + 5
+
+
+Color = enum.Enum("Color", "RED BLUE")
+
+
+def test_jobs_that_no_longer_fit_are_counted_by_task_and_reason(jobs, monkeypatch):
+    jobs.task(name="paint")(lambda job, color: None)
+    with jobs.session.transaction():
+        for number in range(101):
+            jobs.start("gone", id=str(number))
+        jobs.start("paint", [Color.RED])
+        jobs.start("paint", [Color.BLUE], id="blue", delay=60)
+        jobs.start("paint", id="bare")
+        jobs.start("paint", [1], id="signalled").signal("color", Color.BLUE)
+        jobs.start("paint").cancel()
+    monkeypatch.setitem(globals(), "Color", enum.Enum("Color", "RED"))
+    found = {it.example: it for it in unfit_jobs(jobs.session).misfits}
+    assert {name: it.jobs for name, it in found.items()} == {
+        "0": 101,
+        "blue": 1,
+        "bare": 1,
+        "signalled": 1,
+    }
+    assert found["blue"].reason == f"an argument no longer fits the class {__name__}.Color"
+    assert "only its first 5 jobs" in unfit_jobs(jobs.session, limit=5).gaps[0]
+
+
+def output_of(program, *arguments):
+    return json.loads(subprocess.check_output([sys.executable, "-c", program, *arguments]))
+
+
+DJANGO = """
+import json, sys
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connection
+from concoord.proxy.jobs import Jobs
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[2]}
+settings.configure(DATABASES={"default": database})
+jobs = Jobs(sys.argv[1], name="django")
+
+@jobs.task(max_attempts=1)
+def query(job):
+    (one,) = connection.cursor().execute("select 1").fetchone()
+    connection.connection.close()  # as a restart of the database does
+    return one
+
+@jobs.task(max_attempts=1)
+async def awaited(job):
+    return await sync_to_async(query.function)(job)
+
+with jobs.worker(concurrency=1):
+    print(json.dumps([it.start().result(30) for it in (query, awaited) * 2]))
+"""
+
+
+def test_broken_connection_of_django_does_not_reach_the_next_job(cluster, tmp_path):
+    pytest.importorskip("django")
+    assert output_of(DJANGO, cluster.address, tmp_path / "db") == [1] * 4
+
+
+TRACED = """
+import asyncio, json, sys
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider, export
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from concoord import aio, proxy
+
+jobs = proxy.Jobs(sys.argv[1], name="traced")
+provider, exporter = TracerProvider(), InMemorySpanExporter()
+provider.add_span_processor(export.SimpleSpanProcessor(exporter))
+trace.set_tracer_provider(provider)
+
+@jobs.task
+async def count(job):
+    await job.step("add", aio.Counter(session=jobs.session).increment)
+    await job.sleep("nap")
+
+with trace.get_tracer("test").start_as_current_span("request"):
+    handle = count.start()
+with jobs.worker():
+    handle.result(30)
+spans = {it.context.span_id: it for it in exporter.get_finished_spans()}
+inner = [it for it in spans.values() if it.parent and it.status.is_ok]
+print(json.dumps([f"{spans[it.parent.span_id].name} > {it.name} {it.kind.name}" for it in inner]))
+"""
+
+
+def test_trace_continues_into_the_job_its_steps_and_their_calls(cluster):
+    pytest.importorskip("opentelemetry.sdk")
+    assert output_of(TRACED, cluster.address) == [
+        "request > Jobs/start CLIENT",
+        "step add > Counter/increment CLIENT",
+        "job count > step add INTERNAL",
+        *["request > job count CONSUMER"] * 2,
+    ]

@@ -1,0 +1,368 @@
+"""What a task can do with its job, without a cluster."""
+
+import asyncio
+import contextlib
+import functools
+import sys
+import urllib.error
+from unittest.mock import Mock
+
+import pytest
+
+import concoord
+from concoord import Caller, aio
+from concoord.exception import FatalJobError, JobCancelledError, JobFailedError, NoSuchJobError
+from concoord.proxy.jobs import Jobs
+from concoord.testing import LocalJobs, LocalObjects
+
+needs_groups = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
+
+
+@pytest.fixture
+def jobs():
+    return Jobs("127.0.0.1:1", name="q")
+
+
+@pytest.fixture(autouse=True)
+def local(jobs):
+    with LocalJobs(jobs) as local:
+        yield local
+
+
+def deploy(jobs, function, **options):
+    """Define the task, or replace its code."""
+    jobs.tasks.pop("task", None)
+    return jobs.task(name="task", **{"backoff": 0, **options})(function)
+
+
+def flaky(*failures):
+    return Mock(side_effect=[*failures, "paid"])
+
+
+def test_caught_failure_stays_although_the_other_way_fails(jobs):
+    card, debit = flaky(ConnectionError("card")), flaky(ConnectionError("debit"))
+
+    def pay(job):
+        try:
+            return job.step("card", card)
+        except ConnectionError:
+            return job.step("debit", debit)
+
+    handle = deploy(jobs, pay).start()
+    assert (handle.result(), card.call_count, debit.call_count) == ("paid", 1, 2)
+    shown = [(it["kind"], it["result"]) for it in jobs.show(handle.id)["steps"]]
+    assert shown == [("failure", "ConnectionError: card"), ("step", "'paid'")]
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_failure_that_ends_the_attempt_after_all_is_retried(jobs, is_nested):
+    card, notify = flaky(OSError(), OSError()), Mock(return_value=None)
+
+    def pay(job):
+        try:
+            return (
+                job.step("outer", job.step, "card", card) if is_nested else job.step("card", card)
+            )
+        except OSError as error:
+            job.step("notify", notify)
+            raise RuntimeError from error
+
+    assert (deploy(jobs, pay, strict_steps=True).start().result(), notify.call_count) == ("paid", 1)
+
+
+def test_loop_around_one_name_has_all_its_tries_in_each_attempt(jobs):
+    card = flaky(*(OSError() for _ in range(5)))
+
+    def pay(job):
+        for _ in range(2):
+            with contextlib.suppress(OSError):
+                return job.step("card", card)
+        return job.step("card", card), job.attempt
+
+    assert deploy(jobs, pay).start().result() == ("paid", 2)
+
+
+class Response:
+    def __init__(self):
+        self.status_code, self.socket = 404, object()
+
+
+class ApiError(OSError):
+    def __init__(self, *, response):
+        super().__init__("refused")
+        self.response = response
+
+
+@pytest.mark.parametrize(
+    ("error", "read"),
+    [
+        (ApiError(response=Response()), lambda it: it.response.status_code),
+        (urllib.error.URLError(ConnectionRefusedError(111, "no")), lambda it: it.reason.errno),
+        (FileNotFoundError(2, "missing", "a.txt"), str),
+        (type("Local", (KeyError,), {})("key"), str),
+        (ValueError("x" * (5 << 20)), lambda it: str(it)[:100]),
+        (StopIteration(3), lambda it: it.value),
+        (SystemExit(3), lambda it: it.code),
+    ],
+    ids=range(7),
+)
+def test_later_run_gets_the_same_exception(jobs, error, read):
+    seen = []
+
+    def task(job):
+        try:
+            job.step("call", Mock(side_effect=error))
+        except type(error) as caught:
+            seen.append((caught is error, read(caught)))
+        job.sleep("nap")
+
+    deploy(jobs, task).start().result()
+    assert seen == [(True, read(error)), (False, read(error))]
+
+
+def test_worker_of_release_2_1_gets_no_job_with_a_stored_failure(jobs, local):
+    def task(job, divisor):
+        with contextlib.suppress(ZeroDivisionError):
+            job.step("divide", lambda: 1 / divisor)
+        job.sleep("nap", 1)
+
+    defined = deploy(jobs, task)
+    failed, sound = defined.start(0), defined.start(1)
+    local.run()
+    local.objects.advance(2)
+    taken = jobs._call("take", "old", {"task": vars(defined.policy)}, 9, 0)
+    assert ([it["id"] for it in taken], failed.result()) == ([sound.id], None)
+
+
+def charging(keys, name, **options):
+    def task(job):
+        job.step(name, lambda: keys.append(job.step_key), **options)
+        job.wait_for("go")
+
+    return task
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_renamed_step_warns_or_stops_the_job(jobs, local, is_strict):
+    keys = []
+    handle = deploy(jobs, charging(keys, "charge")).start()
+    local.run()
+    handle.signal("go")
+    deploy(jobs, charging(keys, "card"), strict_steps=is_strict, max_attempts=1)
+    local.run()
+    assert "former_name='charge'" in str(
+        jobs.show(handle.id)["waits_for" if is_strict else "warnings"]
+    )
+    deploy(jobs, charging(keys, "card", former_name="charge"), strict_steps=True)
+    local.advance(1)
+    assert (handle.status(), len(keys)) == ("done", 1 if is_strict else 2)
+
+
+def test_renamed_step_keeps_its_key_and_survives_a_rollback(jobs, local):
+    keys = []
+    failing = deploy(
+        jobs, lambda job: job.step("charge", lambda: keys.append(job.step_key) or 1 / 0)
+    )
+    handle = failing.start()
+    local.run()
+    deploy(jobs, charging(keys, "card", former_name="charge"))
+    handle.retry()
+    local.run()
+    deploy(jobs, charging(keys, "charge"), strict_steps=True)
+    handle.signal("go")
+    assert (handle.result(), len(keys), len(set(keys))) == (None, 4, 1)
+
+
+def test_function_that_takes_former_name_gets_it(jobs):
+    task = deploy(jobs, lambda job: job.step("a", lambda **given: given, former_name="Ada"))
+    assert task.start().result() == {"former_name": "Ada"}
+
+
+def test_sleep_inside_a_step_gets_a_warning(jobs):
+    handle = deploy(jobs, lambda job: job.step("mail", job.sleep, "nap")).start()
+    handle.result()
+    assert "inside the step 'mail'" in jobs.show(handle.id)["warnings"][0]
+
+
+def decorated(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+
+@pytest.mark.parametrize("wrap", [lambda it: it, decorated])
+def test_worker_leaves_a_job_whose_arguments_it_lacks(jobs, local, wrap):
+    deploy(jobs, wrap(lambda job, to: None), max_attempts=1)
+    handle = jobs.start("task", ["bob"], {"language": "de"})
+    for _ in range(3):
+        local.advance(60)
+    shown = jobs.show(handle.id)
+    assert "'language'" in shown["waits_for"]
+    assert [it["outcome"] for it in shown["attempts"]] == ["declined"]
+    deploy(jobs, lambda job, to, language="en": (language, job.attempt))
+    local.advance(60)
+    assert handle.result() == ("de", 1)
+
+
+@pytest.mark.parametrize("max_attempts", [2, 3, 5])
+def test_job_that_kills_its_workers_dies_alone(jobs, local, max_attempts):
+    task = deploy(jobs, lambda job: None, max_attempts=max_attempts)
+    handles = [task.start(id=str(it)) for it in range(10)]
+    for session in range(2, 20):
+        local.objects.caller = Caller(session=session)
+        taken = jobs._call("take", str(session), {"task": task.offer()}, 10, 0)
+        for job in () if "3" in [it["id"] for it in taken] else taken:
+            jobs._call("finish", job["id"], job["token"], b"")
+        local.objects.end_session()
+    assert [it.status() for it in handles] == ["done"] * 3 + ["dead"] + ["done"] * 6
+    assert jobs.workers() == []
+
+
+@pytest.mark.parametrize("count", [3, pytest.param(3000, marks=pytest.mark.long)])
+@pytest.mark.timeout(600)
+def test_parent_runs_twice_for_any_number_of_children(jobs, local, count):
+    child = jobs.task(name="child")(lambda job, number: number)
+
+    def parent(job):
+        ids = job.step("start", lambda: [child.start(it).id for it in range(count)])
+        return job.results_of("children", ids)
+
+    handle = deploy(jobs, parent).start()
+    assert handle.result() == list(range(count))
+    assert len(jobs.show(handle.id)["attempts"]) == 2
+
+
+def test_parent_learns_of_each_end_of_a_child_and_keeps_it_until_then(jobs, local):
+    jobs.task(name="child", max_attempts=1)(lambda job, divisor: 1 // divisor)
+    for name, delay in ("done", 1), ("dead", 1), ("cancelled", 9e9), ("removed", 9e9):
+        jobs.start("child", [name == "done"], id=name, delay=delay)
+    ids = ["done", "dead", "cancelled", "removed", "unknown"]
+    handle = deploy(jobs, lambda job: job.results_of("all", ids, return_exceptions=True)).start()
+    local.advance(2)
+    jobs.handle("cancelled").cancel()
+    local.advance(days=7, hours=2)
+    local.objects.remove(concoord.object.storedjob.StoredJob, "q/removed")
+    errors = [JobFailedError, JobCancelledError, NoSuchJobError, NoSuchJobError]
+    assert list(map(type, handle.result())) == [int, *errors]
+    local.advance(hours=1)
+    assert jobs.show("done") is None
+
+
+def test_parent_that_has_died_of_its_child_can_be_retried_with_it(jobs):
+    card = flaky(FatalJobError("declined"))
+    child = jobs.task(name="child")(lambda job: card()).start()
+    parent = deploy(jobs, lambda job: job.result_of("child", child)).start()
+    with pytest.raises(JobFailedError, match="declined"):
+        parent.result()
+    assert (parent.retry(), child.retry(), parent.result()) == (True, True, "paid")
+
+
+async def race(job):
+    waits = [asyncio.create_task(job.wait_for(it, days=2), name=it) for it in ("yes", "no")]
+    (first,), _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    await asyncio.sleep(0.05)
+    return first.get_name(), first.result()
+
+
+@pytest.mark.parametrize("signals", [["no"], ["no", "yes"]], ids=len)
+@pytest.mark.parametrize("is_early", [False, True])
+@pytest.mark.parametrize("task", [race, lambda job: job.wait_for_any("answer", ["yes", "no"])])
+def test_first_of_several_signals_wakes_the_job(jobs, local, task, is_early, signals):
+    handle = deploy(jobs, task).start()
+    if not is_early:
+        local.run()
+    assert all(handle.signal(it, 7) for it in signals)
+    assert handle.result() == ("no", 7)
+
+
+def test_sleeps_of_branches_overlap_and_repeat_no_step(jobs, local):
+    slow = Mock(side_effect=lambda: asyncio.sleep(0.05))
+
+    async def task(job):
+        await asyncio.gather(job.sleep("a", 10), job.sleep("b", 20), job.step("slow", slow))
+
+    handle = deploy(jobs, task).start()
+    local.advance(11)
+    assert handle.status() == "sleeping"
+    local.advance(10)
+    assert (handle.status(), slow.call_count) == ("done", 1)
+
+
+def test_step_beside_a_failed_one_is_stored(jobs):
+    card, slow = flaky(OSError()), Mock(side_effect=lambda: asyncio.sleep(0.05))
+
+    async def task(job):
+        return await asyncio.gather(job.step("card", card), job.step("slow", slow))
+
+    assert (deploy(jobs, task).start().result(), slow.call_count) == (["paid", None], 1)
+
+
+@needs_groups
+def test_fatal_error_in_a_group_ends_the_job_and_a_retry_runs_the_whole_group(jobs):
+    card = flaky(FatalJobError("card stolen"))
+
+    async def task(job):
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(job.step("card", card))
+                other = group.create_task(
+                    job.step("other", asyncio.sleep, 9 * (2 - job.attempt), 7)
+                )
+        finally:
+            await job.step("clean up", int)
+        return other.result(), job.attempt
+
+    handle = deploy(jobs, task).start()
+    with pytest.raises(JobFailedError, match="FatalJobError: card stolen"):
+        handle.result()
+    assert (handle.retry(), handle.result()) == (True, (7, 2))
+
+
+def test_time_out_that_ends_the_attempt_is_retried(jobs):
+    async def task(job):
+        seconds, limit = (60, 0.05) if job.attempt == 1 else (0, 60)
+        try:
+            return await asyncio.wait_for(job.step("a", asyncio.sleep, seconds, job.attempt), limit)
+        finally:
+            await job.step("clean up", int)
+
+    assert deploy(jobs, task).start().result() == 2
+
+
+async def napping(job):
+    await job.sleep("nap")
+    return await job.step("a", int)
+
+
+@pytest.mark.parametrize("task", [napping, decorated(napping), lambda job: job.sleep("nap") or 0])
+def test_hooks_enclose_each_run(jobs, task):
+    seen = []
+
+    @jobs.around
+    def note(job):
+        seen.append(job.task)
+        try:
+            yield
+        finally:
+            seen.append("end")
+
+    jobs.around(lambda job: contextlib.nullcontext(seen.append("inner")))
+    assert (deploy(jobs, task).start().result(), seen) == (0, ["task", "inner", "end"] * 2)
+
+
+class Shop:
+    @concoord.atomic
+    def order(self):
+        return concoord.start_job("shop", "napping")
+
+
+def test_unit_test_with_asyncio_runs_the_job_of_a_hosted_method():
+    jobs, objects = aio.Jobs("127.0.0.1:1", name="shop"), LocalObjects(Shop, Jobs)
+    task = jobs.task(napping)
+    with LocalJobs(jobs, objects):
+        assert asyncio.run(task.handle(objects.get(Shop).order()).result()) == 0
+
+
+def test_longest_names_fit_into_the_keys():
+    name = "/" * 255
+    with LocalJobs(jobs := Jobs("127.0.0.1:1", name=name)):
+        task = jobs.task(name=name)(lambda job: job.step(name, int))
+        assert task.start(id=name, key=name).result() == 0
