@@ -116,10 +116,15 @@ def worker(cluster, tmp_path):
 def test_worker_limits_its_jobs_and_hands_them_back_at_a_signal(cluster, worker, number):
     with Jobs(cluster.address, name="worker") as jobs:
         handles = [jobs.start("hang") for _ in range(3)]
-        with worker("billing:jobs", "--concurrency", "2", HANG="1") as hanging:
+        grace = "0" if number == signal.SIGTERM else "1h"
+        with worker("billing:jobs", "--concurrency", "2", "--grace", grace, HANG="1") as hanging:
             until(lambda: sum(len(jobs.show(it.id)["steps"]) for it in handles) == 2)
             assert [it.status() for it in handles] == ["running", "running", "ready"]
             hanging.send_signal(number)
+            notice = next(it for it in hanging.stderr if "gives running steps" in it)
+            assert ("steps 0 s" if grace == "0" else "steps 3600 s") in notice
+            if grace != "0":
+                hanging.send_signal(number)
             assert hanging.wait(20) == 0
         assert [it.status() for it in handles] == ["ready"] * 3
         with worker("billing:jobs", "-b", cluster.address, ADDRESS="127.0.0.1:1"):
@@ -197,6 +202,16 @@ def test_jobs_are_retried_cancelled_and_deleted(cluster, run):
     run("cancel", "changed", code=2)
     assert "no queue" in run("cancel", "misspelled", "dead", code=15).stderr
     assert "misspelled" not in run().stdout
+
+
+def test_queue_is_paused_and_resumed_and_lists_its_workers(cluster, run):
+    with filled(cluster, "paused") as jobs, jobs.worker():
+        assert run("pause", "paused").stdout == "paused is paused\n"
+        assert 'the queue "paused" is paused' in run().stderr
+        until(jobs.workers)
+        assert re.search(r" 0 .* ago +charge$", run("workers", "paused").stdout)
+        assert json.loads(run("resume", "paused", "--json").stdout)["changed"]
+    run("pause", "misspelled", code=15)
 
 
 @pytest.mark.long

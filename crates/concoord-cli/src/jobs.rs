@@ -1,4 +1,4 @@
-//! `concoord jobs`: lists, shows, retries, cancels and deletes the jobs of the class `Jobs`.
+//! `concoord jobs`: shows and manages the queues of the class `Jobs`, and their jobs.
 
 mod job_text;
 
@@ -59,6 +59,18 @@ enum Action {
     Cancel(Targets),
     /// Delete jobs that are done, dead or cancelled
     Delete(Targets),
+    /// Give no further job of a queue to its workers; running jobs continue
+    Pause(Queue),
+    /// End the pause of a queue
+    Resume(Queue),
+    /// List the workers of a queue
+    Workers(Queue),
+}
+
+#[derive(Debug, clap::Args)]
+struct Queue {
+    /// Name of the queue
+    queue: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -129,7 +141,24 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         Action::Retry(targets) => change(&queues, targets, Change::Retry, json),
         Action::Cancel(targets) => change(&queues, targets, Change::Cancel, json),
         Action::Delete(targets) => change(&queues, targets, Change::Delete, json),
+        Action::Pause(Queue { queue }) => switch(&queues, queue, "pause", json),
+        Action::Resume(Queue { queue }) => switch(&queues, queue, "resume", json),
+        Action::Workers(Queue { queue }) => workers(&queues, queue, json),
     }
+}
+
+/// Pauses or resumes a queue. It is no error if that changes nothing.
+fn switch(queues: &Queues, queue: &str, method: &str, as_json: bool) -> Result<(), Failure> {
+    let changed = queues.call(queues.upgraded(queue)?, method, vec![])?;
+    let text = format!("{} is {method}d", escape::line(queue));
+    say_result(as_json, &json!({ "queue": queue, "changed": changed }), &text);
+    Ok(())
+}
+
+fn workers(queues: &Queues, queue: &str, as_json: bool) -> Result<(), Failure> {
+    let workers = queues.call(queues.upgraded(queue)?, "workers", vec![])?;
+    say_result(as_json, &workers, &job_text::workers(&workers));
+    Ok(())
 }
 
 fn count(queues: &Queues, as_json: bool) -> Result<(), Failure> {
@@ -138,6 +167,9 @@ fn count(queues: &Queues, as_json: bool) -> Result<(), Failure> {
         all.push(with_queue(&queue, queues.call(&queue, "counts", vec![])?)?);
     }
     say_result(as_json, &json!(all), &job_text::counts(&all));
+    for paused in all.iter().filter(|queue| queue["paused"] == true) {
+        note(format!("the queue {:?} is paused", paused["queue"].as_str().unwrap_or_default()));
+    }
     Ok(())
 }
 
@@ -231,6 +263,17 @@ impl Queues {
         }
         let message = format!("there is no queue {queue:?}; `concoord jobs` lists the queues");
         Err(Failure::new(Exit::Missing, message))
+    }
+
+    /// Checks also that the cluster does not store the class of release 2.1.
+    fn upgraded<'a>(&self, queue: &'a str) -> Result<&'a str, Failure> {
+        if self.call(self.existing(queue)?, "counts", vec![])?.get("paused").is_some() {
+            return Ok(queue);
+        }
+        let message = format!(
+            "the cluster stores the Jobs of an earlier release: run `concoord upgrade {CLASS}`"
+        );
+        Err(Failure::new(Exit::Refused, message))
     }
 
     /// Returns up to `limit` jobs.

@@ -65,6 +65,11 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     })
 }
 
+/// Parses the value of `--grace`, which may be 0.
+pub(crate) fn grace(text: &str) -> Result<Duration, String> {
+    parse_seconds(text).ok_or_else(|| "write a duration, such as 0, 25s or 2m".into())
+}
+
 /// Parses a size. A number without a unit is bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
     let size = unpadded(text).parse::<bytesize::ByteSize>();

@@ -4,10 +4,12 @@ use std::num::NonZeroU16;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use concoord_server::hosting::python_process;
 
 use super::exit::{EXIT_CODES, Failure};
+use super::parse::grace;
 use super::python;
 
 #[derive(Debug, clap::Args)]
@@ -22,6 +24,9 @@ pub(crate) struct Options {
     /// How many jobs run at the same time
     #[arg(short, long, value_name = "COUNT", default_value = "10")]
     concurrency: NonZeroU16,
+    /// How long running steps may go on after SIGTERM; a second signal ends that [default: 8s]
+    #[arg(long, value_parser = grace, value_name = "DURATION")]
+    grace: Option<Duration>,
     /// The Python in which the module can be imported
     #[arg(long)]
     python: Option<PathBuf>,
@@ -38,6 +43,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Failure {
     flag.push(code);
     command.arg(flag);
     command.args([&options.jobs, &options.concurrency.to_string()]).args(&options.boot);
+    command.args(options.grace.map(|grace| format!("--grace={}", grace.as_secs_f64())));
     let error = command.exec();
     let name = python.display();
     Failure::failed(format!("{name} can't be run ({error}): name a Python with --python"))

@@ -37,6 +37,15 @@ pub(super) fn list(jobs: &[Json]) -> String {
     })
 }
 
+/// Returns a row for each worker.
+pub(super) fn workers(workers: &Json) -> String {
+    rows(["WORKER", "RUNNING", "STARTED", "TASKS"], items(workers), |worker| {
+        let tasks: Vec<_> = items(&worker["tasks"]).iter().map(cell).collect();
+        let [name, running] = ["name", "running"].map(|key| cell(&worker[key]));
+        [name, running, time(&worker["since"], ago), tasks.join(", ")]
+    })
+}
+
 /// Returns the fields of a job, its steps, its attempts, and the traceback of its last failure.
 pub(super) fn job(job: &Json) -> String {
     let keys =
@@ -45,7 +54,8 @@ pub(super) fn job(job: &Json) -> String {
     let times = ["created", "changed", "due"].map(|key| (key, time(&job[key], utc)));
     let signals = items(&job["signals"]).iter().map(|name| ("signal", cell(name)));
     let outcome = ["worker", "waits_for", "result", "error"].map(|key| (key, cell(&job[key])));
-    let fields = texts.into_iter().chain(times).chain(signals).chain(outcome);
+    let warnings = items(&job["warnings"]).iter().map(|text| ("warning", cell(text)));
+    let fields = texts.into_iter().chain(times).chain(signals).chain(outcome).chain(warnings);
     let fields: Vec<_> = fields.map(|(key, text)| vec![key.to_owned(), text]).collect();
     let mut parts = vec![table(&fields)];
 
