@@ -78,6 +78,13 @@ def test_jobs_are_listed_by_state_have_a_time_line_and_can_be_retried_and_cancel
         expect(rows(timeline).last).to_contain_text("mail")
         check_phone(page)
 
+        page.goto("/#token=" + token("operator", "--admin", "*"))
+        page.goto("/#/history")
+        expect(page.locator("#page")).to_contain_text("finish")
+        expect(rows(page).filter(has_text="begin")).to_have_count(0)
+        page.get_by_role("button", name="Show inner calls of jobs").click()
+        expect(rows(page).filter(has_text="begin").first).to_be_visible()
+
         # A token that may only read gets the page, but not the action.
         page.goto("/#token=" + token("viewer", "--read", "Jobs/billing"))
         page.goto(address.replace("invoice-17", "later-25"))

@@ -5,7 +5,7 @@ import { element, show } from "./dom.js";
 import { explain, followPage, readPage } from "./feed.js";
 import { moment, ZONE } from "./format.js";
 import { poll } from "./gateway.js";
-import { actOf, callerOf, causeOf, detailsOf, outcomeOf } from "./records.js";
+import { actOf, callerOf, causeOf, detailsOf, isInsideQueue, outcomeOf } from "./records.js";
 import { badge, empty, needs, Panel, table } from "./widgets.js";
 
 /** The address selects a page of the past. This is empty for the newest records. */
@@ -21,6 +21,7 @@ export class History extends Panel {
   #shown;
   #shownPast = "";
   #isPaused = false;
+  #isFolded = true;
   /** The positions of the records whose details are open. */
   #opened = new Set();
   #controls;
@@ -81,15 +82,23 @@ export class History extends Panel {
       [label.hidden, this.#jump.value] = [true, ""];
       this.#go({});
     };
+    // The history of a job itself has little else.
+    const inner = new Set(this.#filter.class ? [] : records.filter(isInsideQueue));
+    const fold = () => {
+      this.#isFolded = !this.#isFolded;
+      this.#draw();
+    };
     show(
       this.#controls,
+      inner.size > 0 && button(fold, `${this.#isFolded ? "Show" : "Hide"} inner calls of jobs (${inner.size})`, "fold"),
       isCurrent && (this.#isPaused ? badge("warn", "paused") : badge("good", "live")),
       isCurrent ? button(pause, this.#isPaused ? "Resume" : "Pause", "live") : button(showNewest, "Newest", "live"),
       label.hidden && button(chooseTime, "Go to a time"),
     );
 
     const titles = [`Time (${ZONE})`, "Caller", this.#filter.name === undefined && "Object", "Call and outcome"];
-    const rows = records.flatMap((record) => this.#rows(record, titles.filter(Boolean).length));
+    const unfolded = records.filter((record) => !(this.#isFolded && inner.has(record)));
+    const rows = unfolded.flatMap((record) => this.#rows(record, titles.filter(Boolean).length));
     const older = before && button(() => this.#go({ before, until: here().parameters.until }), "Older");
     const none =
       this.#filter.name === undefined

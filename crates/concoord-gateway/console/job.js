@@ -46,6 +46,7 @@ export function jobPage({ queue = "", id = "" }, signal) {
       Arguments: code(job.arguments),
       Result: code(job.result),
       "Last error": job.error && element("code.bad", {}, job.error),
+      Warnings: job.warnings?.length > 0 && job.warnings.map((text) => element("div", {}, text)),
       Created: [relative(job.created), muted(" at ", moment(job.created))],
       Next: job.due && [STATES[job.state].due, " ", relative(job.due), muted(" at ", moment(job.due))],
       Priority: job.priority,

@@ -24,6 +24,12 @@ const KINDS = {
 /** Whether a record has taken effect. A method that raises may also have changed its object. */
 export const isChange = ({ undone, outcome }) => !undone && !["raised", "refused", "waiting"].includes(outcome.status);
 
+/** Whether a record is a call that a job queue and its jobs make among themselves. */
+export const isInsideQueue = ({ parent, class: className, method }) =>
+  Boolean(parent) &&
+  (["concoord.object.storedjob.StoredJob", "concoord.object.jobpage.JobPage"].includes(className) ||
+    (className === "concoord.object.jobs.Jobs" && ["moved", "end_waits"].includes(method)));
+
 export function callerOf({ caller }) {
   if (!caller) return muted("the cluster");
   const { token, program } = caller;

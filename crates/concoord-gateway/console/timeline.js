@@ -16,8 +16,12 @@ const OUTCOMES = {
   timed_out: ["bad", "timed out"],
   suspended: ["muted", "suspended"],
   handed_back: ["muted", "handed back"],
+  declined: ["warn", "declined"],
   cancelled: ["muted", "cancelled"],
 };
+
+/** The kinds of steps that are no waits. */
+const LOOKS = { step: "good", failure: "bad", cancellation: "muted" };
 
 export function timeline({ state, created, changed, steps, attempts }) {
   const isOver = ["done", "dead", "cancelled"].includes(state);
@@ -50,7 +54,7 @@ export function timeline({ state, created, changed, steps, attempts }) {
     const result = step.result !== null && element("code.clamped", {}, muted("→ "), step.result);
     return row(
       step,
-      isStep ? "good" : "warn.idle",
+      LOOKS[step.kind] ?? "warn.idle",
       title,
       step.ended === null ? badge("warn", isOver ? "not finished" : "waiting") : result,
     );
