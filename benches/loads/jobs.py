@@ -139,7 +139,11 @@ def running_dbos(options: Namespace) -> Iterator[System]:
 
 
 def compare(systems: list[System], options: Namespace) -> Rows:
-    """Yield the medians of each system."""
+    """Yield the medians of each system, and its rate divided by that of the last one."""
     results = alternate(System.measure, systems, [options.jobs], options.rounds, warm_ups=1)
-    for name, rounds in results[options.jobs].items():
-        yield {"system": name, **medians(rounds), "rates of rounds": spread(rounds, "jobs/s")}
+    rows = [
+        {"system": name, **medians(rounds), "rates of rounds": spread(rounds, "jobs/s")}
+        for name, rounds in results[options.jobs].items()
+    ]
+    for row in rows:
+        yield {**row, "ratio of rates": row["jobs/s"] / rows[-1]["jobs/s"]}
