@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from ledger import Price
 from support import frames
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
 from support.frames import WorkerProcess
@@ -64,7 +65,10 @@ def described():
             {"import enum": "import attrs, enum", FROZEN: "attrs.frozen(weakref_slot=False)"},
             "class ledger.Line has",
         ),
-        ({"import enum": "import abc, enum", "total: int": ABSTRACT}, "class ledger.Price has"),
+        (
+            {"import enum": "import abc, enum", "total: int": ABSTRACT, "Price(total=7)": "None"},
+            "class ledger.Price has",
+        ),
         ({"Place": "Seat"}, "class ledger.Place has changed"),
         (ALIAS, "class ledger.Price has changed"),
         ({"    def show": "    def __del__(self): ...\n    def show"}, "class ledger.Invoice has"),
@@ -158,6 +162,27 @@ def test_rollback_restores_names_and_keeps_ready_made_classes(ledger):
     assert ledger.get().show() == SHOWN, output
     ledger.enter_context(Jobs(ledger.bootstrap)).task(name="mail")(lambda job: None).start()
     assert "No object needed a migration" in ledger.upgrade(METHOD_EDIT)
+
+
+TASKS = """
+from concoord.proxy.jobs import Jobs
+jobs = Jobs("127.0.0.1:1")
+jobs.task(name="charge")(lambda job, price: None)
+"""
+
+
+def test_dry_run_warns_of_stored_jobs_that_no_longer_fit(ledger):
+    ledger.command("Jobs")
+    jobs = ledger.enter_context(Jobs(ledger.bootstrap))
+    jobs.start("charge", [Price(total=7)], id="renamed")
+    jobs.start("charge", id="bare")
+    (ledger.folder / "tasks.py").write_text(TASKS)
+    output = ledger.upgrade(
+        {"total: int": "cents: int = 0"}, INVOICE, "--dry-run", "--tasks=tasks:jobs"
+    )
+    assert "'renamed') in the queue '' don't fit: Price lacks the field" in output
+    assert "'bare') in the queue '' don't fit: the arguments" in output
+    assert "Warning" not in ledger.upgrade(ALIAS, INVOICE, "--dry-run")
 
 
 WAITING_HOOK = """    def __concoord_migrate__(self):

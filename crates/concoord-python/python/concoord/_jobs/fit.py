@@ -10,6 +10,7 @@ from concoord._client.proxy import Proxy
 from concoord._jobs.start import JOBS
 from concoord._jobs.tasks import DEFINED, BaseTask
 from concoord._jobs.values import read_stored
+from concoord._values import dropped_values
 from concoord.exception import NoSuchMethodError
 from concoord.object._jobterms import READY, RUNNING, SLEEPING, WAITING
 
@@ -74,10 +75,12 @@ def unfit_jobs(session: Session, limit: int = CHECKED_MAX) -> Report:
         with _Queue(session=session, name=name) as queue:
             jobs = queue.unfinished()
             for job in itertools.islice(jobs, limit):
-                if reason := _reason(job, tasks):
+                with dropped_values.collecting() as dropped:
+                    reason = _reason(job, tasks) or next(iter(dropped), None)
+                if reason:
                     found[job["task"], reason].append(job["id"])
                 if not tasks:
-                    gaps.add("its tasks are not imported, so their parameters are not checked")
+                    gaps.add("the parameters of its tasks are checked only with --tasks")
                 if "arguments" not in job:
                     gaps.add("its values can be checked only after `concoord upgrade Jobs`")
             if next(jobs, None):
