@@ -11,7 +11,15 @@ import pytest
 
 import concoord
 from concoord import Caller, aio
-from concoord.exception import FatalJobError, JobCancelledError, JobFailedError, NoSuchJobError
+from concoord._jobs.hold import Hold
+from concoord.exception import (
+    AccessDeniedError,
+    FatalJobError,
+    JobCancelledError,
+    JobFailedError,
+    NoSuchJobError,
+)
+from concoord.object._jobterms import Step
 from concoord.proxy.jobs import Jobs
 from concoord.testing import LocalJobs, LocalObjects
 
@@ -80,6 +88,76 @@ def test_loop_around_one_name_has_all_its_tries_in_each_attempt(jobs):
         return job.step("card", card), job.attempt
 
     assert deploy(jobs, pay).start().result() == ("paid", 2)
+
+
+def test_steps_that_fail_together_are_retried_together(jobs, local):
+    async def task(job):
+        failing = [job.step(it, cards[it]) for it in cards]
+        await asyncio.gather(job.step("slow", asyncio.sleep, 0.01), *failing)
+        return job.attempt
+
+    cards = {name: flaky(OSError()) for name in "abc"}
+    assert deploy(jobs, task).start().result() == 2
+
+
+def test_branch_that_has_lost_a_race_stays_cancelled(jobs, local, monkeypatch):
+    async def task(job):
+        async def branch():
+            await job.step("second", int)
+            await job.step("never", never)
+
+        winner, loser = map(asyncio.create_task, (job.step("first", int), branch()))
+        await winner
+        loser.cancel()
+        await asyncio.wait([loser])
+        return loser.cancelled()
+
+    # A worker has stored both results, and has died before it stored the cancellation.
+    stored = [Step(it, "step", concoord.encode(0), n) for n, it in enumerate(["first", "second"])]
+    monkeypatch.setattr(Hold, "stored", lambda _: stored)
+    never = Mock(return_value=None)
+    assert (deploy(jobs, task).start().result(), never.call_count) == (True, 0)
+
+
+def test_hook_cannot_hide_a_failure(jobs):
+    jobs.around(lambda job: contextlib.suppress(OSError))
+    card = flaky(OSError())
+    assert deploy(jobs, lambda job: job.step("card", card)).start().result() == "paid"
+
+
+def test_job_that_fits_no_worker_dies_in_the_end(jobs, local):
+    deploy(jobs, lambda job: None)
+    handle = jobs.start("task", ["surplus"])
+    for _ in range(32):
+        local.run()
+        local.objects.advance(300)
+    with pytest.raises(JobFailedError, match="don't fit"):
+        handle.result()
+
+
+def test_step_runs_after_a_result_for_which_the_job_has_no_room(jobs):
+    def task(job, data):
+        try:
+            job.step("copy", bytes, data)
+        finally:
+            job.step("release", release)
+
+    release = flaky()
+    with pytest.raises(JobFailedError, match="3 MiB"):
+        deploy(jobs, task).start(bytes(2 << 20)).result()
+    assert release.call_count == 1
+
+
+def test_token_for_the_methods_of_release_2_1_repeats_no_step(jobs, local, monkeypatch):
+    def restricted(method, *args, **kwargs):
+        if method in ("store", "poll"):
+            raise AccessDeniedError(method)
+        return call(method, *args, **kwargs)
+
+    call, card = local._client.call, flaky()
+    monkeypatch.setattr(local._client, "call", restricted)
+    task = deploy(jobs, lambda job: (job.sleep("a"), job.step("card", card), job.sleep("b"))[1])
+    assert (task.start().result(), card.call_count) == ("paid", 1)
 
 
 class Response:

@@ -78,6 +78,7 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
     taken = run.hold.taken
     args, kwargs = read_arguments(task, taken["arguments"])
     facts = {"messaging.destination.name": task.queue, "messaging.message.id": job.id}
+    raised = None
     with contextlib.ExitStack() as stack:
         stack.callback(current.reset, current.set(run))
         stack.enter_context(
@@ -87,9 +88,14 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
             stack.enter_context(hook(job))
         try:
             yield lambda: task.function(job, *args, **kwargs)
-        except TypeError:
-            check_binding(task, args, kwargs)
+        except BaseException as error:
+            raised = error
+            if isinstance(error, TypeError):
+                check_binding(task, args, kwargs)
             raise
+    # A hook that only reports the exception must not make the job done.
+    if raised is not None:
+        raise raised
 
 
 async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseException | None]:

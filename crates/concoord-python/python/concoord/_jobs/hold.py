@@ -5,6 +5,7 @@ This is the one place that knows the class `Jobs` of release 2.1, which a cluste
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import logging
 from typing import TYPE_CHECKING, Any
@@ -16,6 +17,7 @@ from concoord._concoord import Client
 from concoord._jobs.pace import LoopPace, ThreadPace
 from concoord._jobs.start import JOBS
 from concoord.exception import (
+    AccessDeniedError,
     CallCancelledError,
     CallTimeoutError,
     FatalJobError,
@@ -29,6 +31,8 @@ from concoord.exception import (
 from concoord.object._jobterms import SIGNAL, STEP, Step
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from concoord.object._jobterms import Outcome, StepKey, Wait
 
 PASSING = (
@@ -113,8 +117,9 @@ class Hold:
     async def store(self, steps: list[Step], warnings: list[str]) -> None:
         """Store outcomes and warnings. The old class takes only results."""
         if not self.has_old_class:
-            await self._demand("store", list(map(tuple, steps)), warnings)
-            return
+            with self._if_allowed():
+                await self._demand("store", list(map(tuple, steps)), warnings)
+                return
         for it in steps:
             if it.kind == STEP:
                 await self._demand("store_step", it.former_name or it.name, it.result, it.seconds)
@@ -124,8 +129,9 @@ class Hold:
         own, is_held, outcome = waits[0], True, None
         if not self.has_old_class:
             sent = list(map(tuple, waits))
-            is_held, outcome = await self._call("poll", sent, number, may_suspend)
-        elif may_suspend:
+            with self._if_allowed():
+                is_held, outcome = await self._call("poll", sent, number, may_suspend)
+        if self.has_old_class and may_suspend:
             value = await self._call("suspend", own.name, own.kind == SIGNAL, own.seconds)
             is_held, outcome = value is not None, (own.name, SIGNAL, value, number)
         if not is_held:
@@ -151,10 +157,20 @@ class Hold:
 
     async def decline(self, objection: str) -> None:
         """Leave the job to other workers. With the old class, that costs an attempt."""
-        if self.has_old_class:
-            await self.fail(f"TypeError: {objection}", "", [], is_fatal=False)
-        else:
-            await self._leave("decline", objection)
+        if not self.has_old_class:
+            with self._if_allowed():
+                await self._leave("decline", objection)
+                return
+        await self.fail(f"TypeError: {objection}", "", [], is_fatal=False)
+
+    @contextlib.contextmanager
+    def _if_allowed(self) -> Iterator[None]:
+        """Continue as with the old class if the token lists only the methods of that."""
+        try:
+            yield
+        except AccessDeniedError as error:
+            log.warning("%r stores no caught failure, as in release 2.1: %s", self, error)
+            self.has_old_class = True
 
     async def _leave(self, method: str, *args: Any) -> None:
         async with self.pace.lock:

@@ -37,6 +37,8 @@ class Try:
     """The last of those, if the task has done no other step since."""
     started: float = dataclasses.field(default_factory=time.monotonic)
     outcome: Step | None = None
+    is_new: bool = False
+    """Whether the outcome is from this run."""
     error: BaseException | None = None
 
     @property
@@ -55,6 +57,7 @@ class Ledger:
         self._latest: dict[str, Try] = {}
         self._failed: list[Try] = []
         self._ticks = itertools.count()
+        self._last_beginning = self.last_end = -1
         self.open: set[Try] = set()
         self.unsent: list[Step] = []
         self.unused: dict[str, None] = {}
@@ -72,6 +75,7 @@ class Ledger:
     def begin(self, name: str, kind: str, former_name: str | None) -> Try:
         """Reserve the name of a step, and find its outcome if it has one."""
         new = Try(name, kind, former_name, next(self._ticks))
+        self._last_beginning = new.began
         for each in new.names:
             check_name("the name of a step", each)
             if each in self._latest and self._latest[each].error is None:
@@ -107,12 +111,19 @@ class Ledger:
             dumped, note = failures.dump(ending), failures.line(ending)
             step = Step(of.name, FAILURE, dumped, *facts, of.nth, note)
         of.outcome = self._outcomes[step.key] = step
+        of.is_new = True
         self.unsent.append(step)
         return step
+
+    def withdraw(self, step: Step) -> None:
+        """Forget an outcome that the queue has refused."""
+        self.unsent.remove(step)
+        del self._outcomes[step.key]
 
     def end(self, of: Try, error: BaseException | None) -> None:
         """Note that the task now sees the end of a try. After an error, its name is free again."""
         of.ended, of.error = next(self._ticks), error
+        self.last_end = of.ended
         self.open.discard(of)
         if error is not None and of.outcome is not None:
             self._failed.append(of)
@@ -121,7 +132,8 @@ class Ledger:
         """Return the failures that end the attempt with this error, so their steps run again.
 
         These are its causes, the steps inside of those, those that were cancelled along with them,
-        and the tries that a loop has made just before.
+        and the tries that a loop has made just before. So are new failures after which nothing has
+        begun: only the result of a step beside them has stored those.
         """
         causes = failures.causes(error)
         culprits = {id(it.error): it for it in self._failed if id(it.error) in causes}.values()
@@ -132,5 +144,6 @@ class Ledger:
                 retried.add(each)
             if each in retried and each.repeats:
                 retried.add(each.repeats)
+        retried.update(it for it in self._failed if it.is_new and it.ended > self._last_beginning)
         outcomes = [it.outcome for it in self._failed if it in retried and it.outcome]
         return [it.key for it in outcomes if it.failed_try is not None]

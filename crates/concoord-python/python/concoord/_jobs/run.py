@@ -23,7 +23,7 @@ from concoord._jobs.hold import Hold, Phase, log
 from concoord._jobs.ledger import Ledger, Try
 from concoord._jobs.pace import LoopPace
 from concoord._jobs.values import encoded_result, read_stored, value_of
-from concoord.exception import JobInterrupted
+from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import (
     ANY_SIGNAL,
     CANCELLATION,
@@ -188,12 +188,13 @@ class Run:
             # longer than the run until then, unless the code has changed.
             await pace.sleep(float(stored.result or 0) + POLL_SECONDS)
             return asyncio.TimeoutError(f"the step {stored.name!r} was cancelled in an earlier run")
+        last_end = self.ledger.last_end
         with pace.ticket(stored.number) as ticket:
             try:
                 await pace.turn(ticket)
             except asyncio.CancelledError:
-                # The task has got this outcome before, so a time-out must not win now.
-                if self.hold.phase >= Phase.INTERRUPTED:
+                # A time-out must not win now. But an earlier outcome has won its race before, too.
+                if self.hold.phase >= Phase.INTERRUPTED or self.ledger.last_end != last_end:
                     raise
         return None
 
@@ -229,7 +230,13 @@ class Run:
             outcome = self.ledger.add(step, ending, next(self.ledger.numbers))
             with pace.ticket(outcome.number) as ticket:
                 if isinstance(ending, bytes):
-                    await self.flush()
+                    try:
+                        await self.flush()
+                    except FatalJobError as error:
+                        # The job has no room for this result, but later steps may still fit.
+                        if outcome in self.ledger.unsent:
+                            self.ledger.withdraw(outcome)
+                            self.ledger.add(step, ending := error, outcome.number)
                 await pace.turn(ticket)
         finally:
             self._working.discard(step)
@@ -297,9 +304,11 @@ class Run:
             await self.hold.pace.turn(ticket)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
-            self._object(
+            # The old class does not store which steps may be skipped.
+            (self.warn if self.hold.has_old_class else self._object)(
                 f"the step {step.name!r} is new, but the task has skipped the stored step "
-                f"{unused[0]!r}. If that was renamed, pass former_name={unused[0]!r}"
+                f"{unused[0]!r}. If that was renamed, pass former_name={unused[0]!r}, with a "
+                "function that takes no such keyword"
             )
         await self.flush()
 

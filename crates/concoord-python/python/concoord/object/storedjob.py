@@ -29,6 +29,7 @@ from concoord.object._jobterms import (
     DEAD,
     DONE,
     ERROR_CHARS_MAX,
+    FAILED,
     FINISHED,
     LOST,
     MISSED,
@@ -74,6 +75,9 @@ READ_SECONDS = 60
 
 NEEDED_SECONDS = 3600
 """A job whose result another one still needs is kept for this much longer."""
+
+REFUSALS_MAX = 30
+"""A job dies if no worker fits it for about an hour."""
 
 DECLINED_SECONDS, DECLINED_SECONDS_MAX = 0.25, 300
 """The time before a declined job is offered again. It grows by half each time."""
@@ -273,10 +277,12 @@ class StoredJob:
     @concoord.internal
     def decline(self, objection: str) -> Move:
         """Leave a running job to other workers. This uses up no attempt."""
+        if self.refusals >= REFUSALS_MAX:
+            return self.fail(FAILED, f"TypeError: {objection}", None, True)
         if self.refusals and self.attempts[-2]["outcome"] == "declined":
             del self.attempts[-2]
         self._end_stay("declined")
-        longest = min(DECLINED_SECONDS * 1.5 ** min(self.refusals, 64), DECLINED_SECONDS_MAX)
+        longest = min(DECLINED_SECONDS * 1.5**self.refusals, DECLINED_SECONDS_MAX)
         self.refusals, self.objection = self.refusals + 1, objection[:ERROR_CHARS_MAX]
         return self._ready_after(_jitter(longest))
 
@@ -313,6 +319,7 @@ class StoredJob:
                 if last.kind in (SIGNAL, ANY_SIGNAL) and last.result is None:
                     self.steps.discard(last.key)
         self.attempt = self.first_attempt = self.attempt + (self.state == DEAD)
+        self.refusals = 0
         return self._enter(READY)
 
     @concoord.internal
