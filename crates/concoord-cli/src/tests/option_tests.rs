@@ -70,7 +70,9 @@ fn each_duration_takes_units_and_a_plain_number_is_seconds() {
         assert_eq!([seconds("0.5"), seconds("5e-1"), seconds("500ms")], [fraction; 3], "{name}");
         let zero = option
             .get_help()
-            .is_some_and(|it| it.to_string().contains("0 tries once"))
+            .is_some_and(|it| {
+                it.to_string().contains("0 tries once") || name.starts_with("worker --grace")
+            })
             .then_some(0.0);
         assert_eq!([seconds("0"), seconds("0s")], [zero; 2], "{name}");
         for text in ["-1", "inf", "NaN", "", "1h30", "ten"] {

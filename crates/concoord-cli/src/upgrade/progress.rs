@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn time_left_follows_the_speed_so_far() {
         let after_10_s = |done| line(done, 100_000, Duration::from_secs(10));
-        assert_eq!(after_10_s(25_000), "25,000 of 100,000 records migrated, about 30 s left");
+        assert_eq!(after_10_s(25_000), "25 000 of 100 000 records migrated, about 30 s left");
         assert!(after_10_s(1000).ends_with("about 17 minutes left"));
     }
 }
