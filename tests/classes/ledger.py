@@ -1,66 +1,43 @@
-"""Classes whose source the tests of deployments edit."""
+"""A class for the tests of transactions."""
 
-import dataclasses
-import enum
-import typing
+import os
+import uuid
 
-import pydantic
+import teller
 
 import concoord
 
-NOBODY = object()
 
+class Ledger(teller.Account):
+    def withdraw(self, amount):
+        self.balance -= amount
+        if self.balance < 0:
+            raise teller.Overdrawn(concoord.object_name())
+        return self.balance
 
-class State(enum.Enum):
-    OPEN = 1
-    PAID = 2
+    def draw(self):
+        return uuid.uuid4()
 
+    def echo(self, size):
+        return bytes(size) if size else self
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class Line:
-    text: str
-    count: int = 1
+    def crash(self):
+        os._exit(1)
 
+    def take(self):
+        self.token = concoord.fencing_token()
+        return self.token, concoord.caller().session
 
-class Place(typing.NamedTuple):
-    row: int
+    def __concoord_guards__(self, token):
+        return token == self.token
 
+    def peek(self, name):
+        return concoord.get(Ledger, name).get_balance()
 
-class Price(pydantic.BaseModel):
-    total: int
+    @concoord.atomic
+    def give(self, name, amount):
+        concoord.get(Ledger, name).deposit(amount)
 
-
-@dataclasses.dataclass
-class Note:
-    words: str
-
-
-class Diary:
-    def __init__(self):
-        self.entry = None
-
-    def write(self, price=None):
-        self.entry = Note("hi") if price is None else Price(total=price)
-
-    def read(self):
-        return repr(self.entry)
-
-
-class Invoice:
-    __concoord_needs__ = (Diary,)
-    by_region = concoord.Index("region")
-    region = "north"
-
-    def __init__(self):
-        self.state, self.payer, self.price = State.OPEN, NOBODY, Price(total=7)
-        self.lines = concoord.SortedDict({1: (Line("tea"), Place(3))})
-        concoord.call_later(3600, "_remind", 1)
-
-    def _remind(self, level):
-        self.state = State(level)
-
-    def set(self, field, value):
-        setattr(self.price, field, value)
-
-    def show(self):
-        return f"{self.price!r} {self.lines[1]}"
+    @concoord.readonly
+    def get_balance(self):
+        return self.balance

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from ledger import Price
+from invoicing import Price
 from support import frames
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
 from support.frames import WorkerProcess
@@ -12,7 +12,7 @@ from support.paths import CLASSES
 import concoord
 from concoord.proxy.jobs import Jobs
 
-INVOICE, SHOWN = "ledger.Invoice", "Price(total=7) (Line(text='tea', count=1), Place(row=3))"
+INVOICE, SHOWN = "invoicing.Invoice", "Price(total=7) (Line(text='tea', count=1), Place(row=3))"
 METHOD_EDIT = {'return f"{self.price': 'return f"new {self.price'}
 NEW_FIELDS = {
     "class State": "class Money(enum.Enum):\n    EUR = 1\n\nclass State",
@@ -30,11 +30,11 @@ HOOK = {"    def show": "    def __concoord_migrate__(self): self.price.total *=
 
 
 def write(folder, edits):
-    source = (CLASSES / "ledger.py").read_text()
+    source = (CLASSES / "invoicing.py").read_text()
     for old, new in edits.items():
         assert old in source
         source = source.replace(old, new)
-    (folder / "ledger.py").write_text(source)
+    (folder / "invoicing.py").write_text(source)
     return folder
 
 
@@ -58,25 +58,28 @@ def described():
             | {"words: str": "other_words: str"},
             None,
         ),
-        ({"OPEN = 1": "OPEN = 3"}, "class ledger.State has changed"),
-        ({"enum.Enum": "enum.IntEnum"}, "class ledger.State has changed"),
-        ({", slots=True": ""}, "class ledger.Line has changed"),
+        ({"OPEN = 1": "OPEN = 3"}, "class invoicing.State has changed"),
+        ({"enum.Enum": "enum.IntEnum"}, "class invoicing.State has changed"),
+        ({", slots=True": ""}, "class invoicing.Line has changed"),
         (
             {"import enum": "import attrs, enum", FROZEN: "attrs.frozen(weakref_slot=False)"},
-            "class ledger.Line has",
+            "class invoicing.Line has",
         ),
         (
             {"import enum": "import abc, enum", "total: int": ABSTRACT, "Price(total=7)": "None"},
-            "class ledger.Price has",
+            "class invoicing.Price has",
         ),
-        ({"Place": "Seat"}, "class ledger.Place has changed"),
-        (ALIAS, "class ledger.Price has changed"),
-        ({"    def show": "    def __del__(self): ...\n    def show"}, "class ledger.Invoice has"),
-        ({"north": "south"}, "class ledger.Invoice has changed"),
+        ({"Place": "Seat"}, "class invoicing.Place has changed"),
+        (ALIAS, "class invoicing.Price has changed"),
+        (
+            {"    def show": "    def __del__(self): ...\n    def show"},
+            "class invoicing.Invoice has",
+        ),
+        ({"north": "south"}, "class invoicing.Invoice has changed"),
         ({'"region")': '"region", unique=True)'}, "list of indexes"),
         ({"self.lines =": "self.rows = self.lines ="}, "attributes that __init__ sets"),
         ({"level):": "level, reason):"}, "method _remind of a timer"),
-        ({"NOBODY": "NONE"}, "sentinel ledger:NOBODY"),
+        ({"NOBODY": "NONE"}, "sentinel invoicing:NOBODY"),
         (HOOK, "it has __concoord_migrate__"),
     ],
 )
@@ -88,7 +91,9 @@ def test_class_is_spared_unless_its_stored_types_change(described, tmp_path, edi
 
 class Ledger(Cluster):
     def get(self, cls="Invoice", name=""):
-        return self.enter_context(concoord.connect(self.bootstrap, cls=f"ledger.{cls}", name=name))
+        return self.enter_context(
+            concoord.connect(self.bootstrap, cls=f"invoicing.{cls}", name=name)
+        )
 
     def upgrade(self, edits, *words):
         write(self.folder, edits)
@@ -111,7 +116,7 @@ def test_edit_of_a_method_migrates_nothing_and_is_rolled_back_once(ledger):
     assert "No object needed a migration" in ledger.upgrade(METHOD_EDIT)
     assert ledger.get().show() == f"new {SHOWN}"
     ledger.restart()
-    (ledger.folder / "ledger.py").unlink()
+    (ledger.folder / "invoicing.py").unlink()
     assert "No object needed a migration.\nrolled back" in ledger.command("--rollback")
     assert "no upgrade to undo" in ledger.command("--rollback")
     assert ledger.get().show() == SHOWN
@@ -127,7 +132,7 @@ def test_rehearsal_reports_and_changes_nothing(ledger):
 
 
 def test_rollback_drops_defaults_and_counts_other_values(ledger):
-    assert "since the class ledger.Line has changed" in ledger.upgrade(NEW_FIELDS)
+    assert "since the class invoicing.Line has changed" in ledger.upgrade(NEW_FIELDS)
     assert "rehearsal succeeded" in ledger.command("--rollback", "--rehearse")
     for name in "ab":
         ledger.get(name=name).set("tip", 5)
@@ -156,9 +161,9 @@ def test_rollback_of_a_hook_needs_force_and_runs_none(ledger):
 
 def test_rollback_restores_names_and_keeps_ready_made_classes(ledger):
     edits = ALIAS | {"Invoice": "Bill", "class Diary": "class Extra: ...\nclass Diary"}
-    ledger.upgrade(edits, "--rename", "Invoice=Bill", "ledger.Extra", "Jobs")
+    ledger.upgrade(edits, "--rename", "Invoice=Bill", "invoicing.Extra", "Jobs")
     assert ledger.get("Bill").show() == SHOWN.replace("total", "cents")
-    assert "remove ledger.Extra" in (output := ledger.command("--rollback"))
+    assert "remove invoicing.Extra" in (output := ledger.command("--rollback"))
     assert ledger.get().show() == SHOWN, output
     ledger.enter_context(Jobs(ledger.bootstrap)).task(name="mail")(lambda job: None).start()
     assert "No object needed a migration" in ledger.upgrade(METHOD_EDIT)
