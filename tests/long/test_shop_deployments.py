@@ -65,7 +65,11 @@ class Shop(Cluster):
         for file in (ROOT / "examples/service").glob("*.py"):
             shutil.copy(file, self.folder)
         self.edit(RECORDING)
-        self.start("tickets.Show", 3, "-oJobs", "-oRateLimiter")
+        self.start(
+            "tickets.Show",
+            3,
+            *(f"-oconcoord.object.{it}" for it in ("jobs.Jobs", "ratelimiter.RateLimiter")),
+        )
         self.environment |= {
             "CLUSTER": self.bootstrap,
             "ADMIN_TOKEN": "secret",
