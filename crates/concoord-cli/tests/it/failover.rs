@@ -33,7 +33,8 @@ fn kill_two_in_turn(first_to_die: usize) {
         replicas = survivors;
         replicas.swap(0, 1);
         load.wait_for_progress();
-        assert!(replicas.iter().all(|replica| replica.members() == 2), "one cluster");
+        // On a busy host, a founder may begin alone before the other one has greeted it.
+        until("they are one cluster", || replicas.iter().all(|replica| replica.members() == 2));
     }
     let tally = load.stop();
     assert_eq!(tally.unknown, 0);

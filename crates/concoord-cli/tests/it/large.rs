@@ -80,17 +80,19 @@ fn replies_of_an_idle_client_are_deleted() {
         let address = replica.address.to_string();
         let caller = Caller::connect(&address, Options::default()).await.unwrap();
         let value = Value::Bytes(vec![0; 1_000_000]);
-        call_all(&caller, vec![("setdefault", vec![Value::Int(1), value])]).await;
+        call_all(&caller, vec![("setdefault", vec![Value::Int(0), Value::None])]).await;
+        // The acknowledgement may follow the call at once, so count from before both.
         let applied = other.status().applied;
+        call_all(&caller, vec![("setdefault", vec![Value::Int(1), value])]).await;
         let forgotten = async {
-            while other.status().applied == applied {
+            while other.status().applied < applied + 2 {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
         // Before the session of the other client expires, which would be an entry as well.
         tokio::time::timeout(2 * KEEP_ALIVE, forgotten)
             .await
-            .expect("a keep-alive acknowledges the replies");
+            .expect("the client acknowledges the replies");
     });
 }
 
