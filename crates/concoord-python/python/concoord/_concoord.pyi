@@ -21,6 +21,7 @@ __all__ = [
     "SPECIAL_METHODS",
     "TRANSACTION_CALLS_MAX",
     "Client",
+    "Definitions",
     "Gather",
     "KeptParts",
     "LocalDriver",
