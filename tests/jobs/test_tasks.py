@@ -444,3 +444,39 @@ def test_longest_names_fit_into_the_keys():
     with LocalJobs(jobs := Jobs("127.0.0.1:1", name=name)):
         task = jobs.task(name=name)(lambda job: job.step(name, int))
         assert task.start(id=name, key=name).result() == 0
+
+
+@pytest.mark.parametrize(
+    ("is_strict", "has_bug", "calls"), [(False, False, 2), (True, False, 1), (False, True, 1)]
+)
+def test_failure_that_its_handler_replaces_is_retried(jobs, is_strict, has_bug, calls):
+    card = flaky(OSError())
+
+    def pay(job):
+        try:
+            return job.step("card", card)
+        except OSError:
+            reply = job.step("notify", dict)
+            raise ValueError(has_bug and reply["missing"]) from None
+
+    with contextlib.suppress(JobFailedError):
+        deploy(jobs, pay, strict_steps=is_strict).start().result()
+    assert card.call_count == calls
+
+
+def test_step_that_is_cancelled_just_before_the_next_one_stays_so(jobs):
+    charges = []
+
+    async def charge():
+        charges.append("card")
+        await asyncio.sleep(60)
+
+    async def pay(job):
+        card = asyncio.ensure_future(job.step("card", charge))
+        await asyncio.wait([card], timeout=0.2)
+        card.cancel()
+        await job.step("debit", charges.append, "debit")
+        return 1 / (job.attempt - 1)
+
+    assert deploy(jobs, pay).start().result() == 1
+    assert charges == ["card", "debit"]

@@ -148,5 +148,8 @@ async def _store(run: Run, outcome: Outcome) -> None:
     leaves = failures.leaves(outcome)
     fatal = [it for it in leaves if isinstance(it, FatalJobError)]
     traceback = failures.sendable(_traceback.user_text(outcome)[-TRACEBACK_CHARS_MAX:])
-    line, retried = failures.line((fatal or leaves)[0]), run.ledger.retried_after(outcome)
+    line, retried = (
+        failures.line((fatal or leaves)[0]),
+        run.ledger.retried_after(outcome, is_strict=run.is_strict),
+    )
     return await run.hold.fail(line, traceback, retried, is_fatal=bool(fatal))

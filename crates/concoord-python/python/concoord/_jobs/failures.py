@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import contextlib
+import dis
 import reprlib
 import traceback
 import types
@@ -52,10 +53,11 @@ def leaves(error: BaseException) -> list[BaseException]:
     return [leaf for it in _members(error) for leaf in leaves(it)] or [error]
 
 
-def causes(error: BaseException) -> set[int]:
+def causes(error: BaseException, *, is_strict: bool) -> set[int]:
     """Return the ids of an exception, its members and its explicit causes.
 
-    One that was only being handled is no cause: the task had gone on after it.
+    One that was being handled is no cause, since the task had gone on after it. Unless `is_strict`,
+    it is one if its handler has replaced it with a `raise` statement.
     """
     found: set[int] = set()
     left: list[BaseException | None] = [error]
@@ -64,9 +66,21 @@ def causes(error: BaseException) -> set[int]:
             found.add(id(each))
             left += each.__cause__, *_members(each)
             # A cancellation may pass from one asyncio task to the next as a new exception.
-            if all(isinstance(it, asyncio.CancelledError) for it in (each, each.__context__)):
+            pair = each, each.__context__
+            is_passed_on = all(isinstance(it, asyncio.CancelledError) for it in pair)
+            if is_passed_on or (not is_strict and _is_raised_by_handler(each)):
                 left.append(each.__context__)
     return found
+
+
+def _is_raised_by_handler(error: BaseException) -> bool:
+    last, handled = error.__traceback__, getattr(error.__context__, "__traceback__", None)
+    while last and last.tb_next:
+        last = last.tb_next
+    if not last or not handled or last.tb_frame is not handled.tb_frame:
+        return False
+    is_statement = dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
+    return is_statement and error.__cause__ is None and not isinstance(error, AssertionError)
 
 
 def _members(error: Any) -> Any:

@@ -80,7 +80,7 @@ def unfit_jobs(session: Session, limit: int = CHECKED_MAX) -> Report:
                 if reason:
                     found[job["task"], reason].append(job["id"])
                 if not tasks:
-                    gaps.add("the parameters of its tasks are checked only with --tasks")
+                    gaps.add("to check the parameters of its tasks, name their module in --tasks")
                 if "arguments" not in job:
                     gaps.add("its values can be checked only after `concoord upgrade Jobs`")
             if next(jobs, None):

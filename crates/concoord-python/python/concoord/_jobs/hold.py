@@ -28,7 +28,7 @@ from concoord.exception import (
     TooLargeError,
     UnreachableError,
 )
-from concoord.object._jobterms import SIGNAL, STEP, Step
+from concoord.object._jobterms import SIGNAL, SLEEP, STEP, Step
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -132,6 +132,8 @@ class Hold:
             with self._if_allowed():
                 is_held, outcome = await self._call("poll", sent, number, may_suspend)
         if self.has_old_class and may_suspend:
+            if own.kind not in (SLEEP, SIGNAL):
+                raise AccessDeniedError("this wait needs a token that allows Jobs.poll")
             value = await self._call("suspend", own.name, own.kind == SIGNAL, own.seconds)
             is_held, outcome = value is not None, (own.name, SIGNAL, value, number)
         if not is_held:
@@ -152,7 +154,7 @@ class Hold:
     ) -> None:
         """End the attempt."""
         await self._leave(
-            "fail", error, traceback, is_fatal, *([] if self.has_old_class else [retried])
+            "fail", error, traceback, is_fatal, *([retried] if "outcomes" in self.taken else [])
         )
 
     async def decline(self, objection: str) -> None:
@@ -165,7 +167,7 @@ class Hold:
 
     @contextlib.contextmanager
     def _if_allowed(self) -> Iterator[None]:
-        """Continue as with the old class if the token lists only the methods of that."""
+        """Fall back to the methods of release 2.1 if the access token allows no others."""
         try:
             yield
         except AccessDeniedError as error:

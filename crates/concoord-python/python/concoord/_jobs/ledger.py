@@ -40,6 +40,8 @@ class Try:
     is_new: bool = False
     """Whether the outcome is from this run."""
     error: BaseException | None = None
+    is_late: bool = False
+    """Whether a time-out has come before its stored outcome was returned."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -115,27 +117,31 @@ class Ledger:
         self.unsent.append(step)
         return step
 
+    def begin_work(self, of: Try) -> None:
+        """Note that a new try goes on. Earlier cancellations have reached their steps by now."""
+        of.began = self._last_beginning = next(self._ticks)
+
     def withdraw(self, step: Step) -> None:
-        """Forget an outcome that the queue has refused."""
-        self.unsent.remove(step)
+        """Forget a result that the queue has refused."""
         del self._outcomes[step.key]
 
     def end(self, of: Try, error: BaseException | None) -> None:
         """Note that the task now sees the end of a try. After an error, its name is free again."""
         of.ended, of.error = next(self._ticks), error
-        self.last_end = of.ended
+        if not of.is_late:
+            self.last_end = of.ended
         self.open.discard(of)
         if error is not None and of.outcome is not None:
             self._failed.append(of)
 
-    def retried_after(self, error: BaseException) -> list[StepKey]:
+    def retried_after(self, error: BaseException, *, is_strict: bool) -> list[StepKey]:
         """Return the failures that end the attempt with this error, so their steps run again.
 
         These are its causes, the steps inside of those, those that were cancelled along with them,
-        and the tries that a loop has made just before. So are new failures after which nothing has
-        begun: only the result of a step beside them has stored those.
+        and the tries that a loop has made just before. A new failure is also retried if no step
+        began after it.
         """
-        causes = failures.causes(error)
+        causes = failures.causes(error, is_strict=is_strict)
         culprits = {id(it.error): it for it in self._failed if id(it.error) in causes}.values()
         retried = set()
         for each in reversed(self._failed):

@@ -63,7 +63,7 @@ class Run:
     def __init__(self, hold: Hold, *, is_strict: bool = False) -> None:
         """Begin with the stored outcomes."""
         self.hold, self.ledger = hold, Ledger(hold.taken["task"], hold.stored())
-        self._is_strict = is_strict
+        self.is_strict = is_strict
         self.objection: str | None = None
         """Why the job needs a worker with other code."""
         self.blocked_by: list[str] = []
@@ -72,6 +72,7 @@ class Run:
         self._waiting: dict[Try, Wait] = {}
         self._warnings: list[str] = []
         self._warnings_sent = 0
+        self._refused: dict[str, FatalJobError] = {}
         self._ended_in: Phase | None = None
 
     def step_key(self) -> str:
@@ -150,9 +151,24 @@ class Run:
         async with self.hold.pace.lock:
             steps, warnings = self.ledger.unsent[:], self._warnings[self._warnings_sent :]
             if steps or warnings:
-                await self.hold.store(steps, warnings)
+                await self._store(steps, warnings)
                 del self.ledger.unsent[: len(steps)]
                 self._warnings_sent += len(warnings)
+
+    async def _store(self, steps: list[Step], warnings: list[str]) -> None:
+        """If the job has no room for a result, only that step fails. The others may still fit."""
+        try:
+            await self.hold.store(steps, warnings)
+        except FatalJobError as error:
+            if len(steps) > 1:
+                await self._store(steps[:1], warnings)
+                for step in steps[1:]:
+                    await self._store([step], [])
+            elif steps and steps[0].failed_try is None:
+                self.ledger.withdraw(steps[0])
+                self._refused[steps[0].name] = error
+            else:
+                raise
 
     async def _perform(
         self,
@@ -165,7 +181,7 @@ class Run:
         step = self.ledger.begin(name, kind, former_name)
         stored, value = step.outcome, None
         try:
-            error = await (self._replay(stored) if stored else produce(step))
+            error = await (self._replay(step, stored) if stored else produce(step))
             if error is None and step.outcome:
                 value, error = self._read(step.outcome)
         except BaseException as raised:
@@ -181,7 +197,7 @@ class Run:
             await self._interrupt()
         return value, error
 
-    async def _replay(self, stored: Step) -> BaseException | None:
+    async def _replay(self, step: Try, stored: Step) -> BaseException | None:
         pace = self.hold.pace
         if stored.kind == CANCELLATION:
             # Only what has cancelled the step can raise what the task has seen. That has taken no
@@ -193,9 +209,11 @@ class Run:
             try:
                 await pace.turn(ticket)
             except asyncio.CancelledError:
-                # A time-out must not win now. But an earlier outcome has won its race before, too.
+                # Ignore a time-out, since this outcome is stored. Accept a cancellation that
+                # follows another outcome: this branch has lost a race.
                 if self.hold.phase >= Phase.INTERRUPTED or self.ledger.last_end != last_end:
                     raise
+                step.is_late = True
         return None
 
     def _read(self, outcome: Step) -> Ending:
@@ -230,13 +248,9 @@ class Run:
             outcome = self.ledger.add(step, ending, next(self.ledger.numbers))
             with pace.ticket(outcome.number) as ticket:
                 if isinstance(ending, bytes):
-                    try:
-                        await self.flush()
-                    except FatalJobError as error:
-                        # The job has no room for this result, but later steps may still fit.
-                        if outcome in self.ledger.unsent:
-                            self.ledger.withdraw(outcome)
-                            self.ledger.add(step, ending := error, outcome.number)
+                    await self.flush()
+                    if error := self._refused.pop(step.name, None):
+                        self.ledger.add(step, ending := error, outcome.number)
                 await pace.turn(ticket)
         finally:
             self._working.discard(step)
@@ -302,19 +316,19 @@ class Run:
         """Let all branches catch up with the earlier runs, and store what the task has seen."""
         with self.hold.pace.ticket(self.ledger.last_stored + 0.5) as ticket:
             await self.hold.pace.turn(ticket)
+            self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
-            # The old class does not store which steps may be skipped.
-            (self.warn if self.hold.has_old_class else self._object)(
+            self._object(
                 f"the step {step.name!r} is new, but the task has skipped the stored step "
-                f"{unused[0]!r}. If that was renamed, pass former_name={unused[0]!r}, with a "
-                "function that takes no such keyword"
+                f"{unused[0]!r}. If you renamed it, pass former_name={unused[0]!r}. If the step's "
+                "function accepts that keyword, wrap the function in a lambda"
             )
         await self.flush()
 
     def _object(self, text: str) -> None:
         """React to code that may repeat an effect."""
-        if self._is_strict:
+        if self.is_strict:
             self._decline(text)
         self.warn(text)
 

@@ -32,7 +32,7 @@ from concoord._jobs.run import Run
 from concoord._jobs.start import JOBS
 from concoord._jobs.threads import Threads
 from concoord.exception import ClosedError, ConcoordError
-from concoord.object._jobterms import COUNT_MAX, check_number
+from concoord.object._jobterms import COUNT_MAX, check_number, time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
@@ -226,8 +226,8 @@ class Worker:
         else:
             work = self._threads.run(lambda: _work_in_thread(task, run, loop))
         self._running[work] = run
-        if task.policy.time_limit is not None:
-            self._limits[run] = loop.call_later(task.policy.time_limit, _time_out, task, run, work)
+        if limit := time_limit(task.policy.time_limit, run.hold.stored()):
+            self._limits[run] = loop.call_later(limit, _time_out, task, run, work)
         work.add_done_callback(self._end)
 
     def _warn_once(self, task: BaseTask, run: Run) -> None:

@@ -199,3 +199,8 @@ def check_concurrency(limit: int | None) -> None:
     """Raise an error unless this can be the limit of a task."""
     if limit is not None:
         check_number("concurrency", limit, 1, 10**9)
+
+
+def time_limit(seconds: float | None, stored: list[Step]) -> float | None:
+    """Return the limit of a run. The time-outs of earlier runs pass again, and don't count."""
+    return seconds and seconds + sum(it.seconds for it in stored if it.kind == CANCELLATION)

@@ -53,6 +53,7 @@ from concoord.object._jobterms import (
     check_name,
     check_number,
     check_policy,
+    time_limit,
     too_large,
 )
 from concoord.object.jobpage import convert_job
@@ -156,7 +157,8 @@ class StoredJob:
         stay = {"attempt": self.attempt, "worker": worker, "token": token, "started": time.time()}
         stay.update(ended=None, outcome=None, error=None, traceback=None)
         self.attempts = [*self.attempts[1 - ATTEMPTS_KEPT :], stay]
-        move = self._enter(RUNNING, policy["time_limit"], "_time_out")
+        outcomes = list(self.steps.all())
+        move = self._enter(RUNNING, time_limit(policy["time_limit"], outcomes), "_time_out")
         self.timers.append(concoord.call_when_lost(concoord.caller().session, "_lose"))
         return move, {
             "id": self.id,
@@ -167,7 +169,7 @@ class StoredJob:
             # An id may be used again after its job was deleted.
             "identity": f"{concoord.object_name()} {self.created} {self.number}",
             "arguments": self.steps.value("arguments"),
-            "outcomes": [tuple(it) for it in self.steps.all()],
+            "outcomes": list(map(tuple, outcomes)),
             "size": self.steps.size,
             "trace": self.trace,
         }
@@ -276,9 +278,11 @@ class StoredJob:
 
     @concoord.internal
     def decline(self, objection: str) -> Move:
-        """Leave a running job to other workers. This uses up no attempt."""
+        """Leave a running job to other workers. For about an hour, this uses up no attempt."""
         if self.refusals >= REFUSALS_MAX:
-            return self.fail(FAILED, f"TypeError: {objection}", None, True)
+            move = self.fail(FAILED, f"TypeError: {objection}", None, False)
+            self.refusals = REFUSALS_MAX
+            return move
         if self.refusals and self.attempts[-2]["outcome"] == "declined":
             del self.attempts[-2]
         self._end_stay("declined")
@@ -470,7 +474,7 @@ class StoredJob:
         self.timers = [] if seconds is None else [concoord.call_later(seconds, timer)]
         self.order, self.awaited = self._order(), ()
         if state == READY:
-            self.lane = self._trust(), bool(self.steps.failures or self.refusals)
+            self.lane = self._trust(), bool(self.steps.failures or 0 < self.refusals < REFUSALS_MAX)
         if state in FINISHED:
             self.steps.drop_waits()
             self._tell_parents()
