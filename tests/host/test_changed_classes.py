@@ -341,7 +341,7 @@ RENAMING = """cents: int = 0
     @pydantic.model_validator(mode="before")
     @classmethod
     def rename(cls, data):
-        data["cents"], data["code"] = f"{data.pop('total')}00", "hashed again"
+        data["cents"] = f"{data.pop('total')}00"
         return data"""
 
 
@@ -383,9 +383,10 @@ def test_objects_and_encoded_values_follow_one_rule(upgrade, monkeypatch, old, n
 
 
 FILTERING = RENAMING.partition('data["cents"]')[0] + "return {'code': data['code'], 'cents': 0}"
+MERGING = RENAMING.replace('data["cents"] =', 'data["cents"] = 0; data["code"] +=')
 
 
-@pytest.mark.parametrize("fields", ["cents: int = 0", FILTERING])
+@pytest.mark.parametrize("fields", ["cents: int = 0", FILTERING, MERGING])
 def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog, fields):
     dropped_values._warn_once.cache_clear()
     old, new = (PRICE.format(False, it) for it in ("total: int = 0", fields))
@@ -394,3 +395,11 @@ def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog, fields):
     decoded(monkeypatch, old, "Price(code='a', total=7)", new)
     assert "Price lacks the field 'total', so its value is dropped" in caplog.text
     assert "have the field 'total'" in upgrade(old, "Price(code='a', total=7)", new)
+
+
+def test_failed_conversion_gives_no_default(upgrade, monkeypatch):
+    new = PRICE.format(False, RENAMING)
+    edit = PRICE.format(False, "total: float"), "Price(code='a', total=0.5)", new
+    with pytest.raises((TypeError, ValueError), match="can't convert an older value"):
+        decoded(monkeypatch, *edit)
+    assert "can't convert an older value" in upgrade(*edit)

@@ -139,6 +139,8 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         && !options.rollback
     {
         check_jobs(&python, &boot, &new.classes(), &options.tasks);
+    } else if options.rollback && new.has(new_code::JOBS) {
+        note("Note: a rollback does not check the stored jobs.");
     }
     Ok(())
 }

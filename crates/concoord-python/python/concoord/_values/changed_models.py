@@ -12,8 +12,6 @@ import inspect
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._values import dropped_values
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -49,10 +47,12 @@ def adapt(cls: Any, stored: Values, validate: Callable[[str, Any], Any]) -> Valu
     except MemoryError:
         raise
     except Exception as error:
-        dropped_values.report(
-            f"a validator of {cls.__qualname__} raises {type(error).__name__} for older values"
-        )
-        return stored
+        if stored.keys() - cls.model_fields - {it for each in aliases(cls).values() for it in each}:
+            raise ValueError(
+                f"a validator of {cls.__qualname__} can't convert an older value: {error!r:.300}"
+            ) from error
+        # No stored field needs a validator. It is meant for input, and so may refuse stored values.
+        found, taken = {}, set()
     for name in missing:
         if alias := next((it for it in aliases(cls).get(name, ()) if it in stored), None):
             found.setdefault(name, stored[alias])
@@ -73,7 +73,9 @@ def _from_validators(
         if key := next((it for it in (name, *aliases(cls).get(name, ())) if it in data), None):
             has_moved = any(data[key] is copies[it] for it in copies.keys() - cls.model_fields)
             found[name] = data[key] if has_moved else validate(name, data[key])
-    popped = stored.keys() - data.keys()
+    # Existing fields keep their values. If a validator changes one, a popped field may be in there.
+    is_kept = all(data.get(it, stored[it]) == stored[it] for it in stored.keys() & cls.model_fields)
+    popped = stored.keys() - data.keys() if is_kept else set()
     # A validator that drops all unknown fields does not mean to give up these.
     is_meant = found and popped and _PROBE in _prepared(cls, copy.deepcopy(stored) | {_PROBE: "x"})
     return found, popped if is_meant else set()

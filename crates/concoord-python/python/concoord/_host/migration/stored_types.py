@@ -46,7 +46,7 @@ def describe(
     moved = tuple(f"type {layouts.name_of(classes[it].cls)}." for it in renamed)
     facts = _facts(classes, name, lines)
     if UNKNOWN in lines or any(value == repr(UNKNOWN) for _, value in facts):
-        reason = "not all of their types are known"
+        reason = "they are from release 2.1, are large, or run code when they are loaded"
     elif any(f"{line}.".startswith(moved) for line in lines):
         reason = "they refer to a renamed class"
     elif hook := irreversible_hook(classes[name].cls, direction):
