@@ -397,9 +397,10 @@ def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog, fields):
     assert "have the field 'total'" in upgrade(old, "Price(code='a', total=7)", new)
 
 
-def test_failed_conversion_gives_no_default(upgrade, monkeypatch):
+def test_failed_conversion_is_reported_and_stops_an_upgrade(upgrade, monkeypatch):
     new = PRICE.format(False, RENAMING)
     edit = PRICE.format(False, "total: float"), "Price(code='a', total=0.5)", new
-    with pytest.raises((TypeError, ValueError), match="can't convert an older value"):
+    with dropped_values.collecting() as reports:
         decoded(monkeypatch, *edit)
-    assert "can't convert an older value" in upgrade(*edit)
+    assert "a validator of Price raises ValidationError" in reports[0]
+    assert "have the field 'total'" in upgrade(*edit)

@@ -7,6 +7,7 @@ import sys
 import urllib.error
 from unittest.mock import Mock
 
+import pydantic
 import pytest
 
 import concoord
@@ -480,3 +481,20 @@ def test_step_that_is_cancelled_just_before_the_next_one_stays_so(jobs):
 
     assert deploy(jobs, pay).start().result() == 1
     assert charges == ["card", "debit"]
+
+
+def test_strict_job_waits_for_a_worker_that_keeps_its_values(jobs, local, monkeypatch):
+    def define(**fields):
+        model = pydantic.create_model("Price", __module__=__name__, **fields)
+        monkeypatch.setitem(globals(), "Price", model)
+        return model
+
+    task = deploy(jobs, lambda job, price: price.cents, strict_steps=True)
+    handle = task.start(define(amount=(int, 100))(amount=777))
+    define(cents=(int, 100))
+    local.run()
+    assert "lacks the field 'amount'" in str(jobs.show(handle.id))
+    names = pydantic.AliasChoices("cents", "amount")
+    define(cents=(int, pydantic.Field(100, validation_alias=names)))
+    local.objects.advance(60)
+    assert handle.result() == 777

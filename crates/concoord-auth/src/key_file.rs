@@ -389,7 +389,10 @@ impl KeyFileError {
 /// Why a file can't be used. The texts contain no line of it.
 #[derive(Debug, Error)]
 enum Problem {
-    #[error("there is no such file: name another one, or create it with `concoord key add`")]
+    #[error(
+        "there is no such file: name another one, or create it with `concoord key add`. For a new \
+         key, run `concoord key show`"
+    )]
     Missing,
     #[error("this is a folder: name the file with the key or the token")]
     Folder,

@@ -20,6 +20,7 @@ from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.pace import LoopPace
 from concoord._jobs.run import Run, current
 from concoord._jobs.values import encoded_result
+from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import TRACEBACK_CHARS_MAX
 
@@ -76,7 +77,10 @@ async def in_loop(task: BaseTask, run: Run) -> None:
 @contextlib.contextmanager
 def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any]]:
     taken = run.hold.taken
-    args, kwargs = read_arguments(task, taken["arguments"])
+    with dropped_values.collecting() as dropped:
+        args, kwargs = read_arguments(task, taken["arguments"])
+    for text in dropped:
+        run.object_to(text)
     facts = {"messaging.destination.name": task.queue, "messaging.message.id": job.id}
     raised = None
     with contextlib.ExitStack() as stack:

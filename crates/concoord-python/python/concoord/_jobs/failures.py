@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._concoord import decode, encode, encode_within
 from concoord._interface import module_name
 from concoord._values.exceptions import deserialize_exception, serialize_exception
-from concoord.exception import RemoteError
+from concoord.exception import FatalJobError, RemoteError
 from concoord.object._jobterms import ERROR_CHARS_MAX
 
 if TYPE_CHECKING:
@@ -79,8 +79,9 @@ def _is_raised_by_handler(error: BaseException) -> bool:
         last = last.tb_next
     if not last or not handled or last.tb_frame is not handled.tb_frame:
         return False
+    is_final = isinstance(error, AssertionError | FatalJobError)
     is_statement = dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
-    return is_statement and error.__cause__ is None and not isinstance(error, AssertionError)
+    return is_statement and error.__cause__ is None and not is_final
 
 
 def _members(error: Any) -> Any:
@@ -143,6 +144,16 @@ def _load_error(
     return error
 
 
+class _Remains(types.SimpleNamespace):
+    """What is stored of an attribute that can't be encoded."""
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"this exception is a copy from an earlier run of the job, and lacks {name!r}: catch "
+            "it inside the step, and return what the task needs"
+        )
+
+
 def _load_part(kind: str, content: Any) -> Any:
     match kind:
         case "error":
@@ -152,7 +163,7 @@ def _load_part(kind: str, content: Any) -> Any:
         case "tuple":
             return tuple(_load_part(*it) for it in content)
         case "object":
-            return types.SimpleNamespace(**content)
+            return _Remains(**content)
     return content
 
 

@@ -23,6 +23,7 @@ from concoord._jobs.hold import Hold, Phase, log
 from concoord._jobs.ledger import Ledger, Try
 from concoord._jobs.pace import LoopPace
 from concoord._jobs.values import encoded_result, read_stored, value_of
+from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import (
     ANY_SIGNAL,
@@ -72,7 +73,7 @@ class Run:
         self._waiting: dict[Try, Wait] = {}
         self._warnings: list[str] = []
         self._warnings_sent = 0
-        self._refused: dict[str, FatalJobError] = {}
+        self._refused: dict[int, FatalJobError] = {}
         self._ended_in: Phase | None = None
 
     def step_key(self) -> str:
@@ -152,7 +153,6 @@ class Run:
             steps, warnings = self.ledger.unsent[:], self._warnings[self._warnings_sent :]
             if steps or warnings:
                 await self._store(steps, warnings)
-                del self.ledger.unsent[: len(steps)]
                 self._warnings_sent += len(warnings)
 
     async def _store(self, steps: list[Step], warnings: list[str]) -> None:
@@ -164,11 +164,12 @@ class Run:
                 await self._store(steps[:1], warnings)
                 for step in steps[1:]:
                     await self._store([step], [])
-            elif steps and steps[0].failed_try is None:
-                self.ledger.withdraw(steps[0])
-                self._refused[steps[0].name] = error
-            else:
+                return
+            if not steps or steps[0].failed_try is not None:
                 raise
+            self.ledger.withdraw(steps[0])
+            self._refused[steps[0].number] = error
+        del self.ledger.unsent[: len(steps)]
 
     async def _perform(
         self,
@@ -226,12 +227,15 @@ class Run:
         try:
             if outcome.kind == FAILURE:
                 return None, failures.load(outcome.result)
-            value, misfit = read_stored(outcome.result)
+            with dropped_values.collecting() as dropped:
+                value, misfit = read_stored(outcome.result)
         except Exception as error:
             # The task would take it for a failure of the step.
             self._decline(f"{what} can't be read: {failures.line(error)}")
+        for text in dropped:
+            self.object_to(f"{what}: {text}")
         if misfit:
-            self._object(f"{what} no longer fits the class {misfit}")
+            self.object_to(f"{what} no longer fits the class {misfit}")
         return (outcome.note, value) if outcome.kind == ANY_SIGNAL else value, None
 
     async def _work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
@@ -249,7 +253,7 @@ class Run:
             with pace.ticket(outcome.number) as ticket:
                 if isinstance(ending, bytes):
                     await self.flush()
-                    if error := self._refused.pop(step.name, None):
+                    if error := self._refused.pop(outcome.number, None):
                         self.ledger.add(step, ending := error, outcome.number)
                 await pace.turn(ticket)
         finally:
@@ -277,7 +281,7 @@ class Run:
         self, step: Try, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
         if outer := _running.get():
-            self._object(
+            self.object_to(
                 f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
             )
         self._waiting[step] = wait
@@ -319,15 +323,15 @@ class Run:
             self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
-            self._object(
+            self.object_to(
                 f"the step {step.name!r} is new, but the task has skipped the stored step "
                 f"{unused[0]!r}. If you renamed it, pass former_name={unused[0]!r}. If the step's "
                 "function accepts that keyword, wrap the function in a lambda"
             )
         await self.flush()
 
-    def _object(self, text: str) -> None:
-        """React to code that may repeat an effect."""
+    def object_to(self, text: str) -> None:
+        """React to code that may repeat an effect, or lose a value."""
         if self.is_strict:
             self._decline(text)
         self.warn(text)

@@ -12,6 +12,8 @@ import inspect
 import sys
 from typing import TYPE_CHECKING, Any
 
+from concoord._values import dropped_values
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -47,11 +49,11 @@ def adapt(cls: Any, stored: Values, validate: Callable[[str, Any], Any]) -> Valu
     except MemoryError:
         raise
     except Exception as error:
+        # Unless a stored field needs the validator, that is only meant for input.
         if stored.keys() - cls.model_fields - {it for each in aliases(cls).values() for it in each}:
-            raise ValueError(
-                f"a validator of {cls.__qualname__} can't convert an older value: {error!r:.300}"
-            ) from error
-        # No stored field needs a validator. It is meant for input, and so may refuse stored values.
+            dropped_values.report(
+                f"a validator of {cls.__qualname__} raises {type(error).__name__} for older values"
+            )
         found, taken = {}, set()
     for name in missing:
         if alias := next((it for it in aliases(cls).get(name, ()) if it in stored), None):
@@ -68,13 +70,14 @@ def _from_validators(
         return {}, set()
     # Validators often change their input.
     copies, found = copy.deepcopy(stored), {}
+    comparable = [it for it in stored if it in cls.model_fields and copies[it] == stored[it]]
     data = _prepared(cls, dict(copies))
     for name in missing:
         if key := next((it for it in (name, *aliases(cls).get(name, ())) if it in data), None):
             has_moved = any(data[key] is copies[it] for it in copies.keys() - cls.model_fields)
             found[name] = data[key] if has_moved else validate(name, data[key])
     # Existing fields keep their values. If a validator changes one, a popped field may be in there.
-    is_kept = all(data.get(it, stored[it]) == stored[it] for it in stored.keys() & cls.model_fields)
+    is_kept = all(data.get(it, stored[it]) == stored[it] for it in comparable)
     popped = stored.keys() - data.keys() if is_kept else set()
     # A validator that drops all unknown fields does not mean to give up these.
     is_meant = found and popped and _PROBE in _prepared(cls, copy.deepcopy(stored) | {_PROBE: "x"})

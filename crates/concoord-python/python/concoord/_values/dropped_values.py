@@ -23,8 +23,8 @@ def note(cls: type, fields: set[str]) -> None:
     """Report these fields of a class."""
     for field in sorted(fields)[:NAMED_MAX]:
         report(
-            f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped: if it has "
-            "a new name, give that field the old one as an alias"
+            f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped: if the "
+            "class in this program calls it otherwise, add this name as an alias"
         )
 
 
