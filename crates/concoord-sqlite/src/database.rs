@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concoord_store::StoreError;
 use rusqlite::config::DbConfig;
@@ -16,7 +16,7 @@ use crate::checksums::Checksums;
 use crate::error::{Error, Failure, Result, damaged, failed};
 use crate::file::{self, Kind};
 use crate::mark::{self, Mark};
-use crate::{lock, records, vfs};
+use crate::{lock, page_gaps, records, vfs};
 
 const APPLICATION_ID: i32 = i32::from_be_bytes(*b"CnCd");
 
@@ -25,6 +25,9 @@ const FORMAT: i32 = 1;
 
 /// A longer WAL is copied into the database and emptied, as soon as no view needs it.
 const WAL_BYTES_MAX: u64 = 16 << 20;
+
+/// The same after this time. Until then, both files may contain what was deleted.
+const WAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 const WRITER_CACHE_KIB: u32 = 16 << 10;
 const READER_CACHE_KIB: u32 = 512;
@@ -41,6 +44,7 @@ pub(crate) struct Database {
     checksums_file: File,
     /// The next commit may overwrite the WAL, so the checksums must be saved before it.
     needs_save: AtomicBool,
+    wal_emptied: Mutex<Instant>,
     /// The last mark that was read or saved. Only its commits may be outdated.
     pub(crate) mark: Mutex<Mark>,
     /// For the mark. It is closed last, since that releases SQLite's lock of the file.
@@ -147,6 +151,7 @@ impl Database {
             checksums,
             checksums_file,
             needs_save: AtomicBool::new(is_new),
+            wal_emptied: Instant::now().into(),
             mark: Mutex::new(mark),
             file,
         })
@@ -167,10 +172,10 @@ impl Database {
         }
     }
 
-    /// Empties the WAL if it is long. Returns no error: the next transaction gets one that lasts.
+    /// Empties the WAL if it is long or old. Returns no error: the next transaction gets one that lasts.
     pub(crate) fn limit_wal(&self, writer: &Connection) {
-        if self.failure.note(bytes(&self.path, Kind::Wal)).is_ok_and(|bytes| bytes > WAL_BYTES_MAX)
-        {
+        let limit = if lock(&self.wal_emptied).elapsed() > WAL_AGE_MAX { 0 } else { WAL_BYTES_MAX };
+        if self.failure.note(bytes(&self.path, Kind::Wal)).is_ok_and(|bytes| bytes > limit) {
             self.empty_wal(writer);
         }
     }
@@ -179,12 +184,16 @@ impl Database {
     /// disk allow. It waits for no view. Returns whether the database file is complete.
     pub(crate) fn empty_wal(&self, writer: &Connection) -> bool {
         let attempt = || {
-            let Progress { frames, copied } = checkpoint(writer, "PASSIVE")?;
+            let Progress { frames, copied } =
+                page_gaps::while_clearing(number(writer, "page_count")?, || {
+                    checkpoint(writer, "PASSIVE")
+                })?;
             if copied == frames {
                 // From here on SQLite may overwrite the WAL.
                 self.needs_save.store(true, Ordering::SeqCst);
                 self.save_checksums(writer)?;
                 checkpoint(writer, "TRUNCATE")?;
+                *lock(&self.wal_emptied) = Instant::now();
             }
             Ok(copied == frames)
         };
@@ -232,6 +241,7 @@ fn connect(path: &Path, cache_kib: u32, checksums: &Arc<Checksums>) -> Result<Co
         "PRAGMA fullfsync = ON;
         PRAGMA synchronous = FULL;
         PRAGMA temp_store = MEMORY;
+         PRAGMA secure_delete = ON;
         PRAGMA cache_size = -{cache_kib};"
     ))?;
     Ok(connection)

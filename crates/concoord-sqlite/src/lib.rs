@@ -17,6 +17,7 @@ mod error;
 mod faults;
 mod file;
 mod mark;
+mod page_gaps;
 mod records;
 mod vfs;
 mod view;

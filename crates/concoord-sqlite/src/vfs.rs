@@ -253,6 +253,9 @@ unsafe extern "C" fn write(
     if length as usize == PAGE_BYTES && *kind != Kind::Journal {
         // SAFETY: SQLite passes `length` bytes, and initializes all of a page.
         page = unsafe { from.cast::<Page>().read() };
+        if *kind == Kind::Database {
+            crate::page_gaps::clear(&mut page);
+        }
         let checksum = checksum(&page, offset);
         if swap_end(&mut page, seal(checksum)) != [0; SEAL_BYTES] {
             // The file has no room for seals.

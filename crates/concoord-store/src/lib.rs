@@ -29,6 +29,7 @@ pub mod remote;
 mod store;
 mod stream;
 mod table;
+mod tracker;
 
 pub use self::backend::StoreError;
 pub use self::changes::{Changes, Checkpoint, NamedChanges, Versioned};
@@ -39,3 +40,4 @@ pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
 pub use self::stream::{Export, Import, ImportError, Sections};
 pub use self::table::{Follower, LARGE_VALUE_BYTES, Summary, Table, Tables};
+pub use self::tracker::Tracker;

@@ -114,7 +114,7 @@ impl Reader {
         self.records(table, prefix).map(|read| read.map(|(key, record)| (key, record.value)))
     }
 
-    fn records<'a>(
+    pub(crate) fn records<'a>(
         &'a self,
         table: &'a Table,
         prefix: &'a [u8],

@@ -138,10 +138,16 @@ impl Store {
 
     /// Returns the state of the last checkpoint, if there is one.
     pub fn head(&self) -> Result<Option<Head>, StoreError> {
+        self.head_and(|_| {})
+    }
+
+    /// The same. It shows the tables to `visit` before any later write.
+    pub(crate) fn head_and(&self, visit: impl FnOnce(&Tables)) -> Result<Option<Head>, StoreError> {
         let writer = lock(&self.0.writer);
         let Some(Checkpoint { index, term, state, tables, .. }) = writer.head.clone() else {
             return Ok(None);
         };
+        visit(&tables);
         Ok(Some(Head { index, term, state, view: self.view_locked(tables)? }))
     }
 
@@ -192,7 +198,7 @@ impl Store {
             };
             if let Some(changes) = changes.0.get(name) {
                 for prefix in &changes.cleared {
-                    let is_followed = lock(&table.0.follower).strong_count() > 0;
+                    let is_followed = !lock(&table.0.followers).is_empty();
                     to.clear(&self.reader()?, prefix, |keys| {
                         cleared.extend(is_followed.then_some((table, keys)));
                     })?;
@@ -211,12 +217,11 @@ impl Store {
         // Only now does the memory follow.
         writer.scan = scan;
         for (table, keys) in cleared {
-            table.written(keys);
+            table.written(&keys.iter());
         }
         for ((name, table), (_, summary)) in tables.iter().zip(stored.values()) {
             *lock(&table.0.summary) = *summary;
-            table
-                .written(changes.0.get(name).into_iter().flat_map(|it| it.records.keys().cloned()));
+            table.written(&changes.0.get(name).into_iter().flat_map(|it| it.records.keys()));
         }
         if let Some(&Checkpoint { index, term, ref state, .. }) = checkpoint {
             let (state, tables) = (state.clone(), tables.clone());
@@ -228,10 +233,14 @@ impl Store {
         Ok(Summaries(stored.into_iter().map(|(name, (_, summary))| (name, summary)).collect()))
     }
 
-    /// Lets the backend free the space that views have kept. Each write does so, too.
+    /// Lets the backend free the space that views and deleted records have kept. Each write does so, too.
     pub fn release_space(&self) -> Result<(), StoreError> {
         let writer = lock(&self.0.writer);
-        if writer.is_closed { Ok(()) } else { self.0.backend.begin().map(drop) }
+        if writer.is_closed || writer.tables.is_empty() {
+            Ok(())
+        } else {
+            self.0.backend.begin().map(drop)
+        }
     }
 
     /// Waits for the write that is in progress, and makes all later ones fail.

@@ -25,7 +25,7 @@ pub struct Table(pub(crate) Arc<TableState>);
 pub(crate) struct TableState {
     pub(crate) id: OnceLock<TableId>,
     pub(crate) summary: Mutex<Summary>,
-    pub(crate) follower: Mutex<Weak<Mutex<BTreeSet<Bytes>>>>,
+    pub(crate) followers: Mutex<Vec<Weak<Mutex<BTreeSet<Bytes>>>>>,
 }
 
 /// Collects the keys that the store writes or deletes in a table, as long as it exists.
@@ -40,18 +40,20 @@ impl Follower {
 }
 
 impl Table {
-    /// Starts to collect the keys that are written. An earlier follower gets none from now on.
+    /// Starts to collect the keys that are written.
     #[must_use]
     pub fn follow(&self) -> Follower {
         let keys = Arc::default();
-        *lock(&self.0.follower) = Arc::downgrade(&keys);
+        lock(&self.0.followers).push(Arc::downgrade(&keys));
         Follower(keys)
     }
 
-    /// Passes keys to the follower, if there is one.
-    pub(crate) fn written(&self, keys: impl IntoIterator<Item = Bytes>) {
-        if let Some(follower) = lock(&self.0.follower).upgrade() {
-            lock(&follower).extend(keys);
+    /// Passes keys to the followers.
+    pub(crate) fn written<'a>(&self, keys: &(impl Iterator<Item = &'a Bytes> + Clone)) {
+        let mut followers = lock(&self.0.followers);
+        followers.retain(|follower| follower.strong_count() > 0);
+        for follower in followers.iter().filter_map(Weak::upgrade) {
+            lock(&follower).extend(keys.clone().cloned());
         }
     }
 

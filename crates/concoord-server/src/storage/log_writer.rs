@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concoord_core::format::durable::{Persist, Record, Snapshot};
 use concoord_core::format::wal::{Next, WalWriter};
@@ -25,6 +25,10 @@ const BATCH_BYTES: usize = 4 << 20;
 
 /// How long the log must be idle before a mark confirms the last batch. See [`LogWriter::mark`].
 const MARK_DELAY: Duration = Duration::from_millis(100);
+
+/// A segment ends so long after its first record, even if it is not full. Only then can it be deleted, with
+/// the arguments of its calls.
+const SEGMENT_AGE_MAX: Duration = Duration::from_mins(3);
 
 /// Records that are written and synced together.
 #[derive(Debug)]
@@ -62,6 +66,10 @@ pub(super) struct LogWriter {
     is_full: bool,
     /// Whether no mark follows the last batch.
     is_unmarked: bool,
+    /// When the current segment must end; `None` while it has no records.
+    ends_at: Option<Instant>,
+    /// The index of the last persisted snapshot.
+    covered: u64,
     buffer: Buffer,
     events: UnboundedSender<StorageEvent>,
     snapshot_writer: Sender<ToSnapshotWriter>,
@@ -92,6 +100,8 @@ impl LogWriter {
             folder,
             identity,
             writer: state.writer,
+            ends_at: current.as_ref().map(|_| Instant::now() + SEGMENT_AGE_MAX),
+            covered: 0,
             current,
             spare,
             is_creating: false,
@@ -129,12 +139,15 @@ impl LogWriter {
             // Sleep until there is a request. If the last batch has no mark, write one meanwhile.
             let first = if self.is_unmarked {
                 requests.recv_timeout(MARK_DELAY)
+            } else if let Some(at) = self.ends_at {
+                requests.recv_timeout(at.saturating_duration_since(Instant::now()).max(MARK_DELAY))
             } else {
                 requests.recv().map_err(|_| RecvTimeoutError::Disconnected)
             };
             match first {
                 Ok(first) => stop |= self.handle(first)?,
-                Err(RecvTimeoutError::Timeout) => self.mark()?,
+                Err(RecvTimeoutError::Timeout) if self.is_unmarked => self.mark()?,
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => stop = true,
             }
             // All requests that arrived during the last write go into the next one.
@@ -142,6 +155,7 @@ impl LogWriter {
                 stop |= self.handle(next)?;
             }
             self.write_pending()?;
+            self.end_old_segment()?;
             self.report_space();
         }
         // The replica may be down for long, so the last batch gets its mark now.
@@ -191,6 +205,7 @@ impl LogWriter {
             if !batch.records.is_empty() {
                 self.write(&batch.records)?;
                 self.is_unmarked = true;
+                self.ends_at.get_or_insert_with(|| Instant::now() + SEGMENT_AGE_MAX);
             }
             self.report(StorageEvent::Persisted(batch.number));
             // A snapshot replaces older snapshots and segments only when the records that follow it
@@ -256,7 +271,7 @@ impl LogWriter {
         match self.spare.take() {
             Some(spare) if spare.number == segment && spare.bytes >= bytes => {
                 self.writer.begin(spare.bytes);
-                self.current = Some(spare.file);
+                (self.current, self.ends_at) = (Some(spare.file), None);
                 self.request_segment(segment + 1, SEGMENT_BYTES);
                 Ok(true)
             }
@@ -289,8 +304,22 @@ impl LogWriter {
         Ok(())
     }
 
+    /// While nothing can be deleted, further segments would only fill the disk.
+    fn end_old_segment(&mut self) -> Result<(), String> {
+        if self.spare.is_some()
+            && !self.writer.has_older_segments()
+            && self.ends_at.is_some_and(|at| at <= Instant::now())
+        {
+            self.writer.end_segment();
+            self.mark()?;
+            self.truncate(self.covered);
+        }
+        Ok(())
+    }
+
     /// Deletes the segments that the snapshot at `index` covers.
     fn truncate(&mut self, index: u64) {
+        self.covered = index;
         let segments = self.writer.cut(index);
         if !segments.is_empty() {
             self.send_to_allocator(ToSegmentAllocator::Delete(segments));

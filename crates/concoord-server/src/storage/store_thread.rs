@@ -1,6 +1,7 @@
 //! The thread that writes checkpoints to the store. In between it deletes unused tables, checks the
 //! records, and measures the disk. A replica without a data folder has one, too.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +29,9 @@ const CHECK_PAUSE: Duration = Duration::from_secs(600);
 
 /// How often the thread looks for unused tables, and the pause before the first check.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// How often an idle store gets the chance to overwrite deleted records.
+const RELEASE_PAUSE: Duration = Duration::from_secs(10);
 
 /// Only a view or a huge transaction makes the WAL longer than this.
 const USUAL_WAL_BYTES: u64 = 32 << 20;
@@ -109,6 +113,7 @@ impl StoreThread {
             margin,
             requests: requested,
             prepare: Box::new(prepare),
+            released: Instant::now().into(),
         };
         std::thread::Builder::new().name("store".into()).spawn(move || writer.run(&stored))?;
         let forwarder = Task::spawn(async move {
@@ -130,6 +135,7 @@ struct Writer {
     margin: Option<u64>,
     requests: Receiver<StoreAction>,
     prepare: Box<dyn Fn() + Send>,
+    released: Cell<Instant>,
 }
 
 impl Writer {
@@ -220,9 +226,10 @@ impl Writer {
     /// Refills the reserve, and tells the replica of the space on the disk.
     fn measure(&self) {
         let Some(reserve) = &self.shared.reserve else { return };
-        if self.shared.wal_fills_disk() {
+        if self.shared.wal_fills_disk() || self.released.get().elapsed() > RELEASE_PAUSE {
             // The next write reports an error that lasts.
             drop(self.write(Store::release_space));
+            self.released.set(Instant::now());
         }
         let reserved = reserve.refill();
         // Some network file systems have no figures.

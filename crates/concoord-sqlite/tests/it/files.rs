@@ -9,7 +9,7 @@ use concoord_store::{NamedChanges, Store, StoreError, Table, Tables};
 use rusqlite::{Connection, OpenFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Folder, drop_tables, fill, head, read, verify};
+use crate::support::{Folder, drop_tables, fill, head, next_checkpoint, read, seeds, verify};
 
 #[test]
 fn first_transaction_creates_private_files() {
@@ -179,4 +179,32 @@ fn full_disk_refuses_writes_until_there_is_space() {
     setrlimit(Resource::Fsize, original).unwrap();
     fill(&store, count..count + 50, 1000).unwrap();
     verify(&store).unwrap();
+}
+
+#[test]
+fn deleted_records_leave_no_bytes_in_the_file() {
+    seeds(5, |random| {
+        let folder = Folder::new();
+        let store = folder.store();
+        fill(&store, 0..1, 1).unwrap();
+        for round in 0..=30 {
+            let mut checkpoint = next_checkpoint(&store).unwrap();
+            for _ in 0..300 {
+                let (number, length) = (random.u32(..1000), random.usize(..12).pow(3) / 4);
+                let text = if number % 20 == 0 { "secret" } else { "public" };
+                checkpoint.changes.of("t").put(format!("{text}{number}"), 1, text.repeat(length));
+            }
+            if round == 30 {
+                checkpoint.changes.of("t").clear("secret");
+            }
+            store.commit(&checkpoint).unwrap();
+        }
+        drop(store);
+        let file = fs::read(folder.path("store")).unwrap();
+        assert_eq!(
+            ["public", "secret"].map(|it| String::from_utf8_lossy(&file).contains(it)),
+            [true, false]
+        );
+        verify(&folder.store()).unwrap();
+    });
 }

@@ -102,6 +102,17 @@ impl WalWriter {
                 .map_or(0, |hard_state| batch_size(record_size(hard_state)))
     }
 
+    /// Whether a segment before the current one is still needed.
+    #[must_use]
+    pub fn has_older_segments(&self) -> bool {
+        self.segments.list.len() > 1
+    }
+
+    /// Makes the next batch need a new segment.
+    pub const fn end_segment(&mut self) {
+        self.size = self.at.offset;
+    }
+
     /// Continues in the next segment, which has this size. It must contain only zeros and must have
     /// been synced.
     pub const fn begin(&mut self, bytes: u64) {
