@@ -30,6 +30,7 @@ def options(add: Callable) -> None:
     add("--folder", **FOLDER)
     add("--classes", nargs="+", default=("Account", "Order"))
     add("--objects", type=int, nargs="+", default=(100_000, 1_000_000))
+    add("--loads", nargs="+", help="only these rows of the table, and no recovery")
     add("--replicas", type=int, default=1)
     add("--rounds", type=int, default=5)
     add("--seconds", type=float, default=5, help="how long each load runs")
@@ -102,8 +103,9 @@ def compare(shops: list[Shop], count: int, options: Namespace) -> Rows:
     if count == min(options.objects):
         loads["one hot object"], loads["one client"] = ("--clients=64", *ADD), ("--clients=1", *ADD)
         loads["a built-in object"] = "--clients=64", "-o", "concoord.object.counter.Counter"
+    loads = {name: loads[name] for name in options.loads or loads}
     results = alternate(lambda shop, load: shop.cost(loads[load]), shops, loads, options.rounds)
-    if count == max(options.objects):
+    if count == max(options.objects) and not options.loads:
         kills = {f"a killed {it}": it for it in ("worker", "replica")}
         results |= alternate(
             lambda shop, it: shop.recovery((*many, *MOVE), kills[it]), shops, kills, options.rounds

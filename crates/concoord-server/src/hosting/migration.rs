@@ -15,6 +15,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use concoord_protocol::activity::{ClassProgress, MigrationStatus};
@@ -208,7 +209,7 @@ impl Migrator {
             let keys;
             (keys, pages) =
                 with_store(&old.store, move |it| Ok((pages.next(it, &table)?, pages))).await?;
-            let size = keys.len();
+            let (size, began) = (keys.len(), Instant::now());
             let export = async {
                 if size == 0 {
                     return Ok(None);
@@ -222,6 +223,9 @@ impl Migrator {
             (exported, ()) = tokio::try_join!(export, import)?;
             if size == 0 {
                 return Ok(count);
+            }
+            if count > 0 {
+                pages.adapt(began.elapsed());
             }
             count += size;
             self.note(class, |it| it.done = it.total.min(it.done + size as u64));

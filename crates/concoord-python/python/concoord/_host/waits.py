@@ -156,6 +156,10 @@ class ObjectWaits:
             return None
         return self.parked, self.pending, self.owned, self._lost, self.last_number, *self._failed
 
+    def is_unused(self) -> bool:
+        """Return whether these waits are like new ones."""
+        return not (self.last_number or self.parked or self._woken)
+
     def copy_state(self) -> tuple[State, bool]:
         """Return a shallow copy of the state, and whether that is enough for an undo."""
         if not self._has_immutable_calls:
@@ -187,6 +191,25 @@ class ObjectWaits:
             if owner_key == key and number <= last_number:
                 del self.owned[number], owned.__dict__["_number"]
         self._stop(lambda timer: timer.key == key and timer.number <= last_number)
+
+    def take_over(self, saved: ObjectWaits | None, error: BaseException, with_timers: bool) -> None:
+        """Continue for an instance from a backup. The calls that are parked now raise `error`.
+
+        The sessions of that time count as ended, so the instance has no holders and no waiters.
+        """
+        saved = saved or ObjectWaits()
+        self._woken += [(parked.command, error) for parked in self.parked.values()]
+        self.parked, self.owned = {}, saved.owned.copy()
+        self.last_number = max(self.last_number, saved.last_number)
+        for parked in saved.parked.values():
+            _leave_queue(parked)
+        for session in sorted({session for session, _ in saved.sessions()[0]}):
+            self.end_session(session)
+            for call in saved.lost_calls(session):
+                if call.number not in self._lost and call.number not in self._due:
+                    self.add_timer(call._replace(due=0))
+        for timer in saved.pending if with_timers else ():
+            self.add_timer(timer)
 
     # Timers, and the calls of `call_when_lost`.
 

@@ -1,10 +1,15 @@
 //! Divides the keys that a migration must visit into pages. It reads the values for their sizes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use concoord_store::{Store, StoreError, Table};
 
-/// A page has at most so many records.
+/// A page has so many records at first. While pages are quick, they grow: each costs a fork and a sync.
 const PAGE_RECORDS: usize = 1000;
+const PAGE_RECORDS_MAX: usize = 8000;
+const QUICK: Duration = Duration::from_millis(150);
+const SLOW: Duration = Duration::from_millis(600);
 /// A page ends with the record that exceeds so many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
@@ -16,27 +21,37 @@ pub(super) struct Pages {
     prefixes: Vec<Bytes>,
     /// Where to continue within the last prefix.
     start: Vec<u8>,
+    records: usize,
 }
 
 impl Pages {
     pub(super) const fn new(keys: Vec<Bytes>, prefixes: Vec<Bytes>) -> Self {
-        Self { keys, prefixes, start: Vec::new() }
+        Self { keys, prefixes, start: Vec::new(), records: PAGE_RECORDS }
     }
 
     pub(super) fn with_prefix(prefix: Bytes) -> Self {
         Self::new(Vec::new(), vec![prefix])
     }
 
+    /// Takes the time of the last page into account.
+    pub(super) fn adapt(&mut self, taken: Duration) {
+        if taken < QUICK {
+            self.records = PAGE_RECORDS_MAX.min(self.records + PAGE_RECORDS);
+        } else if taken > SLOW {
+            self.records = PAGE_RECORDS;
+        }
+    }
+
     /// Returns the next page in order; an empty one at the end.
     pub(super) fn next(&mut self, store: &Store, table: &Table) -> Result<Vec<Bytes>, StoreError> {
         let (reader, mut page, mut bytes) = (store.reader()?, Vec::new(), 0);
-        while page.len() < PAGE_RECORDS && bytes <= PAGE_BYTES {
+        while page.len() < self.records && bytes <= PAGE_BYTES {
             if let Some(key) = self.keys.pop() {
                 bytes += reader.get(table, &key)?.map_or(0, |record| record.value.len());
                 page.push(key);
             } else if let Some(prefix) = self.prefixes.last() {
                 let mut found = reader.page(table, prefix, &self.start)?;
-                found.truncate(PAGE_RECORDS - page.len());
+                found.truncate(self.records - page.len());
                 self.start = found.last().map(|(key, _)| after(key)).unwrap_or_default();
                 self.prefixes.pop_if(|_| found.is_empty());
                 bytes += found.iter().map(|(key, it)| key.len() + it.value.len()).sum::<usize>();

@@ -223,6 +223,8 @@ def load_tuple(cls: Any, values: Values) -> Any:
 
 def load_object(cls: Any, names: Names) -> Any:
     """Return an empty object for one that had these fields, or an empty stand-in."""
+    if _keeps_dict(cls, names):
+        return cls.__new__(cls)
     removed = _change(cls, names).removed
     if issubclass(cls, (tuple, enum.Enum)):
         problem = (
@@ -242,7 +244,8 @@ def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
     """Fill what `load_object` has returned."""
     form, names, state = stored
     cls: Any = type(instance)
-    if type(state) is dict and form == "ATTRIBUTES" and _has_only_dict(cls):
+    is_dict = type(state) is dict and form == "ATTRIBUTES"
+    if is_dict and _keeps_dict(cls, names) and (not names or tuple(state) == names):
         object.__getattribute__(instance, "__dict__").update(state)
         return
     if cls is Record:
@@ -270,9 +273,12 @@ def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
 
 
 @functools.cache
-def _has_only_dict(cls: Any) -> bool:
-    has_more = fields_of(cls) is not None or slots_of(cls) or has_own_setstate(cls)
-    return cls is not Record and bool(cls.__dictoffset__) and not has_more
+def _keeps_dict(cls: Any, names: Names) -> bool:
+    """Return whether an object with these fields needs nothing but its old `__dict__`."""
+    fields = fields_of(cls)
+    is_same = fields is None or (bool(names) and tuple(fields) == names)
+    has_more = slots_of(cls) or has_own_setstate(cls) or issubclass(cls, (tuple, enum.Enum, Record))
+    return is_same and bool(cls.__dictoffset__) and not has_more
 
 
 def _unknown_to(cls: type, names: Iterable[str]) -> Names:

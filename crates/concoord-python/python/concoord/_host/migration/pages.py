@@ -157,7 +157,8 @@ class _Migration:
         scope.waits.key = OWN
         if self._hosted.is_explicit:
             check_assigned(instance, lacked)
-        return contents, created
+        # The driver asks nothing about an object without waits.
+        return (instance, None if scope.waits.is_unused() else scope.waits, *contents[2:]), created
 
     def of_item(self, name: str, stored_key: bytes, attribute: str, pickled: bytes) -> Any:
         determinism.begin(*self._upgrade[:2])

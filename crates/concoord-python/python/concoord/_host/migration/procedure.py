@@ -68,5 +68,6 @@ def migrate_all(
     by_name.check(state)
     for _, _, instance, new in objects:
         check_attributes(instance, new)
-    named = {key_in_waits: (key[1], instance) for key, key_in_waits, instance, _ in objects}
-    check_waits(waits, named, lacked, can_wake=can_wake)
+    if not waits.is_unused():
+        named = {key_in_waits: (key[1], instance) for key, key_in_waits, instance, _ in objects}
+        check_waits(waits, named, lacked, can_wake=can_wake)
