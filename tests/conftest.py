@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import settings
 from support import needs
+from support.bank import Bank
 from support.cluster import Cluster
 from support.frames import WorkerProcess
 from support.ledger_site import Site
@@ -117,6 +118,14 @@ def shared(cluster_of_file: Cluster) -> Iterator[Cluster]:
             cls = getattr(concoord.proxy, dotted.rpartition(".")[2])
             for name in session.objects(cls):
                 concoord.remove(cls(session=session, name=name))
+
+
+@pytest.fixture
+def bank(tmp_path: Path) -> Iterator[Bank]:
+    """One running replica with an archive."""
+    with Bank(tmp_path / "bank") as opened:
+        opened.open()
+        yield opened
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ TPCC = f"{BRIEF} --shrink 100 --clients 4"
 
 LOADS = {
     "calls": ("--seconds 0.3 --without-disk --json", "calls_per_second"),
+    "archive": (f"{BRIEF} --objects 200 --interval 0.2", "increment"),
     "compare": (f"{BRIEF} --clients 1 4 --round-trips 1 --objects 10 20 --output .", "| 20 |"),
     "containment": ("--scenes crash 2x --seconds 20", "| 2x |"),
     "etcd": (BRIEF, "All clients use gRPC"),

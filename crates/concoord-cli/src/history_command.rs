@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use concoord::history::{Page, Position, Query, Record, is_no_history};
 use concoord::{Client, Error, Refusal};
-use jiff::civil::{DateTime, Time};
-use jiff::{Timestamp, ZonedDateTime};
 
 use self::history_source::Source;
 use self::history_table::{Printer, has_holders, is_acquisition};
 use crate::exit::{Exit, Failure};
 use crate::output::note;
+use crate::typed_time::time_ms;
 
 /// How many records are shown if no option says where to begin.
 const DEFAULT_LIMIT: usize = 100;
@@ -170,55 +169,4 @@ fn records(pages: &[(Page, usize)]) -> Vec<Record<'_>> {
 
 fn oldest_first(pages: &[(Page, usize)]) -> Vec<Record<'_>> {
     records(pages).into_iter().rev().collect()
-}
-
-fn time_ms(text: &str) -> Result<u64, String> {
-    let time = parse_time(text, &ZonedDateTime::now()).ok_or(
-        "write an age such as 90s, 1h30m or 2d, or a time such as 03:00, '2027-01-31 03:00' or \
-         2027-01-31T03:00:00Z",
-    )?;
-    Ok(u64::try_from(time.as_millisecond()).unwrap_or_default())
-}
-
-/// Times without an offset are local. One without a date is the latest such time.
-fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
-    if let Ok(time) = text.parse() {
-        return Some(time);
-    }
-    let zoned = if let Ok(time) = text.parse::<DateTime>() {
-        time.to_zoned_datetime(now.time_zone().clone()).ok()?
-    } else if let Some((hour, rest)) = text.split_once(':') {
-        let time = format!("{hour:0>2}:{rest}").parse::<Time>().ok()?;
-        let day = if time <= now.time() { now.date() } else { now.date().yesterday().ok()? };
-        day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?
-    } else {
-        now.checked_sub(concoord_os::parse_duration(text.trim_start_matches('-'))?).ok()?
-    };
-    Some(zoned.timestamp())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn times_are_ages_or_local() {
-        let now: ZonedDateTime = "2027-01-31T09:30:00+02:00[+02:00]".parse().unwrap();
-        for (text, expected) in [
-            ("1h30m", "2027-01-31T06:00:00Z"),
-            ("2d", "2027-01-29T07:30:00Z"),
-            ("03:00", "2027-01-31T01:00:00Z"),
-            ("3:00", "2027-01-31T01:00:00Z"),
-            ("3:00:05", "2027-01-31T01:00:05Z"),
-            ("23:00:05", "2027-01-30T21:00:05Z"),
-            ("2027-01-02", "2027-01-01T22:00:00Z"),
-            ("2027-01-02 03:00", "2027-01-02T01:00:00Z"),
-            ("2027-01-02T03:00:00Z", "2027-01-02T03:00:00Z"),
-        ] {
-            assert_eq!(parse_time(text, &now).unwrap().to_string(), expected, "{text}");
-        }
-        for text in ["", "3", "25:00", "yesterday", "99999y"] {
-            assert_eq!(parse_time(text, &now), None, "{text}");
-        }
-    }
 }

@@ -5,6 +5,10 @@
 
 mod address_options;
 mod admin;
+mod archive;
+mod archive_options;
+mod archive_status;
+mod backup_source;
 mod bench;
 mod call;
 mod calls_command;
@@ -51,6 +55,7 @@ mod parse;
 mod python;
 mod quota;
 mod rebuild;
+mod repair;
 mod replica;
 mod replica_connection;
 #[cfg(feature = "route53")]
@@ -58,6 +63,7 @@ mod route53_command;
 #[cfg(feature = "route53")]
 mod route53_keys;
 mod runtime;
+mod scratch_store;
 mod signals;
 mod snapshot;
 mod state_text;
@@ -66,6 +72,7 @@ mod supervise;
 mod time_text;
 mod timers_command;
 mod top;
+mod typed_time;
 mod upgrade;
 mod worker;
 
@@ -160,6 +167,9 @@ enum Command {
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
     Snapshot(snapshot::Command),
+    /// List or verify the points of an archive
+    #[command(subcommand)]
+    Archive(archive::Command),
     /// Write the objects of a cluster or a backup as JSON Lines
     Export(export::Options),
     /// Move in from etcd
@@ -284,10 +294,11 @@ fn run(
         Some(Command::Timers(options)) => timers_command::run(&options),
         Some(Command::Quota(options)) => quota::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
+        Some(Command::Archive(command)) => archive::run(&command),
         Some(Command::Export(options)) => export::run(&options),
         Some(Command::Call(options)) => call::run(&options, compat),
         Some(Command::Classes(options)) => classes::run(&options),
-        Some(Command::Objects(options)) => objects::run(&options, compat),
+        Some(Command::Objects(options)) => objects::run(&options, python.as_deref(), compat),
         Some(Command::Locks(options)) => locks::run(&options),
         Some(Command::Worker(options)) => Err(worker::run(&options, python)),
         Some(Command::Jobs(options)) => jobs::run(&options),

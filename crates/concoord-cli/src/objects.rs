@@ -1,5 +1,6 @@
-//! `concoord objects`: lists, finds, shows and removes objects.
+//! `concoord objects`: lists, finds, shows, removes and restores objects.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
@@ -7,19 +8,23 @@ use concoord_json::to_json;
 use concoord_os::Compat;
 use concoord_protocol::classes::Prefer;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::state_part::StatePart;
+use concoord_protocol::state_part::{PathStep, StatePart};
+use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
+use super::backup_source::{AtOption, Source};
 use super::cluster_classes::{self, dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::events_command;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
+use super::export::saved::Saved;
 use super::find_command;
 use super::history_command;
 use super::holders;
 use super::output::{IntegerOptions, say_result, table, text};
 use super::parse::seconds;
+use super::repair;
 use super::state_text::{self, StatePath};
 
 #[derive(Debug, clap::Args)]
@@ -54,7 +59,15 @@ enum Action {
     /// Show which client changed an object, when, and with which outcome
     History(history_command::Options),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
-    Remove(Object),
+    Remove {
+        #[command(flatten)]
+        object: Object,
+        /// Also erase its events and its history, even if it was removed earlier
+        #[arg(long)]
+        erase: bool,
+    },
+    /// Put objects back as they are in a backup or an archive, also removed ones
+    Restore(repair::Options),
 }
 
 #[derive(Debug, Default, clap::Args)]
@@ -95,6 +108,11 @@ struct Show {
     /// Begin with this item of the part, or with this character
     #[arg(long, value_name = "COUNT", requires = "state")]
     offset: Option<u32>,
+    /// Show the whole state as JSON, from this backup or archive and not from a cluster
+    #[arg(long, value_name = "FILE|URL", requires = "state", conflicts_with = "offset")]
+    backup: Option<PathBuf>,
+    #[command(flatten)]
+    at: AtOption,
 }
 
 impl Object {
@@ -106,8 +124,11 @@ impl Object {
     }
 }
 
-pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
+pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> Result<(), Failure> {
     options.integers.apply();
+    if let Some(Action::Show(shown @ Show { backup: Some(backup), .. })) = &options.action {
+        return show_saved(options, shown, backup);
+    }
     let timeout = options.timeout;
     let client = Client::connect(
         &options.cluster.bootstrap(),
@@ -122,7 +143,18 @@ pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
         Some(Action::History(history)) => history_command::run(&client, history, options.json),
-        Some(Action::Remove(object)) => remove(&client, options, &object.name(&client)?, compat),
+        Some(Action::Remove { object, erase }) => {
+            remove(&client, options, &object.name(&client)?, *erase, compat)
+        }
+        Some(Action::Restore(restore)) => {
+            let target = repair::Target {
+                client: &client,
+                cluster: &options.cluster,
+                timeout,
+                as_json: options.json,
+            };
+            repair::run(&target, restore, python)
+        }
     }
 }
 
@@ -235,10 +267,49 @@ fn show_state(client: &Client, options: &Options, shown: &Show) -> Result<(), Fa
     Ok(())
 }
 
+fn show_saved(options: &Options, shown: &Show, backup: &Path) -> Result<(), Failure> {
+    let saved = Saved::of(Source::open(backup, shown.at, &options.cluster.credentials()?.path())?)?;
+    let (class, name) = (
+        saved.objects.interfaces().find(&shown.object.class, Prefer::BuiltIn)?.class.clone(),
+        &shown.object.name,
+    );
+    let states = saved.states(&class, &|it| it == name)?;
+    let mut part = states.get(name).ok_or_else(|| {
+        Failure::new(Exit::Missing, format!("the backup has no {class} {name:?}"))
+    })?;
+    for step in shown.path.iter().flat_map(|path| &path.0) {
+        let found = match step {
+            PathStep::Name(name) => {
+                part.get(name).or_else(|| part.get(name.parse::<usize>().ok()?))
+            }
+            PathStep::Position(at) => part.get(at).or_else(|| part.as_object()?.values().nth(*at)),
+        };
+        part = found.ok_or_else(|| Failure::new(Exit::Missing, "the state has no such part"))?;
+    }
+    say_result(
+        options.json,
+        part,
+        &Vec::from_iter(format!("{part:#}").lines().map(escape::json)).join("\n"),
+    );
+    Ok(())
+}
+
+/// Fails while the cluster has an earlier version.
+pub(crate) fn require_version(client: &Client, version: Version) -> Result<(), Failure> {
+    if client.status()?.view.is_none_or(|view| view.version < version) {
+        return Err(Failure::new(
+            Exit::Refused,
+            "this works only once all replicas run this release",
+        ));
+    }
+    Ok(())
+}
+
 fn remove(
     client: &Client,
     options: &Options,
     object: &ObjectName,
+    erases: bool,
     compat: Compat,
 ) -> Result<(), Failure> {
     if compat == Compat::V2_0
@@ -249,8 +320,19 @@ fn remove(
         return Err(Failure::new(Exit::Raised, format!("{words} with {}=2.0", Compat::VARIABLE)));
     }
     let name = escape::line(&object.to_string());
-    let existed = client.remove(object)?;
-    let done = if existed { format!("{name} is removed") } else { format!("there is no {name}") };
+    if erases {
+        require_version(client, Version::V3)?;
+    }
+    let existed = if erases { client.erase(object) } else { client.remove(object) }?;
+    let done = if erases && !existed {
+        format!("there is no {name}; any events and history of that name are erased")
+    } else if erases {
+        format!("{name} is erased")
+    } else if existed {
+        format!("{name} is removed")
+    } else {
+        format!("there is no {name}")
+    };
     say_result(options.json, &json!({ "removed": existed }), &done);
     Ok(())
 }

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use concoord::{Client, Options as ClientOptions};
-use concoord_protocol::events::{EventUsage, LIMIT_KEYWORD};
+use concoord_protocol::events::{EventUsage, KEEP_KEYWORD, LIMIT_KEYWORD};
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, QuotaStatus, Refusing, Size};
 use concoord_protocol::version::Version;
 
+use super::archive_status::retention;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
+use super::objects::require_version;
 use super::output::{grouped, note, say_result, table};
-use super::parse::{quota, seconds};
+use super::parse::{quota, seconds, wait};
 use super::replica_connection::ReplicaConnection;
+use super::time_text::in_words;
 
 /// Nobody means a smaller quota or cache.
 const TINY_BYTES: u64 = 64 << 10;
@@ -33,6 +36,9 @@ pub(crate) struct Options {
     /// list of built-in objects with readers, too: those that don't fit lose their readers
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     events: Option<u64>,
+    /// Set the age at which events are dropped, such as 30d; 0 drops them only for space
+    #[arg(long, value_parser = wait, value_name = "DURATION")]
+    events_keep: Option<Duration>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -52,17 +58,32 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     }
     let chosen = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     warn_of_tiny_quotas(chosen);
-    if chosen != ChosenQuotas::default() || options.events.is_some() {
+    if chosen != ChosenQuotas::default()
+        || options.events.is_some()
+        || options.events_keep.is_some()
+    {
         let mut arguments = chosen.to_arguments();
         arguments.keyword.extend(options.events.map(|bytes| (LIMIT_KEYWORD.into(), bytes.into())));
+        if let Some(keep) = options.events_keep {
+            require_version(&client, Version::V3)?;
+            arguments.keyword.push((
+                KEEP_KEYWORD.into(),
+                i64::try_from(keep.as_millis()).unwrap_or(i64::MAX).into(),
+            ));
+        }
         client.call(Operation::SetQuotas.method(), &arguments)?;
     }
     // The replica that has answered the call has applied the change.
-    let address = client.status()?.replica.address;
-    let status = ask(&with_address(&boot, &address), timeout)?.ok_or_else(|| {
+    let member = client.status()?.replica;
+    let status = ask(&with_address(&boot, &member.address), timeout)?.ok_or_else(|| {
         Failure::new(Exit::NotReady, "the cluster is still measuring its data: try again")
     })?;
-    say_result(options.json, &concoord_json::quotas_to_json(&status), &to_table(&status));
+    let keep = retention(&boot, &member, timeout).and_then(|it| it.events_keep);
+    let mut json = concoord_json::quotas_to_json(&status);
+    if let (Some(fields), Some(keep)) = (json.as_object_mut(), keep) {
+        fields.insert("events_keep_seconds".into(), keep.as_secs_f64().into());
+    }
+    say_result(options.json, &json, &to_table(&status, keep));
     Ok(())
 }
 
@@ -106,7 +127,7 @@ pub(crate) fn to_line(status: &QuotaStatus, has_full_disk: bool) -> String {
     }
 }
 
-fn to_table(status: &QuotaStatus) -> String {
+fn to_table(status: &QuotaStatus, keep: Option<Duration>) -> String {
     let mut rows = vec![["", "USED", "QUOTA", "%"].map(str::to_owned).to_vec()];
     for quota in Quota::ALL {
         let (used, limit) = (status.usage.of(quota), status.limits.of(quota));
@@ -117,9 +138,11 @@ fn to_table(status: &QuotaStatus) -> String {
     let refusal = refusal(status.refusing).unwrap_or("no calls are refused");
     let EventUsage { limit, hosted, built_in, publishers } = status.events;
     let [limit, hosted, built_in, publishers] = [limit, hosted, built_in, publishers].map(Size);
+    let age =
+        keep.map(|keep| format!(", and for {}", in_words(keep.as_secs()))).unwrap_or_default();
     let events = format!(
         "events: {hosted} of hosted objects, {built_in} of others, {publishers} for publishers; \
-         at most {limit} each"
+         at most {limit} each{age}"
     );
     format!("{}\n\n{events}\n{} records; {refusal}", table(&rows), grouped(status.records))
 }

@@ -26,12 +26,14 @@ use concoord_server::storage::stored_class;
 use rustix::process::{Pid, Signal, getppid};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
 use self::ready_notice::report_serving;
 use super::address_options::AddressOptions;
+use super::archive_options::ArchiveOptions;
 use super::cluster_options::{KeyOption, with_key};
 #[cfg(feature = "dns")]
 use super::dns_options::DnsOptions;
@@ -46,7 +48,7 @@ use super::python;
 use super::quota::{warn_if_tiny, warn_of_tiny_quotas};
 use super::replica_connection::ReplicaConnection;
 use super::runtime::runtime;
-use super::snapshot::restored_folder::{FolderOptions, report_restored};
+use super::snapshot::restore_options::{LastStep, RestoreOptions, report_restored};
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
@@ -116,6 +118,11 @@ pub(crate) struct Options {
     /// memory]
     #[arg(long, value_parser = history_limit, value_name = "SIZE")]
     history: Option<u64>,
+    /// Delete records of the history at this age [default: only for space]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    history_keep: Option<Duration>,
+    #[command(flatten)]
+    archive: ArchiveOptions,
     /// The space on the disk that new data may not take [default: 256MiB, or less on a small disk]
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk_margin: Option<u64>,
@@ -144,7 +151,8 @@ pub(crate) struct Options {
         requires = "boot",
         conflicts_with_all = [
             "learner", "python", "packages", "apply_timeout", "slow_call", "cache", "session_timeout", "dead_timeout",
-            "peer_death", "fence_cmd", "quota", "memory_quota", "history"
+            "peer_death", "fence_cmd", "quota", "memory_quota", "history",
+            "history_keep"
         ]
     )]
     witness: bool,
@@ -185,10 +193,10 @@ enum PeerDeath {
 pub(crate) fn run(
     options: &Options,
     installed: Option<PathBuf>,
-    restore: Option<(Backup, FolderOptions)>,
+    restore: Option<(Backup, RestoreOptions)>,
 ) -> Result<(), Failure> {
-    let (backup, folder_options) = restore.unzip();
-    let folder_options = folder_options.unwrap_or_default();
+    let (backup, restoring) = restore.unzip();
+    let restoring = restoring.unwrap_or_default();
     options.parent.map(end_with_parent).transpose()?;
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
     let boot_text = options.boot.clone();
@@ -218,13 +226,15 @@ pub(crate) fn run(
     };
     let class = known_class.map_or_else(|| ask_for_class(boot_text.as_deref()), Ok)?;
     let mut config = configure(options, address, boot, object(options, class, installed));
+    config.archive = options.archive.check(data_dir.as_deref())?;
     config.data_dir = data_dir;
     config.restore = backup;
     config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
     config.key_file = key_file;
     #[cfg(feature = "dns")]
     options.dns.configure(&mut config, listening)?;
-    folder_options.check(&config)?;
+    restoring.check(&config)?;
+    let last_step = restoring.last_step(&mut config, listening);
     #[cfg(feature = "etcd")]
     let front_end = options.etcd.start(&mut config, listening)?;
     let drain = async {
@@ -249,7 +259,8 @@ pub(crate) fn run(
         let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
         // call.
-        let serving = serve(listener, config, boot, may_create, folder_options.no_serve, drain);
+        let serving =
+            serve(listener, config, boot, may_create, restoring.no_serve, last_step, drain);
         let served = tokio::task::spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
@@ -332,9 +343,10 @@ async fn serve(
     boot: Option<String>,
     may_create: bool,
     no_serve: bool,
+    last_step: Option<LastStep>,
     drain: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    let address = config.advertise.clone();
+    let (address, is_restoring) = (config.advertise.clone(), last_step.is_some());
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
     let mut signalled = async move || {
@@ -343,11 +355,21 @@ async fn serve(
             _ = terminate.recv() => {}
         }
     };
-    let started = Notify::new();
+    let (started, is_witness, outcome) = (Notify::new(), config.object.witness, Cell::new(None));
+    let finishing = async {
+        started.notified().await;
+        let step = last_step.expect("only a restore gets here");
+        let result = spawn_blocking(step).await.expect("the step does not panic");
+        if result.is_ok() && !no_serve {
+            report_serving(&address, is_witness);
+            std::future::pending::<()>().await;
+        }
+        outcome.set(Some(result));
+    };
     let stop = async {
         tokio::select! {
             () = signalled() => {}
-            () = started.notified() => return,
+            () = finishing => return,
         }
         tokio::task::spawn_local(async move {
             signalled().await;
@@ -357,10 +379,9 @@ async fn serve(
         drain.await;
     };
     let is_serving = Cell::new(false);
-    let is_witness = config.object.witness;
     let on_serving = || {
         is_serving.set(true);
-        if no_serve {
+        if is_restoring {
             started.notify_one();
         } else {
             report_serving(&address, is_witness);
@@ -376,10 +397,8 @@ async fn serve(
     match ended {
         Ok(reason) => {
             tracing::info!("{reason}");
-            if no_serve {
-                return report_restored(is_serving.get());
-            }
-            Ok(())
+            let is_restored = outcome.take().transpose()?.is_some();
+            if no_serve { report_restored(is_restored) } else { Ok(()) }
         }
         Err(error) => Err(failure(&error)),
     }
@@ -448,6 +467,7 @@ fn configure(
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
     config.audit_log.clone_from(&options.audit_log);
     config.history_bytes = options.history;
+    config.history_keep = options.history_keep;
     config.disk_margin = options.disk_margin;
     config.quotas = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     warn_of_tiny_quotas(config.quotas);

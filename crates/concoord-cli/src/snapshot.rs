@@ -1,9 +1,8 @@
 //! `concoord snapshot`: saves backups of a running cluster, and starts clusters from them.
 
 pub(crate) mod backup_io;
-pub(crate) mod restored_folder;
+pub(crate) mod restore_options;
 
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,12 +15,13 @@ use concoord_os::Compat;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{AdminResponse, Answer, Request, SnapshotHeader};
 use concoord_server::node::config::{Backup, FieldMatching};
-use concoord_server::storage::{BackupFile, BackupFileError};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use concoord_server::storage::BackupFile;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value as Json, json};
 
-use self::backup_io::{BackupOutput, open_input};
-use self::restored_folder::FolderOptions;
+use self::backup_io::BackupOutput;
+use self::restore_options::RestoreOptions;
+use super::backup_source::{AtOption, Source};
 use super::cluster_options::{ClusterOptions, KeyOption};
 use super::exit::{EXIT_CODES, Exit, Failure};
 use super::member_statuses::first_ready;
@@ -66,8 +66,11 @@ pub(crate) struct Save {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Restore {
-    /// A file that `concoord snapshot save` wrote, or - for standard input
+    /// A file of `concoord snapshot save`, - for standard input, or the URL of an archive
+    #[arg(id = "backup", value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    at: AtOption,
     /// Restore the backup even if none of your keys has signed it. It can run code as this user
     #[arg(long)]
     trust: bool,
@@ -75,15 +78,18 @@ pub(crate) struct Restore {
     #[arg(long, requires = "objectname")]
     by_position: bool,
     #[command(flatten)]
-    folder: FolderOptions,
+    restoring: RestoreOptions,
     #[command(flatten)]
     options: Box<replica::Options>,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Show {
-    /// A file that `concoord snapshot save` wrote, or - for standard input
+    /// A file of `concoord snapshot save`, - for standard input, or the URL of an archive
+    #[arg(id = "backup", value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    at: AtOption,
     #[command(flatten)]
     key: KeyOption,
     /// Print JSON
@@ -98,36 +104,25 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match command {
         Command::Save(options) => save(options, compat),
-        Command::Restore(Restore { file, trust, by_position, folder, options }) => {
+        Command::Restore(Restore { file, at, trust, by_position, restoring, options }) => {
             let file = file_or_stream(file, compat);
             let key_file = options.key.credentials().path();
-            let BackupFile { metadata, snapshot, tables, signer, classes_without_code, .. } =
-                read(file, &key_file)?;
-            if signer.is_none() && !trust {
-                if options.key.is_given()
-                    && let Err(error) = KeyStore::load(&key_file)
-                {
-                    let text = format!("the signature can't be checked: {error}");
-                    return Err(Failure::new(Exit::Refused, text));
-                }
-                let text = format!(
-                    "no key in {} has signed {}, and a backup can run code. If you know its \
-                     origin, use --trust, or name the key file of its cluster with --key",
-                    key_file.display(),
-                    name(file, "input")
-                );
-                return Err(Failure::new(Exit::Refused, text));
+            let source = Source::open(file, *at, &key_file)?;
+            if !trust {
+                source.require_signature(&key_file, options.key.is_given())?;
             }
+            let BackupFile { metadata, snapshot, tables, classes_without_code, .. } = source.backup;
+            drop(source.file);
             let fields =
                 if *by_position { FieldMatching::ByPosition } else { FieldMatching::ByName };
-            let replace = folder.replace;
+            let replace = restoring.replace;
             let backup =
                 Backup { metadata, snapshot, tables, fields, classes_without_code, replace };
-            replica::run(options, installed, Some((backup, *folder)))
+            replica::run(options, installed, Some((backup, *restoring)))
         }
-        Command::Show(Show { file, key, json }) => {
+        Command::Show(Show { file, at, key, json }) => {
             let BackupFile { metadata, snapshot, content_bytes, signer, .. } =
-                read(file_or_stream(file, compat), &key.credentials().path())?;
+                Source::open(file_or_stream(file, compat), *at, &key.credentials().path())?.backup;
             let shown = describe(&metadata, &snapshot, content_bytes, signer)?;
             say_result(*json, &shown, &fields(&shown));
             Ok(())
@@ -237,33 +232,9 @@ fn broken(error: io::Error) -> Failure {
 }
 
 /// Creates a progress bar. It is visible only on a terminal.
-fn progress(bytes: u64) -> ProgressBar {
+pub(crate) fn progress(bytes: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec}");
     ProgressBar::new(bytes).with_style(style.expect("the template is valid"))
-}
-
-fn read(file: &Path, key_file: &Path) -> Result<BackupFile, Failure> {
-    check(open_input(file), &name(file, "input"), key_file)
-}
-
-/// Reads a backup, and checks its signature if the key file has that key. Errors use `name`.
-pub(crate) fn check(
-    opened: io::Result<File>,
-    name: &str,
-    key_file: &Path,
-) -> Result<BackupFile, Failure> {
-    let opened = opened.map_err(BackupFileError::Unreadable).map(|file| {
-        // It shows each pass over the file: the check, and then the import.
-        let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-        progress(bytes).with_finish(ProgressFinish::AndClear).wrap_read(file)
-    });
-    opened.and_then(|opened| BackupFile::read(opened, key_file)).map_err(|error| {
-        let exit = match error {
-            BackupFileError::Unreadable(_) | BackupFileError::Flawed(_) => Exit::Failed,
-            BackupFileError::Changed => Exit::Refused,
-        };
-        Failure::new(exit, format!("{name} {error}"))
-    })
 }
 
 fn describe(

@@ -9,6 +9,7 @@ use concoord_server::date::is_recent;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
+use super::archive_status;
 use super::cluster_options::ClusterOptions;
 use super::disk_status;
 use super::exit::{EXIT_CODES, Exit, Failure};
@@ -44,11 +45,13 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         let statuses =
             answers.iter().filter_map(|(it, _, answer)| Some((*it, answer.as_ref().ok()?)));
         let disks = disk_status::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
+        let archives = archive_status::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
         let histories = history_status::ask(&boot, statuses, timeout);
         let mut json = to_json(view, classes, answers);
         if let Json::Object(fields) = &mut json {
             fields
                 .insert("quotas".into(), quotas.as_ref().map(concoord_json::quotas_to_json).into());
+            fields.insert("archive".into(), archive_status::to_json(&archives));
             fields.insert("disks".into(), disk_status::to_json(&disks));
             fields.insert("history".into(), history_status::to_json(&histories));
         }
@@ -58,6 +61,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
                 .map(|it| quota::to_line(it, disks.iter().any(|(_, disk)| disk.room == 0))),
             history_status::to_line(&histories),
             disk_status::to_line(&disks),
+            archive_status::to_line(&archives),
         ];
         let lines: Vec<_> = lines.into_iter().flatten().collect();
         say_result(options.json, &json, &to_text(view, classes, &lines, answers));

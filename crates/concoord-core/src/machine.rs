@@ -59,6 +59,7 @@ use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{HostedStep, StepProgress};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::PerQuota;
+use concoord_protocol::retention::Erasure;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ForkPoint, View};
 use concoord_store::Changes;
@@ -267,7 +268,7 @@ impl Machine {
         if term >= self.state.view.fork.term && !version1::reuses_lost_steps(&self.state) {
             self.state.skip_steps_lost_by_force();
         }
-        self.state.events.follow_rules();
+        self.state.events.advance(self.state.time_ms);
         self.state.idempotency_keys.expire(self.state.clock_ms);
         let Self { state, objects, steps, recorder, .. } = self;
         recorder.begin(state, index);
@@ -351,6 +352,8 @@ impl Machine {
             Command::Wake => steps.send_internal(at, HostedStep::Wake),
             // The entry is only for the timers of built-in objects.
             Command::Fire(0) => {}
+            // Those of built-in objects were dropped in `begin`.
+            Command::DropOldEvents => steps.wake(at),
             Command::Fire(count) => steps.send_internal(at, HostedStep::Fire(count)),
         }
         Ok(())
@@ -418,6 +421,10 @@ impl Machine {
     /// Returns the new records of the history. `applied` is the last applied entry.
     pub(crate) fn take_history(&mut self, applied: u64) -> impl Iterator<Item = Batch> {
         self.recorder.take(&self.state, applied)
+    }
+
+    pub(crate) fn take_erasures(&mut self) -> Vec<Erasure> {
+        self.recorder.take_erasures()
     }
 
     /// Sets the log time at which the next timer of the worker fires.
@@ -512,7 +519,12 @@ impl Machine {
         self.state.waits.next().into_iter().chain(self.state.containment.due()).min()
     }
 
-    /// The same for those of the worker.
+    /// The same for an entry that only deletes idempotency keys. It comes a minute late, to delete many.
+    pub(crate) fn keys_due(&self) -> Option<u64> {
+        Some(self.state.idempotency_keys.next_expiry()?.saturating_add(60_000))
+    }
+
+    /// The same for the timers of the worker.
     pub(crate) fn worker_due(&self) -> Option<u64> {
         let due = self.steps.due.filter(|_| self.has_worker() && !self.state.is_paused())?;
         Some(due.max(self.state.containment.rest_until_ms))

@@ -201,6 +201,7 @@ impl Replica {
                 snapshots.handle_changes(number, saved, &mut base.capturing(actions));
             }
             Event::CheckpointCrashed(number) => self.handle_checkpoint_crash(number),
+            Event::CheckpointWanted(index) => snapshots.want_checkpoint(index, base.facts()),
             Event::CheckpointDue => snapshots.worker_is_due(base.facts()),
             Event::Stored(at, summaries) => self.handle_stored(at, summaries),
             Event::DiskSpace(space) => snapshots.set_disk_space(space),
@@ -272,6 +273,7 @@ impl Replica {
             | Request::Keys(_)
             | Request::History
             | Request::Activity
+            | Request::Retention
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }
@@ -529,6 +531,11 @@ impl Replica {
                 self.request_leave();
             }
             self.check_admin_requests();
+            if self.base.facts().is_established_serving_leader()
+                && self.base.machine.has_old_events(self.base.clock.wall_ms())
+            {
+                self.requests.enqueue(Command::DropOldEvents);
+            }
         }
         if let Some(successor) = witness::successor(self.base.facts()) {
             self.base.consensus.transfer(successor);

@@ -12,7 +12,7 @@ const SAMPLES = 5;
 
 export function workerPage(_, signal) {
   const denial = needs("This", "--read '*'");
-  const views = { Now: now, Methods: methods, "Blocks and short limits": restrictions, "Stored data": sizes };
+  const views = { Now: now, Methods: methods, "Blocks and short limits": restrictions, "Stored data": sizes, Archive: archive };
   const panels = Object.entries(views).map(([title, view]) => [new Panel(title, { denial }), view]);
   let samples = [];
   const refresh = async () => {
@@ -78,6 +78,17 @@ function sizes({ class_bytes, largest_objects }) {
     list(["Class", "Size"], classes, "No hosted classes."),
     list(["Largest objects", "Size"], objects, largest_objects ? "No object is stored yet." : "Searching…"),
   ];
+}
+
+function archive({ archive: it }) {
+  if (!it) return empty("This replica has no --archive.");
+  const lag = it.lag_seconds ? duration(it.lag_seconds) : it.lag_seconds === 0 && "none";
+  const all = facts({
+    URL: it.url,
+    "Age of the oldest change that it lacks": it.lag_seconds > 3 * it.interval_seconds ? badge("warn", lag) : lag,
+    Problem: it.problem && [badge("warn", "failing"), ` ${it.problem}`],
+  });
+  return element("div.padded", {}, all);
 }
 
 function failedTimers(signal) {

@@ -12,6 +12,7 @@ use hyper::http::request::Parts;
 use serde_json::{Value as Json, json};
 
 use crate::problem::{Problem, ProblemKind};
+use crate::query::flag;
 use crate::request::{check_names, header, parameters};
 use crate::tokens::TokenClient;
 
@@ -109,9 +110,13 @@ pub(crate) async fn remove(
     class: &str,
     timeout: Duration,
 ) -> Result<Json, Problem> {
-    let object = Some(object(head, token_client, class).await?);
-    let options = CallOptions { object, ..CallOptions::default() };
-    let (client, method) = (&token_client.client, Operation::Remove.method());
+    let [name, erase] = parameters(head, ["name", "erase"])?;
+    let operation =
+        if flag("erase", erase.as_deref())? { Operation::Erase } else { Operation::Remove };
+    let object =
+        ObjectName { class: dotted(token_client, class).await?, name: name.unwrap_or_default() };
+    let options = CallOptions { object: Some(object), ..CallOptions::default() };
+    let (client, method) = (&token_client.client, operation.method());
     let arguments = Arguments::default();
     let existed = match header(head, "Idempotency-Key")? {
         Some(key) => client.call_once(key, &options, method, &arguments, timeout).await?,

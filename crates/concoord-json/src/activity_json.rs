@@ -1,6 +1,7 @@
 //! What takes the time of a worker, for `concoord top` and the console.
 
 use concoord_protocol::activity::{Activity, Running};
+use concoord_protocol::retention::ArchiveStatus;
 use concoord_protocol::value::Value;
 use serde_json::{Value as Json, json};
 
@@ -33,6 +34,7 @@ pub fn activity_to_json(activity: &Activity) -> Json {
         "waiting_calls": activity.waiting,
         "refused_calls": activity.refused,
         "objects_with_failed_timers": activity.failed_timers,
+        "archive": activity.archive.as_ref().map(archive_to_json),
         "restrictions": restrictions_to_json(activity),
         "class_bytes": activity.class_bytes,
         "largest_objects": largest.map(Iterator::collect::<Json>),
@@ -133,4 +135,15 @@ impl FailedTimer {
             "error": self.error,
         })
     }
+}
+
+/// Returns the JSON of the archive of a replica.
+#[must_use]
+pub fn archive_to_json(archive: &ArchiveStatus) -> Json {
+    json!({
+        "url": archive.url,
+        "interval_seconds": archive.interval.as_secs_f64(),
+        "lag_seconds": archive.lag.map(|lag| lag.as_secs_f64()),
+        "problem": archive.problem,
+    })
 }

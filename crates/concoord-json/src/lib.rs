@@ -29,7 +29,9 @@ use num_bigint::BigInt;
 use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Map, Value as Json};
 
-pub use self::activity_json::{FailedTimer, activity_to_json, restrictions_to_json};
+pub use self::activity_json::{
+    FailedTimer, activity_to_json, archive_to_json, restrictions_to_json,
+};
 pub use self::complete::{fields, to_complete_json};
 pub use self::history_json::{record_to_json, time_to_json};
 pub use self::integers::Integers;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{ObjectName, Origin};
+use crate::retention::ArchiveStatus;
 use crate::unit::{MethodName, Restrictions, Unit};
 
 /// The execution time of some units, without the time for which they have waited.
@@ -87,6 +88,8 @@ pub struct Activity {
     pub largest: Option<Vec<(ObjectName, u64)>>,
     /// The present or last migration.
     pub migration: MigrationStatus,
+    /// The archive of the replica.
+    pub archive: Option<ArchiveStatus>,
 }
 
 /// How far a replica is with an upgrade.

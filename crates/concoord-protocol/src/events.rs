@@ -61,6 +61,21 @@ pub struct EventUsage {
     pub publishers: u64,
 }
 
+/// The keyword for the age at which events are dropped, in milliseconds. With 0, they have no such limit.
+pub const KEEP_KEYWORD: &str = "events_keep_ms";
+
+/// Returns that age, if the arguments of an operator have one.
+///
+/// # Errors
+/// `ValueError` if it is no such number.
+pub fn chosen_keep_ms(arguments: &Arguments) -> Result<Option<u64>, Exception> {
+    match arguments.keyword.iter().find(|(name, _)| name == KEEP_KEYWORD) {
+        None => Ok(None),
+        Some((_, Value::Int(ms @ (0 | 1000..)))) => Ok(Some(ms.unsigned_abs())),
+        Some(_) => Err(Exception::builtin("ValueError", "events are kept for at least a second")),
+    }
+}
+
 /// Returns the limit in the arguments of an operator, if they have one.
 ///
 /// # Errors

@@ -162,6 +162,7 @@ impl<'a> Act<'a> {
         let kinds = [
             (Operation::Create, Kind::Creation),
             (Operation::Remove, Kind::Removal),
+            (Operation::Erase, Kind::Removal),
             (Operation::Transaction, Kind::Transaction),
         ];
         let operation = kinds.into_iter().find(|(operation, _)| operation.method() == method);

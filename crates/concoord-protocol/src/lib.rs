@@ -22,6 +22,7 @@ pub mod message;
 pub mod operation;
 pub mod package_rule;
 pub mod quota;
+pub mod retention;
 pub mod search;
 pub mod state_part;
 pub mod transaction;

@@ -74,10 +74,16 @@ pub enum Operation {
     DeleteTimers,
     /// Searches an index of the class of the call. `docs/internals/indexes.md` has the arguments.
     Find,
+    /// Removes the object, and also its events and its part of the history.
+    Erase,
+    /// Replaces the state of a hosted object. The arguments are the [digest](crate::code::Code::digest) of
+    /// the cluster's code, the record of the object, and a list with the key and the record of each item.
+    /// It returns whether the object existed.
+    Restore,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 24] = [
+    pub(crate) const ALL: [Self; 26] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -102,6 +108,8 @@ impl Operation {
         Self::RetryTimers,
         Self::DeleteTimers,
         Self::Find,
+        Self::Erase,
+        Self::Restore,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -141,6 +149,8 @@ impl Operation {
             Self::RetryTimers => "__concoordretrytimers__",
             Self::DeleteTimers => "__concoorddeletetimers__",
             Self::Find => "__concoordfind__",
+            Self::Erase => "__concoorderase__",
+            Self::Restore => "__concoordrestore__",
         }
     }
 
@@ -173,6 +183,8 @@ impl Operation {
                 | Self::Unblock
                 | Self::RetryTimers
                 | Self::DeleteTimers
+                | Self::Erase
+                | Self::Restore
         )
     }
 
@@ -190,6 +202,8 @@ impl Operation {
                 | Self::Unblock
                 | Self::RetryTimers
                 | Self::DeleteTimers
+                | Self::Erase
+                | Self::Restore
         )
     }
 
@@ -220,14 +234,14 @@ impl Operation {
             Self::Watch | Self::Describe => Access::Read,
             Self::Find => Access::ReadClass,
             Self::Create => Access::Write,
-            Self::Remove | Self::RetryTimers | Self::DeleteTimers => Access::Reset,
+            Self::Remove | Self::Erase | Self::RetryTimers | Self::DeleteTimers => Access::Reset,
             Self::Block | Self::Unblock | Self::ListFailedTimers => Access::Operate,
             Self::Inspect => Access::Inspect,
             Self::ListObjects | Self::ListHeld | Self::ListHeldHosted | Self::ListClasses => {
                 Access::List
             }
             Self::Revoke => Access::Revoke,
-            Self::GetCode | Self::Upgrade => Access::Code,
+            Self::GetCode | Self::Upgrade | Self::Restore => Access::Code,
             Self::SetQuotas => Access::Quotas,
             Self::Transaction => Access::Inner,
         }

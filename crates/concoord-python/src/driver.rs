@@ -38,6 +38,7 @@ pub(crate) mod parts;
 pub(crate) mod python;
 pub(crate) mod queries;
 pub(crate) mod record_range;
+mod repair;
 pub(crate) mod runner;
 mod session_ends;
 mod timers;

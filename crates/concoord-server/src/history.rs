@@ -11,7 +11,7 @@
 //!
 //! The driver only copies records, and never waits. The first thread indexes and appends them
 //! (`appender`), and deletes the oldest segments (`segments`). The second one reads blocks for
-//! queries (`scanner`). Blocks never change, so the two threads share no lock.
+//! queries (`scanner`). Only `erasures` and old age replace blocks, once no query reads them.
 //!
 //! # No duplicates, no silent gaps
 //!
@@ -23,6 +23,7 @@
 //! slow disk, damage. Each page says where the last gap ends.
 
 mod appender;
+mod erasures;
 mod handle;
 mod readers;
 mod scanner;

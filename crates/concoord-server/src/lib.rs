@@ -64,6 +64,7 @@
 // replicated state. The server decides only who may talk to it (`access`).
 
 mod access;
+mod archiver;
 pub mod config;
 mod fail_point;
 mod history;

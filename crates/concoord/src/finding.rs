@@ -135,6 +135,15 @@ impl Client {
         Ok(self.call_operation(&options, Operation::Remove, &arguments)? == Value::Bool(true))
     }
 
+    /// Removes an object with its events and its history. Returns whether it existed.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn erase(&self, object: &ObjectName) -> Result<bool, Error> {
+        Ok(self.call_operation(&options_for(object), Operation::Erase, &Arguments::default())?
+            == Value::Bool(true))
+    }
+
     pub(crate) fn call_operation(
         &self,
         options: &CallOptions,

@@ -181,6 +181,7 @@ impl ClientConnection {
                 | Request::Admin(_)
                 | Request::ClassNames
                 | Request::Disk
+                | Request::Retention
                 | Request::Quotas
                 | Request::History
                 | Request::Activity

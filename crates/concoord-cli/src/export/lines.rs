@@ -37,6 +37,8 @@ impl From<RestoreError> for ExportError {
 pub(super) struct Lines<'a> {
     to: &'a mut dyn Write,
     source: &'a SavedObjects,
+    /// Selects objects by their names.
+    is_wanted: &'a dyn Fn(&str) -> bool,
     pub(super) class_forms: ClassForms,
     progress: ProgressBar,
     objects: u64,
@@ -47,10 +49,11 @@ impl<'a> Lines<'a> {
     pub(super) fn new(
         to: &'a mut dyn Write,
         source: &'a SavedObjects,
+        is_wanted: &'a dyn Fn(&str) -> bool,
         progress: ProgressBar,
     ) -> Self {
         let class_forms = ClassForms::of(&source.code().sources);
-        Self { to, source, class_forms, progress, objects: 0, items: 0 }
+        Self { to, source, is_wanted, class_forms, progress, objects: 0, items: 0 }
     }
 
     pub(super) fn start(
@@ -70,6 +73,9 @@ impl<'a> Lines<'a> {
     }
 
     pub(super) fn object(&mut self, name: &ObjectName, keys: Keys) -> Result<(), ExportError> {
+        if !(self.is_wanted)(&name.name) {
+            return Ok(());
+        }
         self.objects += 1;
         self.write("object", [keys_of(name), keys].into_iter().flatten().collect())
     }
@@ -100,6 +106,9 @@ impl<'a> Lines<'a> {
     }
 
     pub(super) fn item(&mut self, name: &ObjectName, keys: Keys) -> Result<(), ExportError> {
+        if !(self.is_wanted)(&name.name) {
+            return Ok(());
+        }
         self.items += 1;
         self.write("item", [keys_of(name), keys].into_iter().flatten().collect())
     }

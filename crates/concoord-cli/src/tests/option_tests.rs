@@ -71,7 +71,10 @@ fn each_duration_takes_units_and_a_plain_number_is_seconds() {
         let zero = option
             .get_help()
             .is_some_and(|it| {
-                it.to_string().contains("0 tries once") || name.starts_with("worker --grace")
+                it.to_string().contains("0 tries once")
+                    || ["worker --grace", "quota --events-keep"]
+                        .iter()
+                        .any(|it| name.starts_with(it))
             })
             .then_some(0.0);
         assert_eq!([seconds("0"), seconds("0s")], [zero; 2], "{name}");

@@ -214,6 +214,10 @@ pub struct SnapshotSummary {
     pub calls: u64,
     /// The time of the last entry, milliseconds since 1970.
     pub time_ms: u64,
+    /// Its log time.
+    pub clock_ms: u64,
+    /// The default class. A state of version 1 does not name it.
+    pub default_class: String,
     /// The code of the hosted classes.
     pub code: Arc<Code>,
     /// The present name for each former name of a class.

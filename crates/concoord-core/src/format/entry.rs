@@ -69,6 +69,8 @@ pub enum Command {
     CommitSparing(UpgradeId, BTreeSet<String>),
     /// Cancel a call for which the worker has no time, unless a copy of it was applied.
     Refuse(CallId),
+    /// Drop the events that are too old at the time of the entry. Any other step would do so, too.
+    DropOldEvents,
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -134,6 +136,7 @@ impl Command {
             | Self::Keep(_)
             | Self::Penalize(_)
             | Self::Refuse(_)
+            | Self::DropOldEvents
             | Self::Fire(_)
             | Self::Wake => 32,
         }
@@ -164,6 +167,7 @@ impl fmt::Display for Command {
             Self::SkipUnit(attempt, _) => write!(f, "skip a unit of step {}", attempt.step),
             Self::Keep(attempt) => write!(f, "keep step {}", attempt.step),
             Self::Refuse(call) => write!(f, "refuse call {}.{}", call.session, call.sequence),
+            Self::DropOldEvents => f.write_str("drop old events"),
             Self::Penalize(_) => f.write_str("penalize a method"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
             Self::EndUpgrade(_, Ok(())) | Self::CommitSparing(..) => {

@@ -31,6 +31,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use bytes::{Buf, BufMut, Bytes};
 use concoord_protocol::limits::SNAPSHOT_METADATA_BYTES_MAX;
 use concoord_protocol::message::{SnapshotHeader, SnapshotMetadata};
+use concoord_store::Export;
 use serde::{Deserialize, Serialize};
 
 use crate::format::durable::{Content, Digest, Snapshot};
@@ -76,7 +77,7 @@ pub enum SnapshotError {
     Newer(u32),
 }
 
-/// Writes a snapshot without tables. Each write to `to` has at most 1 MiB.
+/// Writes a snapshot. Each write to `to` has at most 1 MiB.
 ///
 /// # Errors
 /// Errors of `to`.
@@ -89,11 +90,23 @@ pub fn write(
     to: &mut impl Write,
 ) -> io::Result<()> {
     let Snapshot { index, term, .. } = *snapshot;
-    let object = snapshot.content.block().map(|object| object.len() as u64);
+    let mut export = if let Content::Tables(view) = &snapshot.content {
+        Some(Export::new(view.clone()))
+    } else {
+        None
+    };
+    let block = snapshot.content.block().map(|object| object.len() as u64);
+    let object = export.as_ref().map(Export::size).or(block);
     let state = snapshot.state.len() as u64;
     let header = FileHeader { metadata: metadata.clone(), index, term, state, object };
     let mut parts = Parts::begin(&header, to)?;
     parts.push(&snapshot.state)?;
+    let mut offset = 0;
+    while let Some(export) = export.as_mut().filter(|it| offset < it.size()) {
+        let bytes = export.read(offset).map_err(io::Error::other)?;
+        parts.push(&bytes)?;
+        offset += bytes.len() as u64;
+    }
     snapshot.content.block().into_iter().try_for_each(|object| parts.push(object))
 }
 

@@ -13,6 +13,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::search::Search;
 use concoord_protocol::state_part::StatePart;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
+use concoord_protocol::version::Version;
 
 use super::applying::{Applying, outcome_of, raised};
 use super::catalog::{Catalog, FoundClass};
@@ -78,44 +79,63 @@ pub(super) fn run(
             objects.create(at, class.name(), &unmarked(at.state, &call));
         }
         Target::Operation(operation, class) => {
-            let arguments = match Arguments::decode(&call.arguments) {
-                Ok(arguments) => arguments,
-                Err(error) => return at.refuse(call.id(), Refusal::Malformed(error.to_string())),
-            };
-            if needs_worker(at.state, operation, class) && !operation.must_bypass_log() {
-                return host_operation(at, objects, steps, (operation, class), call);
-            }
-            let result = match (operation, class) {
-                (Operation::Watch, Some(class)) => {
-                    return watch(at, objects, class, &call, &arguments);
-                }
-                (Operation::Upgrade, _) => {
-                    return upgrade_steps::begin(at, steps, objects.classes(), &call, &arguments);
-                }
-                (Operation::Remove, Some(class)) => {
-                    let name = &call.object.name;
-                    version1::object_rules::remove(at, objects, steps, class, name)
-                        .unwrap_or_else(|| remove(at, objects, class.name(), &call))
-                }
-                (Operation::ListObjects, _)
-                    if let Some(page) = version1::object_rules::list(at.state, &arguments) =>
-                {
-                    Ok(page)
-                }
-                (Operation::Block | Operation::Unblock, Some(class)) => {
-                    blocking::run(at, steps, (operation, class), &arguments)
-                }
-                (Operation::RetryTimers | Operation::DeleteTimers, _) => Ok(Value::Int(0)),
-                (Operation::Revoke, _) => revoke(at.state, &arguments),
-                (Operation::SetQuotas, _) => set_quotas(at, steps, &arguments),
-                _ if operation.must_bypass_log() => {
-                    Err(Exception::builtin("TypeError", "this read must bypass the log"))
-                }
-                _ => query(at.state, objects, (operation, class), &call.object, &arguments),
-            };
-            at.finish(call.id(), outcome_of(result));
+            operate(at, objects, steps, (operation, class), call);
         }
     }
+}
+
+fn operate(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    (operation, class): (Operation, Option<FoundClass<'_>>),
+    call: Call,
+) {
+    let arguments = match Arguments::decode(&call.arguments) {
+        Ok(arguments) => arguments,
+        Err(error) => return at.refuse(call.id(), Refusal::Malformed(error.to_string())),
+    };
+    if operation == Operation::Restore
+        && let Err(error) = check_restore(at.state, class, &arguments)
+    {
+        return at.finish(call.id(), raised(error));
+    }
+    if needs_worker(at.state, operation, class) && !operation.must_bypass_log() {
+        return host_operation(at, objects, steps, (operation, class), call);
+    }
+    let result = match (operation, class) {
+        (Operation::Watch, Some(class)) => {
+            return watch(at, objects, class, &call, &arguments);
+        }
+        (Operation::Upgrade, _) => {
+            return upgrade_steps::begin(at, steps, objects.classes(), &call, &arguments);
+        }
+        (Operation::Remove, Some(class)) => {
+            let name = &call.object.name;
+            version1::object_rules::remove(at, objects, steps, class, name)
+                .unwrap_or_else(|| remove(at, objects, class.name(), &call))
+        }
+        (Operation::ListObjects, _)
+            if let Some(page) = version1::object_rules::list(at.state, &arguments) =>
+        {
+            Ok(page)
+        }
+        (Operation::Erase, Some(class)) => remove(at, objects, class.name(), &call).inspect(|_| {
+            let names = at.erase_history(&call.object);
+            at.state.events.erase_built_in(&names);
+        }),
+        (Operation::Block | Operation::Unblock, Some(class)) => {
+            blocking::run(at, steps, (operation, class), &arguments)
+        }
+        (Operation::RetryTimers | Operation::DeleteTimers, _) => Ok(Value::Int(0)),
+        (Operation::Revoke, _) => revoke(at.state, &arguments),
+        (Operation::SetQuotas, _) => set_quotas(at, steps, &arguments),
+        _ if operation.must_bypass_log() => {
+            Err(Exception::builtin("TypeError", "this read must bypass the log"))
+        }
+        _ => query(at.state, objects, (operation, class), &call.object, &arguments),
+    };
+    at.finish(call.id(), outcome_of(result));
 }
 
 fn run_transaction(
@@ -343,6 +363,8 @@ fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_
         matches!(
             operation,
             Operation::Remove
+                | Operation::Erase
+                | Operation::Restore
                 | Operation::Describe
                 | Operation::RetryTimers
                 | Operation::DeleteTimers
@@ -361,7 +383,7 @@ fn host_operation(
 ) {
     at.state.sessions.start(call.session, call.sequence);
     let step = match class.filter(|_| !operation.is_read_only()) {
-        Some(class) if operation == Operation::Remove => {
+        Some(class) if matches!(operation, Operation::Remove | Operation::Erase) => {
             let call = method_call(at.state, class.name(), call);
             if let Some(watched) = at.state.find(&call.object) {
                 objects.remove(at, watched, &call.object);
@@ -491,14 +513,46 @@ fn remove(
     Ok(existed.into())
 }
 
-/// Changes the quotas, and the limit of events.
+/// Checks that the records of an operator fit the code that will load them.
+fn check_restore(
+    state: &State,
+    class: Option<FoundClass<'_>>,
+    arguments: &Arguments,
+) -> Result<(), Exception> {
+    if !class.is_some_and(FoundClass::is_hosted) {
+        return Err(Exception::builtin(
+            "TypeError",
+            "only objects of Python classes can be restored",
+        ));
+    }
+    if state.is_paused()
+        || arguments.positional.first() != Some(&state.catalog.code.digest().into())
+    {
+        return Err(Exception::builtin(
+            "RuntimeError",
+            "an upgrade has come in between: try again",
+        ));
+    }
+    Ok(())
+}
+
+/// Changes the quotas, and the limits of events.
 fn set_quotas(
     at: &mut Applying<'_>,
     steps: &mut HostedSteps,
     arguments: &Arguments,
 ) -> Result<Value, Exception> {
     let limit = events::chosen_limit(arguments)?;
+    let keep_ms = if at.state.view.version >= Version::V3 {
+        events::chosen_keep_ms(arguments)?
+    } else {
+        None
+    };
     let result = at.state.quotas.change(arguments)?;
+    if let Some(keep_ms) = keep_ms {
+        at.state.events.set_keep(keep_ms, at.state.time_ms);
+        steps.wake(at);
+    }
     if let Some(bytes) = limit {
         at.state.events.set_limit(bytes);
         steps.wake(at);

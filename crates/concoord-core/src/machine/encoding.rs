@@ -31,6 +31,8 @@ impl Snapshot {
             sessions,
             calls: state.calls,
             time_ms: state.time_ms,
+            clock_ms: state.clock_ms,
+            default_class: state.catalog.default_class.clone(),
             code: Arc::clone(&state.catalog.code),
             renamed: state.catalog.renamed.clone(),
             is_paused: state.is_paused(),
@@ -84,13 +86,15 @@ impl CapturedState {
             let ((state, sessions, late), objects) = decode(encoded)?;
             return Ok(Self { state, sessions, objects, late });
         }
-        let ((state, sessions, late, containment, disks, previous_code, options), objects) =
-            decode(encoded)?;
-        let mut state = State { containment, previous_code, ..state };
+        let (
+            (state, sessions, late, containment, disks, previous_code, options, erasures, age),
+            objects,
+        ) = decode(encoded)?;
+        let mut state = State { containment, previous_code, erasures, ..state };
         if let (Some(upgrade), Some(options)) = (&mut state.upgrade, options) {
             upgrade.migration.options = options;
         }
-        state.quotas.disks = disks;
+        (state.quotas.disks, state.events.rules.age) = (disks, age);
         Ok(Self { state, sessions, objects, late })
     }
 
@@ -100,7 +104,17 @@ impl CapturedState {
             let State { containment, quotas, previous_code, upgrade, .. } = state;
             let options = upgrade.as_ref().map(|it| &it.migration.options);
             return encode(
-                &(state, sessions, late, containment, quotas.disks, previous_code, options),
+                &(
+                    state,
+                    sessions,
+                    late,
+                    containment,
+                    quotas.disks,
+                    previous_code,
+                    options,
+                    state.erasures,
+                    state.events.rules.age,
+                ),
                 objects,
             );
         }

@@ -9,7 +9,7 @@
 //! # Steps
 //!
 //! 1. There are two [logs](EventLog), for hosted objects and for the others. Each numbers its events
-//!    as they arrive, and drops the oldest beyond a limit of bytes.
+//!    as they arrive, and drops the oldest beyond a limit of bytes or of age.
 //! 2. The [`Rules`] for that are part of the state. A log follows those that were in force when a
 //!    step was applied, not when its events arrive.
 //! 3. A built-in object publishes once [`Command::Publish`] has turned that on (`publishers`).
@@ -21,14 +21,17 @@
 //! # Invariants
 //!
 //! - The content of a log depends only on the order of its own steps, not on the other log.
-//! - A reader gets all events after its position, or an error.
+//! - A reader gets all events after its position, or an error. Only erased ones are left out.
 //!
 //! [`Command::Publish`]: crate::format::entry::Command::Publish
 
+mod age_limit;
 mod event_log;
 mod event_reads;
 mod publishers;
 mod publishing;
+
+use std::time::Duration;
 
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::events::{EventUsage, KEPT_BYTES_DEFAULT};
@@ -36,6 +39,7 @@ use concoord_protocol::message::Emitted;
 use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
+use self::age_limit::AgeLimit;
 use self::event_log::EventLog;
 pub(crate) use self::event_reads::{EventMarks, NoEvents};
 use self::publishers::Publishers;
@@ -43,9 +47,10 @@ use super::records::{Kind, Loading, Saving};
 use crate::error::RestoreError;
 use crate::object::Output;
 
-/// The kinds of the records of each log: events, marks of dropped ones, and its numbering.
-const HOSTED: [Kind; 3] = [Kind::HostedEvent, Kind::HostedDropped, Kind::HostedNumbering];
-const BUILT_IN: [Kind; 3] = [Kind::Event, Kind::Dropped, Kind::Numbering];
+/// The kinds of the records of each log: events, marks of dropped ones, its numbering, and periods.
+const HOSTED: [Kind; 4] =
+    [Kind::HostedEvent, Kind::HostedDropped, Kind::HostedNumbering, Kind::HostedPeriod];
+const BUILT_IN: [Kind; 4] = [Kind::Event, Kind::Dropped, Kind::Numbering, Kind::Period];
 
 /// What decides about the positions and the number of the events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +63,9 @@ pub(super) struct Rules {
     /// cluster version.
     #[serde(skip)]
     marks_classes: bool,
+    /// Version 3 encodes this after the rest of the state.
+    #[serde(skip)]
+    pub(super) age: Option<AgeLimit>,
 }
 
 impl Rules {
@@ -68,7 +76,7 @@ impl Rules {
 
 impl Default for Rules {
     fn default() -> Self {
-        Self { limit: KEPT_BYTES_DEFAULT, start: 0, marks_classes: false }
+        Self { limit: KEPT_BYTES_DEFAULT, start: 0, marks_classes: false, age: None }
     }
 }
 
@@ -98,11 +106,26 @@ impl Events {
             // This wakes their readers.
             self.built_in.next_position();
         }
-        self.follow_rules();
+        self.built_in.follow(self.rules);
     }
 
-    /// Makes the log of the built-in objects follow the present rules.
-    pub(super) fn follow_rules(&mut self) {
+    /// The same for the age.
+    pub(super) fn set_keep(&mut self, keep_ms: u64, time_ms: u64) {
+        self.rules.age = AgeLimit::new(keep_ms);
+        self.advance(time_ms);
+    }
+
+    pub(crate) fn keep(&self) -> Option<Duration> {
+        self.rules.age.map(|age| Duration::from_millis(age.keep_ms))
+    }
+
+    pub(super) fn erase_built_in(&mut self, names: &[ObjectName]) {
+        self.built_in.erase(names);
+    }
+
+    /// Makes the log of the built-in objects follow the rules at this time.
+    pub(super) fn advance(&mut self, time_ms: u64) {
+        self.rules.age = self.rules.age.map(|age| age.at(time_ms));
         self.built_in.follow(self.rules);
     }
 

@@ -3,12 +3,13 @@
 //! These records may differ between replicas, since workers finish at different times. So no
 //! decision about a call depends on them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal};
 use concoord_protocol::code::UpgradeError;
 use concoord_protocol::limits::DEFERRED_BYTES_MAX;
 use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::unit::{Attempt, Culprit, SkippedUnit};
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,8 @@ pub(crate) struct HostedSteps {
     ran_skipped_call: bool,
     /// The rules for the events of the unfinished steps, each from the step with that number on.
     event_rules: VecDeque<(u64, Rules)>,
+    /// The names of the object that each unfinished erasure concerns, by the number of its step.
+    pub(super) erased: BTreeMap<u64, Vec<ObjectName>>,
 }
 
 /// Sending steps.
@@ -174,6 +177,11 @@ impl HostedSteps {
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.push_back((number, unfinished));
+        if let HostedStep::Delete(call) = &step
+            && call.method == Operation::Erase.method()
+        {
+            self.erased.insert(number, at.erase_history(&call.object));
+        }
         let wants_notes = at.is_recording();
         if wants_notes {
             at.recorder.add_step(at.state, at.index, number, &step);
@@ -215,6 +223,7 @@ impl HostedSteps {
         // A step may end other calls before it ends itself.
         if progress.is_last() {
             self.unfinished.remove(position);
+            self.erased.remove(&number);
             self.bytes -= step.bytes + STEP_BYTES;
             if self.unfinished.is_empty() {
                 self.unfinished.shrink_to(KEPT_CAPACITY);

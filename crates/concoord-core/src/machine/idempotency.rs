@@ -86,6 +86,11 @@ impl IdempotencyKeys {
         self.clients.get(client).is_some_and(|keys| keys.calls.contains_key(&key))
     }
 
+    /// Returns the log time at which the next key expires.
+    pub(super) fn next_expiry(&self) -> Option<u64> {
+        self.expirations.front().map(|(at, ..)| *at)
+    }
+
     /// Deletes the keys that have expired at that log time.
     pub(super) fn expire(&mut self, clock_ms: u64) {
         while self.expirations.front().is_some_and(|(at, ..)| *at <= clock_ms)

@@ -40,7 +40,9 @@ impl Applying<'_> {
         let Some(class) = class.filter(|_| self.is_recording()) else { return };
         let mut act = Act::call(class.name(), &call.object.name, &call.method);
         let may_change = match Operation::of(&call.method) {
-            Some(operation) => matches!(operation, Operation::Create | Operation::Remove),
+            Some(operation) => {
+                matches!(operation, Operation::Create | Operation::Remove | Operation::Erase)
+            }
             None => !class.interface.is_read_only(&call.method),
         };
         if class.is_hosted() && act.kind != Kind::Removal {
@@ -146,6 +148,17 @@ impl Applying<'_> {
             (act.method, act.arguments) = (method, Kept::of(arguments, space));
         }
         self.add(0, freed, act, outcome);
+    }
+
+    /// Counts an erasure, also without a history. Returns all names that the object has had.
+    pub(super) fn erase_history(&mut self, object: &ObjectName) -> Vec<ObjectName> {
+        let classes = self.state.catalog.names(&object.class);
+        let names = Vec::from_iter(
+            classes.map(|class| ObjectName { class: class.into(), name: object.name.clone() }),
+        );
+        self.state.erasures += 1;
+        self.recorder.erase(self.state, self.index, Some(names.clone()));
+        names
     }
 
     /// Remembers a session that is about to end.

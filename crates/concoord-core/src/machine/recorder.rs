@@ -14,9 +14,13 @@ mod record_order;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use concoord_protocol::call::{CallId, EncodedOrigin, Outcome, Refusal, SessionId};
-use concoord_protocol::history::{Act, Batch, Caller, Kept, Kind, Note, Status, encode, split};
+use concoord_protocol::call::{CallId, EncodedOrigin, ObjectName, Outcome, Refusal, SessionId};
+use concoord_protocol::history::{
+    Act, Batch, Caller, Kept, Kind, Note, Position, Status, encode, split,
+};
 use concoord_protocol::message::{HostedStep, StepProgress};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::retention::Erasure;
 
 use self::record_order::{Entry, Numbered, RecordOrder};
 use super::state::State;
@@ -34,6 +38,7 @@ pub(super) struct Recorder {
     order: RecordOrder,
     /// Batches that have ended at a gap.
     batches: Vec<Batch>,
+    erasures: Vec<Erasure>,
     /// The methods of the calls that are parked at objects of this process.
     parked: BTreeMap<CallId, Box<str>>,
     ended: EndedSessions,
@@ -66,6 +71,19 @@ impl Recorder {
     pub(super) fn restart(&mut self, state: &State, index: u64) {
         self.parked.clear();
         self.leave_gap(state, index);
+        self.erase(state, index, None);
+    }
+
+    /// Reports the last erasure, which has happened up to the entry at `index`.
+    pub(super) fn erase(&mut self, state: &State, index: u64, names: Option<Vec<ObjectName>>) {
+        if self.is_wanted && state.erasures > 0 {
+            let until = Position::after_entry(state.history_offset() + index);
+            self.erasures.push(Erasure { number: state.erasures, until, names });
+        }
+    }
+
+    pub(super) fn take_erasures(&mut self) -> Vec<Erasure> {
+        std::mem::take(&mut self.erasures)
     }
 
     fn leave_gap(&mut self, state: &State, until_entry: u64) {
@@ -141,7 +159,10 @@ impl Recorder {
                 let origin =
                     &step.parts().first().and_then(HostedStep::call).unwrap_or(call).origin;
                 act.caller = Some(Caller::new(call.id, origin.as_bytes()));
-                if matches!(act.kind, Kind::Call | Kind::Creation) {
+                // The arguments of a restore are pickles.
+                if matches!(act.kind, Kind::Call | Kind::Creation)
+                    && call.method != Operation::Restore.method()
+                {
                     act.arguments = Kept::of(&call.arguments, &mut space);
                 }
                 Some(act)

@@ -31,9 +31,11 @@ pub(super) enum Kind {
     Event = b'e',
     Dropped = b'd',
     Numbering = b'l',
+    Period = b'a',
     HostedEvent = b'E',
     HostedDropped = b'D',
     HostedNumbering = b'L',
+    HostedPeriod = b'A',
 }
 
 impl Kind {
@@ -62,7 +64,13 @@ impl Saving {
     pub(super) fn set(&mut self, kind: Kind, key: &impl Serialize, value: Option<&impl Serialize>) {
         // These contain results of the worker, which replicas get at different indexes.
         let has_version = !matches!(kind, Kind::Session | Kind::IdempotencyKey)
-            && !matches!(kind, Kind::HostedEvent | Kind::HostedDropped | Kind::HostedNumbering);
+            && !matches!(
+                kind,
+                Kind::HostedEvent
+                    | Kind::HostedDropped
+                    | Kind::HostedNumbering
+                    | Kind::HostedPeriod
+            );
         let Some(value) = value else { return self.changes.delete(kind.key(key)) };
         let value = postcard::to_stdvec(value).expect("encoding into memory can't fail");
         self.changes.put(kind.key(key), if has_version { self.index } else { 0 }, value);

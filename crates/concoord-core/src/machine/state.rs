@@ -73,11 +73,14 @@ pub(crate) struct State {
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(crate) quotas: Quotas,
     pub(crate) events: Events,
-    /// Version 3 encodes this and the following field after the rest.
+    /// Version 3 encodes this and the following fields after the rest.
     #[serde(skip)]
     pub(crate) containment: Containment,
     #[serde(skip)]
     pub(super) previous_code: Option<PreviousCode>,
+    /// How many objects were erased.
+    #[serde(skip)]
+    pub(crate) erasures: u64,
 }
 
 impl State {

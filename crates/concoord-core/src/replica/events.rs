@@ -16,6 +16,7 @@ use concoord_protocol::message::{
     Answer, HostedCall, Purpose, Request, SnapshotId, SnapshotMetadata, StepProgress, Welcome,
 };
 use concoord_protocol::quota::{ChosenQuotas, PerQuota};
+use concoord_protocol::retention::Erasure;
 use concoord_protocol::unit::{Culprit, Restrictions, SkippedUnit};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
@@ -170,6 +171,8 @@ pub enum Event {
     Stored((u64, u64), Summaries),
     /// The space on the disk. A durable replica gets this before each [`Event::Stored`], and each second.
     DiskSpace(DiskSpace),
+    /// The archive needs a checkpoint at this index or a later one.
+    CheckpointWanted(u64),
     /// The answer to [`StoreAction::OpenView`].
     View(Snapshot),
     /// The store can't be read or written. On a full disk the server tries again, and reports only a
@@ -244,6 +247,8 @@ pub enum Action {
     Backup(ConnectionId, SnapshotMetadata, Snapshot),
     /// Append these records to the history. After a restart, some come again.
     History(Batch),
+    /// Erase records of the history, also those that are still to come.
+    Erase(Erasure),
     /// The view has changed.
     View(View),
     /// This replica has started a new cluster.

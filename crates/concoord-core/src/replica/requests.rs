@@ -214,6 +214,7 @@ impl Requests {
             // The replica or the server has answered these.
             Request::Status
             | Request::Disk
+            | Request::Retention
             | Request::Quotas
             | Request::History
             | Request::Activity

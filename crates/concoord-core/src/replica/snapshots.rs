@@ -71,6 +71,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The longest such pause.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
+/// A witness also shortens its log once in so many ticks, a minute, so that deleted data leaves its disk.
+const WITNESS_TICKS: u64 = 3000;
+
 #[derive(Default)]
 pub(crate) struct Snapshots {
     checkpoints: Checkpoints,
@@ -277,6 +280,17 @@ impl Snapshots {
         }
     }
 
+    /// Requests a checkpoint at that index or a later one. It would only prolong the pause of an upgrade.
+    pub(crate) fn want_checkpoint(&mut self, index: u64, facts: Facts<'_>) {
+        if self.failure.is_none() && !facts.machine.state().is_paused() {
+            self.checkpoints.want(index);
+        }
+    }
+
+    pub(crate) fn stored_index(&self) -> Option<u64> {
+        self.checkpoints.stored()
+    }
+
     /// Returns the bytes of a table at the last stored checkpoint.
     pub(crate) fn stored_bytes(&self, table: &str) -> u64 {
         self.summaries.0.get(table).map_or(0, |summary| summary.bytes)
@@ -463,7 +477,7 @@ impl Snapshots {
     /// the same state as the others, as far as it knows. A diverged state must not spread.
     pub(crate) fn turn(&mut self, is_valid: bool, parts: &mut Capturing<'_>) {
         if parts.config.member.witness {
-            let is_due = self.schedule.is_due(false, parts);
+            let is_due = self.schedule.is_due(parts.clock.is_every(WITNESS_TICKS), parts);
             if let Some(snapshot) = self.witness_log.shorten(is_due, parts.consensus) {
                 self.schedule.saved(snapshot.size());
                 self.schedule.is_saving = true;

@@ -48,6 +48,21 @@ impl Replica {
         self.base.consensus.applied_index()
     }
 
+    /// Returns the index of the stored checkpoint, if this leader has one that an archive may get.
+    #[must_use]
+    pub fn index_to_archive(&self) -> Option<u64> {
+        let is_sound = !self.has_wrong_state() && !self.base.view().is_provisional();
+        self.snapshots
+            .stored_index()
+            .filter(|_| is_sound && self.base.facts().is_established_serving_leader())
+    }
+
+    /// Returns the age at which events are dropped, if there is one.
+    #[must_use]
+    pub fn events_keep(&self) -> Option<Duration> {
+        self.base.machine.state().events.keep()
+    }
+
     /// Returns the code of the hosted classes after the last applied entry.
     #[must_use]
     pub fn code(&self) -> &Arc<Code> {

@@ -33,6 +33,7 @@ impl Replica {
             self.peers.report_contacts(self.contacts(), &mut self.actions);
         }
         // These come first: the server must have them before it stores a checkpoint, or stops.
+        actions.extend(self.base.machine.take_erasures().into_iter().map(Action::Erase));
         actions.extend(self.base.machine.take_history(self.applied_index).map(Action::History));
         self.actions.move_to(actions);
     }

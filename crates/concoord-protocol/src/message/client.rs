@@ -13,6 +13,7 @@ use crate::history_query::HistoryStatus;
 use crate::interface::Interface;
 use crate::message::{EventPoll, SnapshotHeader, SnapshotMetadata};
 use crate::quota::{DiskStatus, QuotaStatus};
+use crate::retention::Retention;
 use crate::view::{Member, ReplicaId, View};
 
 /// A request of a client.
@@ -79,6 +80,8 @@ pub enum Request {
     Activity,
     /// Return the space on the disk. [`Answer::Disk`] follows.
     Disk,
+    /// Return what is kept of the past. [`Answer::Retention`] follows.
+    Retention,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -228,6 +231,8 @@ pub enum Answer {
     Activity(Result<Box<Activity>, Refusal>),
     /// The space on the disk; `None` without a data folder.
     Disk(Option<DiskStatus>),
+    /// The answer to [`Request::Retention`].
+    Retention(Box<Retention>),
 }
 
 /// The status of a replica and its cluster.

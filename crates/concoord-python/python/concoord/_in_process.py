@@ -22,3 +22,6 @@ class InProcess(abc.ABC):
     @abc.abstractmethod
     def _concoord_remove(self) -> bool:
         """Remove the object, and return whether it existed."""
+
+    def _concoord_erase(self) -> bool:
+        raise RuntimeError("a method can't erase an object: remove it, and erase it from a job")

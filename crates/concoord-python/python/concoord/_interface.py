@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 INIT = "__concoordinit__"
 CREATE = "__concoordcreate__"
 
+ERASE = "__concoorderase__"
 REMOVE = "__concoordremove__"
 """The method that removes an object."""
 FIND = "__concoordfind__"

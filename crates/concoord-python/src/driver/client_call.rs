@@ -17,7 +17,7 @@ use super::frames::{Caller, Frame, Mode};
 use super::object::Object;
 use super::python::{Any, Arguments, Atomicity};
 use super::runner::Runner;
-use super::{method_ends, methods};
+use super::{method_ends, methods, repair};
 
 /// The outcome of a call; `None` if it is parked.
 type Ended = Result<Option<Outcome>, Failure>;
@@ -88,6 +88,10 @@ impl<'py> ClientCall<'_, 'py> {
                             .into_bound_py_any(py)
                     })?
                 }
+                (_, Some(Operation::Restore), _) if runner.rules().contains_failures => self
+                    .change(object, Atomicity::Plain, |(it, _)| {
+                        repair::restore(runner, object, &it)?.into_bound_py_any(py)
+                    })?,
                 _ if self.call.method == INIT => self.change(object, Atomicity::Plain, |it| {
                     methods::reset(runner, frame, it).map(none)
                 })?,

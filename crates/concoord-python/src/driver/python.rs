@@ -150,6 +150,7 @@ python_class! {
         fn park(command: &Any<'py>, signal: &Any<'py>, wants_json: bool);
         fn cancel(session: u64, sequence: u64) -> Any<'py>;
         fn end_session(session: u64);
+        fn take_over(saved: Option<ObjectWaits>, error: &Any<'py>, with_timers: bool);
         fn forget_object(error: &Any<'py>, last_number: Option<u64>);
     }
 }

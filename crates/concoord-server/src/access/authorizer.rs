@@ -115,6 +115,7 @@ impl Authorizer {
             | Request::History
             | Request::Status
             | Request::Disk
+            | Request::Retention
             | Request::Quotas => Ok(()),
             Request::Activity => Ok(self.identity.check_all(Right::Read)?),
             Request::Events(_, poll) if poll.filter == EventFilter::Class => {

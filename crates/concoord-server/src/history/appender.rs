@@ -1,18 +1,24 @@
 //! The thread that appends records to the history.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use concoord_core::format::history_block::OpenBlock;
 use concoord_protocol::history::{Position, Record, split};
 use concoord_protocol::history_query::Page;
+use concoord_protocol::retention::Erasure;
 use tokio::sync::oneshot;
 
+use super::erasures::Erasures;
 use super::scanner::{Scan, Selection, drop_from};
-use super::segments::{Block, Segment, Segments, complete_part};
+use super::segments::{Block, Edit, Segment, Segments, complete_part};
 use crate::date::wall_ms;
+
+/// How often erasures and the age of records are looked at. Erasures within this time share their writes.
+const UPKEEP: Duration = Duration::from_secs(5);
 
 /// All records from one position up to another one.
 #[derive(Default)]
@@ -29,6 +35,7 @@ pub(super) enum ToAppender {
     Sync(Sender<()>),
     /// Remove the records from this position on, and then send a message.
     Rewind(Position, Sender<()>),
+    Erase(Erasure),
     MakeRoom,
     Stop,
 }
@@ -42,11 +49,16 @@ pub(super) struct Figures {
     /// Where and when the complete part begins.
     pub(super) complete: Mutex<(Position, u64)>,
     pub(super) failures: AtomicU64,
+    /// Whether the next sync includes an erasure.
+    pub(super) has_erasure: AtomicBool,
 }
 
 pub(super) struct Appender {
     segments: Segments,
     open: OpenBlock,
+    erasures: Erasures,
+    /// The age at which records are deleted.
+    keep: Option<Duration>,
     figures: Arc<Figures>,
     /// Whether the last write has failed.
     is_failing: bool,
@@ -54,24 +66,41 @@ pub(super) struct Appender {
 
 impl Appender {
     /// Reads the indexes of an earlier process.
-    pub(super) fn open(folder: Option<PathBuf>, limit: u64, figures: Arc<Figures>) -> Self {
-        let segments = Segments::open(folder, limit);
+    pub(super) fn open(
+        folder: Option<PathBuf>,
+        limit: u64,
+        keep: Option<Duration>,
+        figures: Arc<Figures>,
+    ) -> Self {
+        let (segments, erasures) = (Segments::open(folder.clone(), limit), Erasures::open(folder));
         let (until, last_ms) = segments.last().map(|it| (it.until, it.last_ms)).unwrap_or_default();
         let open = begin_block(until, last_ms);
-        let mut appender = Self { segments, open, figures, is_failing: false };
+        let mut appender = Self { segments, open, erasures, keep, figures, is_failing: false };
         appender.give_way();
         appender.publish();
         appender
     }
 
     pub(super) fn run(mut self, requests: &Receiver<ToAppender>, scans: &Sender<Scan>) {
-        for request in requests {
+        let mut upkeep_at = Instant::now();
+        loop {
+            if upkeep_at <= Instant::now() {
+                self.forget();
+                upkeep_at = Instant::now() + UPKEEP;
+            }
+            let request = match requests.recv_timeout(UPKEEP) {
+                Ok(request) => request,
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
             match request {
+                ToAppender::Erase(erasure) => self.erasures.add(erasure),
                 ToAppender::Append(records) => {
                     self.append(&records);
                     self.figures.queued.fetch_sub(records.bytes.len(), Ordering::Relaxed);
                 }
                 ToAppender::Read(selection, reply) => {
+                    self.forget();
                     drop(scans.send(Scan { selection, segments: self.view(), reply }));
                 }
                 ToAppender::Sync(done) => {
@@ -97,21 +126,53 @@ impl Appender {
         for encoded in split(&records.bytes) {
             // After a restart, the core reports records again.
             let is_new = |record: &Record<'_>| record.position >= self.open.until;
-            let Some(record) = Record::decode(encoded).filter(is_new) else { continue };
+            let Some(mut record) = Record::decode(encoded).filter(is_new) else { continue };
             if self.open.records().len() >= self.segments.block_bytes() {
                 self.open.until = record.position;
                 self.close_block(record.position);
             }
-            self.open.push(&record, encoded);
+            let erased = self.erasures.erase(&mut record);
+            self.open.push(&record, erased.as_deref().unwrap_or(encoded));
         }
         self.open.until = self.open.until.max(records.until);
     }
 
     fn sync(&mut self) {
         self.close_block(self.open.until);
-        let synced = self.segments.sync();
+        if std::mem::take(&mut self.erasures.concerns_blocks) {
+            let edited = self.segments.edit(|segment, block| self.erasures.edit(segment, block));
+            self.report(edited.err());
+            self.publish();
+        }
+        let synced = self.segments.sync().and_then(|()| self.erasures.complete(self.open.until));
         self.report(synced.err());
         self.give_way();
+    }
+
+    /// Carries out the erasures, and deletes old records. These may stay an eighth longer, so that files are
+    /// rarely written again.
+    fn forget(&mut self) {
+        if self.erasures.concerns_blocks {
+            self.sync();
+        }
+        let Some(keep_ms) = self.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()) else {
+            return;
+        };
+        let (now_ms, slack_ms) = (wall_ms(), keep_ms / 16);
+        if self.open.index().first_ms < now_ms.saturating_sub(slack_ms)
+            && !self.open.records().is_empty()
+        {
+            self.close_block(self.open.until);
+        }
+        let cutoff_ms = now_ms.saturating_sub(keep_ms);
+        let oldest = self.segments.all().find_map(|segment| segment.blocks.first());
+        if oldest.is_some_and(|block| block.index.last_ms < cutoff_ms.saturating_sub(slack_ms)) {
+            let edited = self
+                .segments
+                .edit(|_, it| if it.index.last_ms < cutoff_ms { Edit::Drop } else { Edit::Keep });
+            self.report(edited.err());
+            self.publish();
+        }
     }
 
     fn rewind(&mut self, end: Position) {

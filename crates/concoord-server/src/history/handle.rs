@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use concoord_protocol::history::{Batch, Position};
 use concoord_protocol::history_query::{HistoryUsage, Page};
+use concoord_protocol::retention::Erasure;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -33,6 +34,9 @@ const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// How long a checkpoint, or the end of the replica, waits for the history.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The same after an erasure. A restart between the checkpoint and its end would delete the whole history.
+const ERASURE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How long a query waits for the records that a slow method holds back.
 const HELD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,7 +56,11 @@ pub(crate) struct History {
 impl History {
     /// Starts the threads. Without a folder, the history is in memory. A `limit` of 0
     /// deletes it, and gives `None`.
-    pub(crate) fn start(folder: Option<PathBuf>, limit: Option<u64>) -> io::Result<Option<Self>> {
+    pub(crate) fn start(
+        folder: Option<PathBuf>,
+        limit: Option<u64>,
+        keep: Option<Duration>,
+    ) -> io::Result<Option<Self>> {
         let limit = match limit {
             Some(0) => {
                 folder.iter().for_each(|folder| delete_history(folder));
@@ -68,7 +76,7 @@ impl History {
         let shared = Arc::clone(&figures);
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
         thread("history")
-            .spawn(move || Appender::open(folder, limit, shared).run(&requests, &scans))?;
+            .spawn(move || Appender::open(folder, limit, keep, shared).run(&requests, &scans))?;
         thread("history-reader").spawn(move || to_scan.into_iter().for_each(Scan::answer))?;
         let until = watch::Sender::new(Position::default());
         Ok(Some(Self {
@@ -118,11 +126,15 @@ impl History {
     /// Returns a function for any thread that persists all flushed records. It blocks, but not for
     /// long if the disk hangs.
     pub(crate) fn syncer(&self) -> impl Fn() + Send + use<> {
-        let appender = self.appender.clone();
+        let (appender, figures) = (self.appender.clone(), Arc::clone(&self.figures));
         move || {
+            let has_erasure = figures.has_erasure.swap(false, Ordering::SeqCst);
             let (done, synced) = channel();
             drop(appender.send(ToAppender::Sync(done)));
-            if synced.recv_timeout(SYNC_TIMEOUT).is_err() {
+            if synced
+                .recv_timeout(if has_erasure { ERASURE_TIMEOUT } else { SYNC_TIMEOUT })
+                .is_err()
+            {
                 tracing::debug!("the history was not synced in time");
             }
         }
@@ -137,6 +149,11 @@ impl History {
         if rewound.recv_timeout(SYNC_TIMEOUT).is_err() {
             tracing::debug!("the history was not rewound in time");
         }
+    }
+
+    pub(crate) fn erase(&self, erasure: Erasure) {
+        self.send(ToAppender::Erase(erasure));
+        self.figures.has_erasure.store(true, Ordering::SeqCst);
     }
 
     /// The disk is full: deletes old records, so that the log can continue.

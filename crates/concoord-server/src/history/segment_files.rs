@@ -16,6 +16,8 @@ use crate::storage::free_bytes;
 /// The history leaves so much of the disk free, for the log and the store.
 const RESERVED_BYTES: u64 = 64 << 20;
 
+const TEMPORARY: &str = "new";
+
 /// The blocks of a file: the index of each, and the offset of its records.
 type Blocks = Vec<(Index, u64)>;
 
@@ -35,6 +37,7 @@ impl SegmentFiles {
     /// Returns the path, the blocks and the size of all files, the oldest first. Deletes what follows
     /// damage in a file, but nothing that it only fails to read.
     pub(super) fn load(&mut self) -> Vec<(PathBuf, Blocks, u64)> {
+        drop(fs::remove_file(self.folder.join(TEMPORARY)));
         let names = fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let mut numbers: Vec<u64> =
             names.filter_map(|file| file.file_name().to_str()?.parse().ok()).collect();
@@ -114,6 +117,12 @@ impl SegmentFiles {
         }
     }
 
+    /// Replaces a file. If it is the last one, the next block starts a new one.
+    pub(super) fn replace(&mut self, path: &Path, is_last: bool, content: &[u8]) -> io::Result<()> {
+        self.open.take_if(|_| is_last);
+        replace(path, content)
+    }
+
     /// Shortens a file. The next block starts a new one.
     pub(super) fn truncate(&mut self, path: &Path, size: u64) {
         self.open = None;
@@ -162,6 +171,24 @@ fn load(path: &Path, may_be_torn: bool, blocks: &mut Blocks) -> io::Result<()> {
     }
     // After `kill -9` the blocks may be only in the page cache.
     if may_be_torn { file.sync_data() } else { Ok(()) }
+}
+
+/// Persists another content of a file. A crash leaves the old or the new one.
+pub(super) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = path.with_file_name(TEMPORARY);
+    let write = || {
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        file.write_all_at(content, 0)?;
+        file.sync_data()?;
+        fs::rename(&temporary, path)?;
+        File::open(concoord_os::folder_of(path))?.sync_all()
+    };
+    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 /// Shortens a file, and persists it.

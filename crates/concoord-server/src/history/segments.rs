@@ -1,4 +1,4 @@
-//! The segments of the history, and their limit. Only whole segments are deleted, the oldest first.
+//! The segments of the history, and their limit. For space, whole segments are deleted, the oldest first.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -6,8 +6,9 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
-use concoord_core::format::history_block::Index;
+use concoord_core::format::history_block::{Index, OpenBlock};
 use concoord_protocol::history::Position;
 
 use super::segment_files::{SegmentFiles, read_records};
@@ -24,6 +25,16 @@ const BLOCK_OVERHEAD_BYTES: u64 = 128;
 
 /// What a file may take besides its content.
 const FILE_OVERHEAD_BYTES: u64 = 4 << 10;
+
+/// How long the replacement of a file waits for the queries that read it. Later, these report a gap.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What becomes of a block.
+pub(super) enum Edit {
+    Keep,
+    Drop,
+    Replace(OpenBlock),
+}
 
 pub(super) struct Block {
     pub(super) index: Index,
@@ -76,6 +87,30 @@ impl Segment {
             tracing::warn!("the history has a gap: {}: {error}", self.path.display());
         }
         read.ok().map(Cow::Owned)
+    }
+
+    /// Returns the segment after an edit of each block, and the content of its file.
+    fn edited(&self, edits: Vec<Edit>, has_file: bool) -> (Self, Vec<u8>) {
+        let bytes = if has_file { FILE_OVERHEAD_BYTES } else { 0 };
+        let (mut new, mut file) =
+            (Self { path: self.path.clone(), blocks: Vec::new(), bytes }, Vec::new());
+        for (block, edit) in self.blocks.iter().zip(edits) {
+            let (index, records) = match &edit {
+                Edit::Keep if let Some(records) = self.read(block) => {
+                    (block.index.clone(), records)
+                }
+                Edit::Keep | Edit::Drop => continue,
+                Edit::Replace(block) => (block.index(), block.records().into()),
+            };
+            file.extend(index.encode());
+            new.push(if has_file {
+                Block::in_file(index, file.len() as u64)
+            } else {
+                Block::in_memory(index, &records)
+            });
+            file.extend_from_slice(&records);
+        }
+        (new, file)
     }
 
     fn push(&mut self, block: Block) {
@@ -196,6 +231,35 @@ impl Segments {
             }
         }
         first
+    }
+
+    /// Writes each segment again in which a block changes. One that can't be written is deleted.
+    pub(super) fn edit(&mut self, edit: impl Fn(&Segment, &Block) -> Edit) -> io::Result<()> {
+        let (mut old, mut result, deadline) =
+            (std::mem::take(&mut self.all), Ok(()), Instant::now() + QUERY_TIMEOUT);
+        while let Some(segment) = old.pop_front() {
+            let edits = Vec::from_iter(segment.blocks.iter().map(|block| edit(&segment, block)));
+            if edits.iter().all(|edit| matches!(edit, Edit::Keep)) {
+                self.all.push_back(segment);
+                continue;
+            }
+            let (mut new, content) = segment.edited(edits, self.files.is_some());
+            if let Some(files) = &mut self.files {
+                while Arc::strong_count(&segment) > 1 && Instant::now() < deadline {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+                if let Err(error) = files.replace(&new.path, old.is_empty(), &content) {
+                    new.blocks.clear();
+                    result = Err(error);
+                }
+                if new.blocks.is_empty() {
+                    files.delete(&new.path, old.is_empty());
+                }
+            }
+            self.all.extend((!new.blocks.is_empty()).then(|| new.into()));
+        }
+        self.bytes = self.all.iter().map(|segment| segment.bytes).sum();
+        result
     }
 
     /// Persists all blocks.

@@ -14,8 +14,8 @@ use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::replica::{Hosting, Replica};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::package_rule::PackageRule;
-use concoord_protocol::version::Version;
-use concoord_store::Tables;
+use concoord_protocol::version::{Version, Versions};
+use concoord_store::{Store, Tables};
 use tokio::task::spawn_blocking;
 
 use self::backup_error::{BackupError, or_by_position};
@@ -145,8 +145,10 @@ pub(crate) async fn migrate_backup(
             let (tables, version) = (view.tables().clone(), snapshot.version());
             // A view would keep the store from reusing space.
             drop(view);
+            let classes = migration.changes.migrated_classes(&saved, &migration.code);
             let tables = migrate_tables(
                 (store, tables),
+                &classes,
                 &saved,
                 &migration,
                 version,
@@ -169,16 +171,37 @@ pub(crate) async fn migrate_backup(
     Ok(snapshot)
 }
 
+/// Migrates some tables with records of a backup, outside of any replica.
+///
+/// # Errors
+/// If the old or the new code does not run here, or the migration fails.
+pub async fn migrate_drafts(
+    store: Store,
+    tables: Tables,
+    saved: &Arc<Code>,
+    migration: &Migration,
+    spec: &WorkerSpec,
+) -> Result<Tables, LoadError> {
+    let (mut shared, classes) = (SharedStore::detached(), Vec::from_iter(tables.keys().cloned()));
+    shared.store = store;
+    let (version, fields) = (Versions::SUPPORTED.max, FieldMatching::ByName);
+    match migrate_tables((&shared, tables), &classes, saved, migration, version, fields, spec).await
+    {
+        Err(BackupError::Migration(error) | BackupError::OwnCode(error)) => Err(error),
+        other => other.map_err(|error| LoadError(error.to_string())),
+    }
+}
+
 /// Returns the tables of a backup after a migration.
 async fn migrate_tables(
     (store, mut tables): (&SharedStore, Tables),
+    classes: &[String],
     saved: &Arc<Code>,
     migration: &Migration,
     version: Version,
     fields: FieldMatching,
     spec: &WorkerSpec,
 ) -> Result<Tables, BackupError> {
-    let classes = migration.changes.migrated_classes(saved, &migration.code);
     let mut exporter = None;
     if !classes.is_empty() {
         let start = |code: &Arc<Code>| {
@@ -207,7 +230,7 @@ async fn migrate_tables(
     let kept = migration.code.classes();
     let old = Old { store, tables: tables.clone(), worker: exporter, migration, version };
     let mut migrator = Migrator::start(spec, old, Rc::default()).await?;
-    migrator.migrate(&classes).await?;
+    migrator.migrate(classes).await?;
     migrator.finish().await?;
     tables.extend(migrator.into_process().tables.keep(&kept));
     Ok(tables)

@@ -12,8 +12,9 @@ use std::rc::Rc;
 use concoord_auth::Identity;
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
+use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Access, Call, ConnectionId, Outcome, Refusal};
-use concoord_protocol::events::chosen_limit;
+use concoord_protocol::events::{chosen_keep_ms, chosen_limit};
 use concoord_protocol::history_query::Query;
 use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
 use concoord_protocol::message::SnapshotMetadata;
@@ -23,6 +24,7 @@ use concoord_protocol::message::{
 };
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, Refusing, Size};
+use concoord_protocol::retention::Retention;
 use concoord_protocol::transaction;
 use concoord_protocol::value::{Arguments, Value};
 
@@ -241,16 +243,22 @@ impl Clients {
                 self.change_keys(Rc::clone(client), change.clone());
                 return Ok(());
             }
+            Request::Retention => {
+                let (archive, events_keep) = (self.metrics.archive(), self.replica.events_keep());
+                connection.send(&Answer::Retention(Retention { archive, events_keep }.into()));
+                return Ok(());
+            }
             Request::History => {
                 connection.send(&Answer::History(self.history.status()));
                 return Ok(());
             }
             Request::Activity => {
-                connection.send(&Answer::Activity(Ok(self
-                    .metrics
-                    .worker
-                    .activity_with_largest()
-                    .into())));
+                let activity = self.metrics.worker.activity_with_largest();
+                connection.send(&Answer::Activity(Ok(Activity {
+                    archive: self.metrics.archive(),
+                    ..activity
+                }
+                .into())));
                 return Ok(());
             }
             // Only operators get the digest: computing it delays all other clients.
@@ -299,6 +307,7 @@ impl Clients {
                 | Request::ClassNames
                 | Request::Status
                 | Request::Disk
+                | Request::Retention
                 | Request::Quotas
                 | Request::History
                 | Request::Activity
@@ -336,6 +345,8 @@ impl Clients {
                 let mut named: Vec<_> = Quota::ALL.into_iter().filter_map(named).collect();
                 let events = chosen_limit(&arguments).unwrap_or_default();
                 named.extend(events.map(|bytes| format!("--events {bytes}")));
+                let keep_ms = chosen_keep_ms(&arguments).unwrap_or_default();
+                named.extend(keep_ms.map(|ms| format!("--events-keep {ms}ms")));
                 self.audit.request("quota", identity, source, &named.join(" "));
             }
             Access::Operate if call.method == Operation::ListFailedTimers.method() => {}
@@ -348,6 +359,14 @@ impl Clients {
                     identity,
                     source,
                     &format!("{:.1500}", words.join(" ")),
+                );
+            }
+            Access::Code if call.method == Operation::Restore.method() => {
+                self.audit.request(
+                    "restore",
+                    identity,
+                    source,
+                    &format!("{:.1100}", call.object.to_string()),
                 );
             }
             Access::Code => self.audit.request("code", identity, source, &call.method),

@@ -24,7 +24,7 @@ use crate::task::Task;
 /// The sockets, keys and DNS records of a replica. They outlive its incarnations.
 pub(crate) struct Endpoint {
     listener: Rc<Listener>,
-    keys: Rc<ReplicaKeys>,
+    pub(crate) keys: Rc<ReplicaKeys>,
     pub(crate) audit: Rc<AuditLog>,
     pub(crate) dns: Rc<DnsPublishers>,
     pub(crate) front_end: Option<Rc<FrontEnd>>,
@@ -34,11 +34,18 @@ impl Endpoint {
     pub(crate) fn open(tcp: TcpListener, config: &mut ReplicaConfig) -> Result<Self, RunError> {
         let metrics = config.metrics.take().map(TcpListener::from_std).transpose()?;
         let local = std::mem::take(&mut config.local_clients);
-        let listener = Rc::new(Listener::new(tcp, local, metrics, &config.advertise)?);
+        let mut listener = Listener::new(tcp, local, metrics, &config.advertise)?;
+        listener.is_public = config.is_public.take();
         let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise.clone())?);
         let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);
         let front_end = config.front_end.take().map(FrontEnd::new);
-        Ok(Self { listener, keys, audit, dns: Rc::new(DnsPublishers::start(config)?), front_end })
+        Ok(Self {
+            listener: listener.into(),
+            keys,
+            audit,
+            dns: Rc::new(DnsPublishers::start(config)?),
+            front_end,
+        })
     }
 
     /// Connects an incarnation to the network. The tasks accept connections, and answer a front end.

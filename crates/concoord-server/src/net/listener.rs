@@ -22,6 +22,7 @@ use concoord_protocol::message::{Hello, PREAMBLE, Welcome, read_message};
 use rustix::process::{Resource, geteuid, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
@@ -65,6 +66,8 @@ pub(crate) struct Listener {
     same_process: MemoryListener,
     /// For `--metrics`.
     metrics: Option<TcpListener>,
+    /// See [`ReplicaConfig::is_public`](crate::node::config::ReplicaConfig::is_public).
+    pub(crate) is_public: Option<watch::Receiver<bool>>,
     /// The address that clients know.
     address: SocketAddr,
 }
@@ -87,7 +90,7 @@ impl Listener {
         if let Err(error) = &same_host {
             tracing::warn!("clients of this host use TLS, so they need a key or token: {error}");
         }
-        Ok(Self { tcp, same_host: same_host.ok(), same_process, metrics, address })
+        Ok(Self { tcp, same_host: same_host.ok(), same_process, metrics, is_public: None, address })
     }
 
     /// Returns the address at which other hosts connect.
@@ -97,6 +100,16 @@ impl Listener {
 
     /// Waits for a connection.
     async fn accept(&self) -> io::Result<Accepted> {
+        let own = async || Accepted::Local {
+            stream: self.same_process.accept().await.into(),
+            uid: geteuid().as_raw(),
+        };
+        if let Some(mut is_public) = self.is_public.clone() {
+            tokio::select! {
+                Ok(_) = is_public.wait_for(|it| *it) => {}
+                accepted = own() => return Ok(accepted),
+            }
+        }
         let (accepted, is_for_metrics) = tokio::select! {
             accepted = self.tcp.accept() => (accepted, false),
             Some(accepted) = async { Some(self.metrics.as_ref()?.accept().await) } => (accepted, true),
@@ -106,9 +119,7 @@ impl Listener {
                 let stream = AsyncStream::of_unix_socket(OwnedFd::from(stream.into_std()?).into())?;
                 return Ok(Accepted::Local { stream, uid });
             }
-            stream = self.same_process.accept() => {
-                return Ok(Accepted::Local { stream: stream.into(), uid: geteuid().as_raw() });
-            }
+            accepted = own() => return Ok(accepted),
         };
         let (stream, from) = accepted?;
         if let Err(error) = set_options(&stream) {

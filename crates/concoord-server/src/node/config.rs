@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use concoord::Bootstrap;
 use concoord::transport::MemoryListener;
+use concoord_archive::Location;
 use concoord_auth::Credentials;
 use concoord_core::builtin;
 use concoord_core::classes::Classes;
@@ -17,6 +18,7 @@ use concoord_protocol::message::CacheLimit;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::quota::ChosenQuotas;
+use tokio::sync::watch;
 
 pub use crate::node::fence_command::FenceSpec;
 use crate::node::local_replica::FrontEndLink;
@@ -78,6 +80,12 @@ pub struct ReplicaConfig {
     pub snapshot_bytes: usize,
     /// The limit of the history in bytes. 0 turns it off. The default depends on `data_dir`.
     pub history_bytes: Option<u64>,
+    /// The age at which records of the history are deleted.
+    pub history_keep: Option<Duration>,
+    /// The archive that this replica writes while it leads.
+    pub archive: Option<ArchiveSpec>,
+    /// Until this becomes true, the replica accepts only the clients of this process.
+    pub is_public: Option<watch::Receiver<bool>>,
     /// The space on the disk that new data may not take. The default depends on its size.
     pub disk_margin: Option<u64>,
     /// The quotas for a cluster that has none. The others follow from this host.
@@ -127,6 +135,17 @@ impl ObjectSpec {
             classes.iter().filter(|class| builtin::built_in(class).is_none()).cloned().collect();
         Self { class, classes: builtin::classes(), worker: worker(hosted), witness: false }
     }
+}
+
+/// Where and how often to archive.
+#[derive(Clone, Debug)]
+pub struct ArchiveSpec {
+    /// The folder or the bucket.
+    pub location: Location,
+    /// The time between two points.
+    pub interval: Duration,
+    /// How long each point is kept.
+    pub keep: Duration,
 }
 
 /// A backup that a new cluster starts with.
@@ -231,6 +250,9 @@ impl ReplicaConfig {
             removes_durable: false,
             snapshot_bytes: limits::SNAPSHOT_LOG_BYTES,
             history_bytes: None,
+            history_keep: None,
+            archive: None,
+            is_public: None,
             disk_margin: None,
             quotas: ChosenQuotas::default(),
             learner: false,

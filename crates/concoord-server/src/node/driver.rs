@@ -27,6 +27,7 @@ use tokio::time::MissedTickBehavior;
 use self::durability::Disk;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
+use crate::archiver::Archiver;
 use crate::date::wall_ms;
 use crate::fail_point::maybe_abort;
 use crate::history::History;
@@ -134,6 +135,7 @@ struct Driver {
     workers: WorkerSwitch,
     worker_batch: WorkerBatch,
     store: StoreThread,
+    archiver: Option<Rc<RefCell<Archiver>>>,
     history: Option<Rc<History>>,
     monitor: Rc<Monitor>,
     /// The code in the files of this host.
@@ -180,6 +182,7 @@ impl Driver {
                     self.publish();
                     self.send_batch();
                     self.with_history(History::flush);
+                    self.advance_archive();
                     self.inbox.post(Event::Tick);
                 }
                 () = sleep_until(timer_deadline) => {}
@@ -294,6 +297,14 @@ impl Driver {
     fn with_history(&self, act: impl FnOnce(&History)) {
         if let Some(history) = &self.history {
             act(history);
+        }
+    }
+
+    fn advance_archive(&self) {
+        if let Some(event) =
+            self.archiver.as_ref().and_then(|it| it.borrow_mut().tick(&self.replica.borrow()))
+        {
+            self.inbox.post(event);
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use concoord_core::replica::Replica;
 use concoord_protocol::activity::Activity;
@@ -100,6 +101,10 @@ impl ReplicaHandle {
 
     pub(crate) fn activity(&self) -> Activity {
         self.replica.borrow().activity()
+    }
+
+    pub(crate) fn events_keep(&self) -> Option<Duration> {
+        self.replica.borrow().events_keep()
     }
 
     pub(crate) fn is_overloaded(&self) -> bool {

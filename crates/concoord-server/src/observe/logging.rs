@@ -80,6 +80,8 @@ impl Drop for Guard {
 pub fn start(debug: bool, logger: Option<&str>, replica: &str) -> io::Result<Option<Guard>> {
     let (filter, unknown) =
         filter(debug, &concoord_os::variable(FILTER_VARIABLE).unwrap_or_default())?;
+    // Its records may quote an answer of S3, which may contain credentials.
+    let filter = filter.with_target("object_store", LevelFilter::OFF);
     let to_terminal = fmt::layer()
         .fmt_fields(EscapedFields)
         .with_writer(io::stderr)

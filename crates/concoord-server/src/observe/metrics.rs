@@ -9,7 +9,7 @@ mod histogram;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Instant;
 
 use concoord_core::replica::{Action, Event, WorkerAction};
@@ -19,12 +19,14 @@ use concoord_protocol::history_query::HistoryUsage;
 use concoord_protocol::limits::CONNECTION_CALLS_MAX;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::{DiskStatus, Quota, QuotaStatus};
+use concoord_protocol::retention::ArchiveStatus;
 use concoord_protocol::view::RemovalReason;
 use rustix::time::{ClockId, clock_gettime};
 
 use self::exposition::Exposition;
 use self::histogram::{BOUNDS_US, Histogram, Stopwatch};
 use super::worker_view::WorkerView;
+use crate::archiver::Archiver;
 use crate::date::{is_recent, wall_ms};
 use crate::history::History;
 use crate::hosting::monitor::Monitor;
@@ -40,6 +42,7 @@ pub(crate) struct Metrics {
     replica: ReplicaHandle,
     pub(crate) worker: WorkerView,
     history: Option<Rc<History>>,
+    archiver: Weak<RefCell<Archiver>>,
     /// The latencies of calls, by class and method.
     calls: RefCell<BTreeMap<String, BTreeMap<String, Rc<Histogram>>>>,
     turns: RefCell<TurnMetrics>,
@@ -64,11 +67,17 @@ impl Metrics {
     pub(crate) fn new(
         replica: ReplicaHandle,
         history: Option<Rc<History>>,
+        archiver: Option<&Rc<RefCell<Archiver>>>,
         monitor: Rc<Monitor>,
     ) -> Self {
         let worker = WorkerView { replica: replica.clone(), monitor };
         let (calls, turns, last_backup_ms) = Default::default();
-        Self { replica, worker, history, calls, turns, last_backup_ms }
+        let archiver = archiver.map(Rc::downgrade).unwrap_or_default();
+        Self { replica, worker, history, archiver, calls, turns, last_backup_ms }
+    }
+
+    pub(crate) fn archive(&self) -> Option<ArchiveStatus> {
+        Some(self.archiver.upgrade()?.borrow().status())
     }
 
     pub(crate) fn record_backup(&self) {
@@ -174,6 +183,9 @@ impl Metrics {
             add_quotas(&quotas, &mut to);
         }
         add_storage(self.replica.disk_status(), self.last_backup_ms.get(), &mut to);
+        if let Some(archive) = self.archive() {
+            add_archive(&archive, &mut to);
+        }
         if let Some(history) = &self.history {
             add_history(&history.usage(), &mut to);
         }
@@ -317,6 +329,17 @@ fn add_storage(disk: Option<DiskStatus>, last_backup_ms: u64, to: &mut Expositio
     to.gauge("concoord_disk_size_bytes", "The size of the disk with the data folder.", disk.size);
     to.gauge("concoord_disk_free_bytes", "Its free space, with the replica's reserve.", disk.free);
     to.gauge("concoord_disk_room_bytes", "By how much the store may still grow.", disk.room);
+}
+
+fn add_archive(archive: &ArchiveStatus, to: &mut Exposition) {
+    let help = "The time between two points of the archive.";
+    to.gauge("concoord_archive_interval_seconds", help, archive.interval.as_secs_f64());
+    let help = "1 if this replica's last attempt to use the archive has failed.";
+    to.gauge("concoord_archive_failing", help, u8::from(archive.problem.is_some()));
+    if let Some(lag) = archive.lag {
+        let help = "At the leader: the age of the oldest change that is not archived.";
+        to.gauge("concoord_archive_lag_seconds", help, lag.as_secs_f64());
+    }
 }
 
 fn add_history(usage: &HistoryUsage, to: &mut Exposition) {

@@ -26,6 +26,9 @@ const COMPRESSIONS: [(&str, &[u8]); 5] = [
     ("zip", b"PK\x03\x04"),
 ];
 
+/// What a file of bbolt, the store of etcd, has after its first 16 bytes.
+const ETCD_MAGIC: &[u8] = &0xED0C_DAED_u32.to_le_bytes();
+
 /// The contents of a backup.
 #[derive(Debug)]
 pub struct BackupFile {
@@ -104,7 +107,7 @@ impl BackupFile {
         key_file: &Path,
     ) -> Result<Self, BackupFileError> {
         let bytes = opened.seek(SeekFrom::End(0))?;
-        refuse_compressed(&mut opened)?;
+        refuse_foreign(&mut opened)?;
         if format1::is_backup(&mut opened) {
             opened.rewind()?;
             let old = format1::read(&mut opened).map_err(|error| flaw(error, bytes))?;
@@ -156,11 +159,18 @@ impl BackupFile {
     }
 }
 
-/// Fails for a compressed file. Leaves any other at its start.
-fn refuse_compressed(file: &mut impl BackupInput) -> io::Result<()> {
+/// Fails for a compressed file, and for one of etcd. Leaves any other at its start.
+fn refuse_foreign(file: &mut impl BackupInput) -> io::Result<()> {
     let mut start = Vec::new();
     file.rewind()?;
-    file.by_ref().take(8).read_to_end(&mut start)?;
+    file.by_ref().take(20).read_to_end(&mut start)?;
+    if start.get(16..) == Some(ETCD_MAGIC) {
+        return Err(io::Error::other(
+            "it is a snapshot of etcd. Run `etcdutl snapshot restore FILE --data-dir old` and \
+             `etcd --data-dir old`. Then `concoord etcd import http://127.0.0.1:2379` copies its keys \
+             into a running cluster",
+        ));
+    }
     if let Some((name, _)) = COMPRESSIONS.iter().find(|(_, magic)| start.starts_with(magic)) {
         return Err(io::Error::other(format!("it is compressed with {name}: decompress it first")));
     }

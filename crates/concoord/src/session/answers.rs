@@ -177,7 +177,7 @@ impl Session {
             | Answer::ClassNames(_)
             | Answer::Backup(..)
             | Answer::Part(_)
-            | Answer::Disk(_) | Answer::NoBackup(_) => {}
+            | Answer::Disk(_) | Answer::Retention(_) | Answer::NoBackup(_) => {}
         }
         self.restart_answer_timeout(now);
     }

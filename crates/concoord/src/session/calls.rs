@@ -440,7 +440,9 @@ impl Calls {
         // `acked` covers only earlier calls, so this call is the upper bound.
         let acked = self.sent.first_key_value().map_or(number, |(first, _)| *first);
         let operation = Operation::of(&new_call.method);
-        if let (Some(Operation::Remove), Some(creation)) = (operation, &new_call.creation) {
+        if let (Some(Operation::Remove | Operation::Erase), Some(creation)) =
+            (operation, &new_call.creation)
+        {
             creation.set_created(None);
             // The removal also undoes a creation whose reply is still on its way.
             for sent in self.sent.values_mut() {

@@ -88,8 +88,10 @@ impl Creation {
     /// Whether the session must create the object before it sends this call.
     pub(super) fn precedes(&self, new_call: &NewCall, cluster: Option<ClusterId>) -> bool {
         let created_in = self.0.created_in.load(Ordering::Relaxed);
-        !matches!(Operation::of(&new_call.method), Some(Operation::Create | Operation::Remove))
-            && cluster != Some(ClusterId(created_in))
+        !matches!(
+            Operation::of(&new_call.method),
+            Some(Operation::Create | Operation::Remove | Operation::Erase)
+        ) && cluster != Some(ClusterId(created_in))
     }
 
     /// Returns the [`Operation::Create`] call for the object of `call`.

@@ -83,7 +83,19 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn remove(&self, object: &ObjectName) -> Result<bool, Error> {
-        let (options, method) = (options_for(object), Operation::Remove.method());
+        self.delete(object, Operation::Remove).await
+    }
+
+    /// Erases an object, as [`crate::Client::erase`] does.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn erase(&self, object: &ObjectName) -> Result<bool, Error> {
+        self.delete(object, Operation::Erase).await
+    }
+
+    async fn delete(&self, object: &ObjectName, operation: Operation) -> Result<bool, Error> {
+        let (options, method) = (options_for(object), operation.method());
         let existed =
             self.call_as(&options, method, &Arguments::default(), self.options.timeout).await?;
         Ok(existed == Value::Bool(true))

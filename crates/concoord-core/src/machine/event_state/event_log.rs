@@ -8,7 +8,7 @@ use concoord_protocol::call::ObjectName;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::Rules;
+use super::{AgeLimit, Rules};
 use crate::error::RestoreError;
 use crate::machine::records::{Kind, Loading, Saving};
 use crate::machine::tracked::Tracked;
@@ -35,6 +35,9 @@ pub(super) struct EventLog {
     dropped: Tracked<u16, u64>,
     /// A single record, once there is a position.
     numbering: Tracked<(), Numbering>,
+    /// The position of the last event of each [period](AgeLimit), by its end.
+    #[serde(skip)]
+    periods: Tracked<u64, u64>,
     /// The positions of each object, in order.
     of_object: BTreeMap<Arc<ObjectName>, VecDeque<u64>>,
     bytes: u64,
@@ -85,11 +88,42 @@ impl EventLog {
         self.events.insert(position, (object, value));
     }
 
-    /// Drops the oldest events beyond the limit, but not the last one. Returns whether there were any.
-    fn trim(&mut self, Rules { limit, marks_classes, .. }: Rules) -> bool {
-        let before = self.bytes;
-        while self.bytes > limit && self.events.len() > 1 {
-            let position = *self.events.keys().next().expect("there are events");
+    /// Deletes the events of an object. No reader gets an error for them.
+    pub(super) fn erase(&mut self, names: &[ObjectName]) {
+        for position in names.iter().filter_map(|name| self.of_object.remove(name)).flatten() {
+            let (object, value) = self.events.remove(&position).expect("only events are listed");
+            self.bytes -= size(&object, &value);
+        }
+    }
+
+    /// Returns the end of a period that is too old.
+    pub(super) fn expired(&self, age: AgeLimit) -> Option<u64> {
+        self.periods.keys().next().copied().filter(|end| *end <= age.cutoff_ms())
+    }
+
+    /// Gives the latest events the present period, and ends old periods. Returns the last position that is too
+    /// old, or 0; `None` if nothing has changed.
+    fn follow_age(&mut self, age: AgeLimit) -> Option<u64> {
+        let (end, mut too_old) = (age.period_end_ms(), None);
+        // After a change of the limit, an earlier period may end later.
+        let known = self.periods.range(..=end).map(|(_, position)| position).max();
+        if let Some(&last) = self.events.keys().next_back().filter(|last| Some(*last) > known) {
+            self.periods.insert(end, last);
+            too_old = Some(0);
+        }
+        while let Some(end) = self.expired(age) {
+            too_old = too_old.max(self.periods.remove(&end));
+        }
+        too_old
+    }
+
+    /// Drops the oldest events beyond the limits. The last one may exceed that of bytes. Returns whether
+    /// the log has changed.
+    fn trim(&mut self, Rules { limit, marks_classes, age, .. }: Rules) -> bool {
+        let (before, too_old) = (self.bytes, age.and_then(|age| self.follow_age(age)));
+        while let Some(&position) = self.events.keys().next()
+            && (Some(position) <= too_old || self.bytes > limit && self.events.len() > 1)
+        {
             let (object, value) = self.events.remove(&position).expect("it was just found");
             self.bytes -= size(&object, &value);
             if marks_classes {
@@ -107,7 +141,7 @@ impl EventLog {
                 positions.shrink_to(2 * positions.len());
             }
         }
-        self.bytes < before
+        self.bytes < before || too_old.is_some()
     }
 }
 
@@ -176,18 +210,23 @@ impl EventLog {
 
 /// Checkpoints.
 impl EventLog {
-    pub(super) fn save(&mut self, [events, dropped, numbering]: [Kind; 3], to: &mut Saving) {
+    pub(super) fn save(
+        &mut self,
+        [events, dropped, numbering, periods]: [Kind; 4],
+        to: &mut Saving,
+    ) {
         to.map(events, &mut self.events);
         to.map(dropped, &mut self.dropped);
         to.map(numbering, &mut self.numbering);
+        to.map(periods, &mut self.periods);
     }
 
     pub(super) fn load(
-        [events, dropped, numbering]: [Kind; 3],
+        [events, dropped, numbering, periods]: [Kind; 4],
         from: Loading<'_>,
     ) -> Result<Self, RestoreError> {
         let (dropped, numbering) = (from.map(dropped)?, from.map(numbering)?);
-        let mut log = Self { dropped, numbering, ..Self::default() };
+        let mut log = Self { dropped, numbering, periods: from.map(periods)?, ..Self::default() };
         // Events of one object share its name again.
         for (position, (object, value)) in from.map::<u64, (ObjectName, Bytes)>(events)?.iter() {
             log.insert(*position, object, value.clone());

@@ -46,7 +46,25 @@ impl Machine {
         }
         let emitted = if let StepProgress::Emitted(_, it) = progress { Some(&**it) } else { None };
         let rules = self.steps.event_rules(progress.number());
-        rules.is_some_and(|rules| self.state.events.add_hosted(rules, emitted))
+        let has_changed = rules.is_some_and(|rules| self.state.events.add_hosted(rules, emitted));
+        if let StepProgress::Ended(number, Outcome::Returned(_)) = progress
+            && let Some(names) = self.steps.erased.get(number)
+        {
+            self.state.events.hosted.erase(names);
+            return true;
+        }
+        has_changed
+    }
+
+    /// Whether an entry with this time would drop events for their age.
+    pub(crate) fn has_old_events(&self, time_ms: u64) -> bool {
+        let events = &self.state.events;
+        let has_idle_worker =
+            self.has_worker() && self.steps.count() == 0 && !self.state.is_paused();
+        events.rules.age.map(|age| age.at(time_ms)).is_some_and(|age| {
+            events.built_in.expired(age).is_some()
+                || has_idle_worker && events.hosted.expired(age).is_some()
+        })
     }
 
     /// Returns how the log of hosted events has changed since it was last saved.

@@ -183,6 +183,7 @@ impl OldState {
         State {
             containment: Default::default(),
             previous_code: None,
+            erasures: 0,
             view: self.view,
             sessions: self.sessions,
             time_ms: self.time_ms,

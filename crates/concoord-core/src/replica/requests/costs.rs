@@ -97,7 +97,9 @@ impl Costs {
             return None;
         }
         match Operation::of(&call.method) {
-            None | Some(Operation::Create | Operation::Remove) => {}
+            None
+            | Some(Operation::Create | Operation::Remove | Operation::Erase | Operation::Restore) =>
+                {}
             Some(Operation::Transaction) => {
                 let calls = transaction::calls(call).ok()?;
                 return calls.iter().map(|inner| self.estimate(inner, machine)).sum();

@@ -52,7 +52,8 @@ impl RequestKey {
             | Command::Keep(_)
             | Command::Penalize(_)
             | Command::Fire(_)
-            | Command::Wake => None,
+            | Command::Wake
+            | Command::DropOldEvents => None,
         }
     }
 }

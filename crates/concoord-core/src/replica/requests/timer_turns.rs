@@ -58,7 +58,8 @@ impl TimerTurns {
         if self.open.is_none() && worker_due.is_none_or(|due| due > entry_ms + 1) {
             self.last_count = None;
         }
-        let due = worker_due.into_iter().chain(machine.own_due()).min();
+        let keys_due = machine.keys_due().filter(|due| *due <= entry_ms);
+        let due = worker_due.into_iter().chain(machine.own_due()).chain(keys_due).min();
         parts.clock.must_wake(due, applied_ms, entry_ms).then_some(Command::Fire(0))
     }
 

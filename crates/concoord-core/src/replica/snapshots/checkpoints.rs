@@ -78,6 +78,8 @@ pub(super) struct Checkpoints {
     stored: Option<u64>,
     /// Whether a worker may wait for the store. The log may have removed the last one already.
     has_asked_worker: bool,
+    /// How many objects were erased up to the last complete one.
+    erasures: u64,
     schedule: Schedule,
     /// How many bytes of log or of changes a checkpoint should have at most, given the free space on the disk.
     pub(super) bytes_max: Option<usize>,
@@ -236,6 +238,10 @@ impl Checkpoints {
         self.abandon(number - 1);
         let Some(mut open) = self.take_open(number) else { return };
         self.carried.merge(open.changes);
+        let erasures = open.state.state.erasures;
+        // The late results may contain what was just erased, and an idle cluster would keep them.
+        self.schedule.is_wanted |= std::mem::replace(&mut self.erasures, erasures) != erasures
+            && !open.state.late.is_empty();
         tables.insert(TABLE.into(), self.table.clone());
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));

@@ -8,7 +8,7 @@ from concoord._block import open_block, refuse_in_block
 from concoord._client.object_names import ObjectNames
 from concoord._client.proxy import Proxy
 from concoord._in_process import InProcess
-from concoord._interface import CREATE, REMOVE
+from concoord._interface import CREATE, ERASE, REMOVE
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -79,26 +79,32 @@ async def _awaited_create(client: Client, args: Any, kwargs: Any) -> bool:
 
 
 @overload
-def remove(proxy: aio.Proxy) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+def remove(proxy: aio.Proxy, *, erase: bool = False) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
 @overload
-def remove(proxy: object) -> bool: ...
-def remove(proxy: object) -> bool | Coroutine[Any, Any, bool]:
+def remove(proxy: object, *, erase: bool = False) -> bool: ...
+def remove(proxy: object, *, erase: bool = False) -> bool | Coroutine[Any, Any, bool]:
     """Remove the object of a proxy, and return whether it existed. For asyncio, `await` it.
 
     Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable: its next call
     finds a new object. In an atomic method, it takes a result of `concoord.get`.
+
+    With `erase`, its events and its history go, too, even if it was removed earlier. That can't be
+    undone, so it works neither in a method nor in a transaction.
     """
+    operation = ERASE if erase else REMOVE
+    if erase:
+        refuse_in_block("concoord.remove(erase=True)")
     if isinstance(proxy, InProcess):
-        return proxy._concoord_remove()  # noqa: SLF001 - of this package
+        return proxy._concoord_erase() if erase else proxy._concoord_remove()  # noqa: SLF001 - of this package
     client, _ = proxy_parts(proxy)
     if isinstance(proxy, Proxy):
-        return cast("bool", client.call(REMOVE))
+        return cast("bool", client.call(operation))
     # Join a transaction at once, so that a removal without `await` is not lost.
     if (block := open_block()) is not None:
         return cast("Coroutine[Any, Any, bool]", block.join(client, REMOVE, (), {}))
     from concoord._client.loop_calls import call  # it imports asyncio
 
-    return call(client, REMOVE, (), {})
+    return call(client, operation, (), {})
 
 
 def proxy_parts(proxy: object) -> tuple[Client, str]:

@@ -404,6 +404,11 @@ class _Proxy(InProcess):
     def _concoord_remove(self) -> bool:
         return cast("bool", self._call(REMOVE))
 
+    def _concoord_erase(self) -> bool:
+        existed = self._concoord_remove()
+        self._objects._published.pop(self._key, None)  # noqa: SLF001 - of this module
+        return existed
+
     def __getattr__(self, method: str) -> Any:
         if method.startswith("_") or not callable(getattr(self._class, method, None)):
             if method == "guarded_by":

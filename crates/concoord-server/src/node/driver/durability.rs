@@ -60,7 +60,8 @@ impl Disk {
 
     pub(super) fn start_history(&self, config: &ReplicaConfig) -> io::Result<Option<Rc<History>>> {
         let limit = if config.object.witness { Some(0) } else { config.history_bytes };
-        Ok(History::start(self.0.as_ref().map(Storage::history), limit)?.map(Rc::new))
+        Ok(History::start(self.0.as_ref().map(Storage::history), limit, config.history_keep)?
+            .map(Rc::new))
     }
 
     pub(super) fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {

@@ -17,6 +17,7 @@ use super::Driver;
 use super::durability::{Disk, random};
 use super::name_lookup::look_up;
 use super::worker_batch::WorkerBatch;
+use crate::archiver::Archiver;
 use crate::fail_point::maybe_abort;
 use crate::history::HistoryReaders;
 use crate::hosting::local_code;
@@ -78,10 +79,13 @@ impl Driver {
         }
 
         let monitor = Rc::new(disk.monitor()?);
-        let spec = config.object.worker.clone();
+        let (spec, shared) = (config.object.worker.clone(), store.shared.clone());
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
-        let metrics = Rc::new(Metrics::new(handle.clone(), history.clone(), Rc::clone(&monitor)));
+        let archiver = start_archiver(config, endpoint, &store)?;
+        let metrics =
+            Metrics::new(handle.clone(), history.clone(), archiver.as_ref(), monitor.clone())
+                .into();
         let readers =
             HistoryReaders::new(history.clone(), handle.clone(), config.advertise.to_string());
         let (clients, peers, network_tasks) =
@@ -90,20 +94,16 @@ impl Driver {
         let fencing = config.fence.clone().map(fence);
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
+        let workers = WorkerSwitch::new(spec, shared, inbox.clone(), worker, Rc::clone(&monitor));
         Ok(Self {
             replica,
             clients,
             peers,
             processes: ProcessWatch::new(process, inbox.clone()),
-            workers: WorkerSwitch::new(
-                spec,
-                store.shared.clone(),
-                inbox.clone(),
-                worker,
-                Rc::clone(&monitor),
-            ),
+            workers,
             worker_batch: WorkerBatch::default(),
             store,
+            archiver,
             history,
             monitor,
             local_code,
@@ -119,6 +119,17 @@ impl Driver {
             _fencing: fencing,
         })
     }
+}
+
+fn start_archiver(
+    config: &ReplicaConfig,
+    endpoint: &Endpoint,
+    store: &StoreThread,
+) -> io::Result<Option<Rc<RefCell<Archiver>>>> {
+    let Some(spec) = config.archive.clone() else { return Ok(None) };
+    Ok(Some(Rc::new(
+        Archiver::start(spec, store.shared.clone(), Rc::clone(&endpoint.keys))?.into(),
+    )))
 }
 
 /// Returns this replica as a member, without its process.

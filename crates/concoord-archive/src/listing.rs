@@ -1,0 +1,162 @@
+//! The names of the files, and what they tell about chains and points. Other names are ignored.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use concoord_protocol::view::ClusterId;
+
+use crate::files::Files;
+
+/// The chains in an archive, the oldest first.
+#[derive(Debug)]
+pub struct Listing(pub Vec<Chain>);
+
+/// The points that one process has written since a full one.
+#[derive(Debug, Default)]
+pub struct Chain {
+    /// Its folder within the archive.
+    pub folder: String,
+    /// The points, by their numbers.
+    pub points: BTreeMap<u64, Point>,
+    /// The size of each file by its name, also of those that belong to no point.
+    pub files: BTreeMap<String, u64>,
+    recovery_epoch: u64,
+    start_ms: u64,
+}
+
+/// The state at one checkpoint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Point {
+    /// Its number in its chain. Each attempt to upload takes one.
+    pub number: u64,
+    /// The number of the point that it continues; 0 for a full one.
+    pub parent: u64,
+    /// The time of its entry, milliseconds since 1970.
+    pub time_ms: u64,
+    /// The index of that entry.
+    pub index: u64,
+    /// The bytes of its files.
+    pub bytes: u64,
+    /// Whether all files that it needs are there, with their sizes.
+    pub is_complete: bool,
+}
+
+pub(crate) fn chain_folder(
+    cluster: ClusterId,
+    recovery_epoch: u64,
+    start_ms: u64,
+    random: u64,
+) -> String {
+    format!("{cluster}/{recovery_epoch}-{start_ms}-{random}")
+}
+
+impl Point {
+    pub(crate) fn file(&self, chain: &str) -> String {
+        let Self { number, parent, time_ms, index, bytes, .. } = self;
+        format!("{chain}/{number:06}-{parent:06}-{time_ms}-{index}-{bytes}.point")
+    }
+
+    pub(crate) fn part_file(&self, chain: &str, part: usize) -> String {
+        format!("{chain}/{:06}-{part:06}.part", self.number)
+    }
+}
+
+/// Parses the last part of a name.
+fn numbers<const N: usize>(name: &str, suffix: &str) -> Option<[u64; N]> {
+    let parts = name.rsplit('/').next()?.strip_suffix(suffix)?.split('-');
+    parts.map(|part| part.parse().ok()).collect::<Option<Vec<_>>>()?.try_into().ok()
+}
+
+impl Chain {
+    /// Returns the folder of its cluster. It is empty if that is the root.
+    #[must_use]
+    pub fn cluster(&self) -> &str {
+        self.folder.split_once('/').map_or("", |(cluster, _)| cluster)
+    }
+
+    /// Returns the points that a complete point needs, from the full one to itself.
+    #[must_use]
+    pub fn path_to(&self, point: Point) -> Vec<Point> {
+        let parent = |it: &Point| self.points.get(&it.parent).copied();
+        let mut path = Vec::from_iter(std::iter::successors(Some(point), parent));
+        path.reverse();
+        path
+    }
+
+    fn find_points(&mut self) {
+        let (mut found, mut points) = (BTreeMap::<u64, u64>::new(), BTreeMap::new());
+        for (name, size) in &self.files {
+            if let Some([number, _]) = numbers(name, ".part") {
+                *found.entry(number).or_default() += size;
+            } else if let Some([number, parent, time_ms, index, bytes]) = numbers(name, ".point")
+                && parent < number
+            {
+                *found.entry(number).or_default() += size;
+                points.insert(
+                    number,
+                    Point { number, parent, time_ms, index, bytes, is_complete: false },
+                );
+            }
+        }
+        for (number, point) in points {
+            let has_parent = point.parent == 0
+                || self.points.get(&point.parent).is_some_and(|it| it.is_complete);
+            let is_complete = has_parent && found.get(&number) == Some(&point.bytes);
+            self.points.insert(number, Point { is_complete, ..point });
+        }
+    }
+}
+
+impl Listing {
+    /// Lists the folder of a cluster. The empty name lists all.
+    ///
+    /// # Errors
+    /// If the files can't be listed.
+    pub fn read(files: &dyn Files, folder: &str) -> io::Result<Self> {
+        let mut chains = BTreeMap::<_, Chain>::new();
+        for (name, size) in files.list(folder)? {
+            if let Some((folder, _)) = name.rsplit_once('/')
+                && folder.split('/').count() <= 2
+                && let Some([recovery_epoch, start_ms, _]) = numbers(folder, "")
+            {
+                let new = || Chain {
+                    folder: folder.into(),
+                    recovery_epoch,
+                    start_ms,
+                    ..Chain::default()
+                };
+                chains
+                    .entry((start_ms, folder.to_owned()))
+                    .or_insert_with(new)
+                    .files
+                    .insert(name, size);
+            }
+        }
+        chains.values_mut().for_each(Chain::find_points);
+        Ok(Self(chains.into_values().collect()))
+    }
+
+    /// Returns all points, the oldest first. Of those with one state, the best comes last. After `force-solo`,
+    /// the abandoned replicas may write on, so the later recovery epoch always counts as newer.
+    #[must_use]
+    pub fn points(&self) -> Vec<(&Chain, Point)> {
+        let all =
+            self.0.iter().flat_map(|chain| chain.points.values().map(move |point| (chain, *point)));
+        let mut all = Vec::from_iter(all);
+        all.sort_by_key(|(chain, point)| {
+            (chain.recovery_epoch, point.time_ms, point.index, point.is_complete)
+        });
+        all
+    }
+
+    /// Returns the chains of one cluster that no restore to this time, or to a later one, needs.
+    pub(crate) fn expired(&self, time_ms: u64) -> Vec<&Chain> {
+        let last_before =
+            self.points().into_iter().rfind(|(_, it)| it.is_complete && it.time_ms <= time_ms);
+        let Some((kept, _)) = last_before else { return Vec::new() };
+        let is_old = |chain: &&Chain| {
+            chain.start_ms <= time_ms && chain.points.values().all(|it| it.time_ms <= time_ms)
+        };
+        self.0.iter().filter(is_old).filter(|chain| chain.folder != kept.folder).collect()
+    }
+}

@@ -1,0 +1,249 @@
+//! Writes the points of one replica, and prunes those of its cluster.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use concoord_auth::{ClusterKey, PublicKey};
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::view::ClusterId;
+use concoord_store::{Head, NamedChanges, Store, Tracker, Versioned};
+
+use crate::error::ArchiveError;
+use crate::files::{Files, Interrupt};
+use crate::format::{self, Manifest, SEAL_BYTES};
+use crate::listing::{Listing, Point, chain_folder};
+use crate::location::random;
+
+/// A part ends with the record that exceeds so many bytes.
+const PART_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
+
+/// What a record takes in a part besides its key and its value, at most.
+const RECORD_BYTES: usize = 20;
+
+/// A chain covers at most this fraction of the time to keep. Deleted data stays that much longer.
+const CHAINS: u64 = 7;
+
+/// A chain also ends at so many times the size of its full point, or of [`SMALL_BYTES`] if that is more.
+/// That limits the time of a restore.
+const GROWTH_MAX: u64 = 5;
+const SMALL_BYTES: u64 = 16 << 20;
+
+/// While only the clock of the timers advances, so much time passes between two points.
+const IDLE_MS: u64 = 3_600_000;
+
+/// What a writer must know about the part of a state that is no record.
+#[derive(Clone, Debug)]
+pub struct StateFacts {
+    /// The id of the cluster.
+    pub cluster: ClusterId,
+    /// Its recovery epoch.
+    pub recovery_epoch: u64,
+    /// Its default class.
+    pub class: String,
+    /// The number of calls so far.
+    pub calls: u64,
+    /// The time of the last entry, milliseconds since 1970.
+    pub time_ms: u64,
+    /// Whether calls wait for the end of an upgrade. A restore would lose them.
+    pub is_paused: bool,
+}
+
+/// Archives the heads of one store.
+pub struct Writer {
+    files: Box<dyn Files>,
+    interrupt: Interrupt,
+    keep_ms: u64,
+    /// The changes since the last point of the chain.
+    tracker: Tracker,
+    chain: Option<OpenChain>,
+    /// The parts of failed uploads.
+    leftovers: Vec<String>,
+}
+
+struct OpenChain {
+    folder: String,
+    owner: (ClusterId, u64, PublicKey),
+    start_ms: u64,
+    attempts: u64,
+    /// The last point that is known to be written. Before the first one, its number is 0.
+    last: Point,
+    state: Bytes,
+    calls: u64,
+    /// By how many bytes it may still grow.
+    room: u64,
+}
+
+impl Writer {
+    /// Creates a writer that keeps each point for so long.
+    #[must_use]
+    pub fn new(files: Box<dyn Files>, interrupt: Interrupt, keep: Duration) -> Self {
+        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            files,
+            interrupt,
+            keep_ms,
+            tracker: Tracker::default(),
+            chain: None,
+            leftovers: Vec::new(),
+        }
+    }
+
+    /// Continues with another connection to the same archive.
+    pub fn replace_files(&mut self, files: Box<dyn Files>) {
+        self.files = files;
+    }
+
+    fn end_chain(&mut self) {
+        (self.tracker, self.chain) = Default::default();
+    }
+
+    /// Writes a point for the head of a store, unless nothing has changed. Returns the index that the
+    /// archive now stands for; `None` if there is no head, or an upgrade pauses it.
+    ///
+    /// # Errors
+    /// If the point may not be written. The next one then has its changes, too.
+    pub fn write(
+        &mut self,
+        store: &Store,
+        key: &ClusterKey,
+        now_ms: u64,
+        facts_of: impl Fn(&Head) -> StateFacts,
+    ) -> Result<Option<u64>, ArchiveError> {
+        let Some(head) = self.tracker.head(store)? else { return Ok(None) };
+        let facts = facts_of(&head);
+        if facts.is_paused {
+            return Ok(None);
+        }
+        let owner = (facts.cluster, facts.recovery_epoch, key.public());
+        if let Some(chain) = &self.chain {
+            let has_changed = self.tracker.has_changes()
+                || facts.calls != chain.calls
+                || facts.time_ms >= chain.last.time_ms + IDLE_MS;
+            let is_long =
+                chain.room == 0 || now_ms.saturating_sub(chain.start_ms) > self.keep_ms / CHAINS;
+            // An idle cluster ends its chain once, so that deleted data can be pruned.
+            if chain.owner != owner || is_long && (has_changed || chain.last.parent > 0) {
+                drop(head);
+                self.end_chain();
+                return self.write(store, key, now_ms, facts_of);
+            }
+            if !has_changed {
+                return Ok(Some(head.index));
+            }
+        }
+        let mut chain = self.chain.take().map_or_else(|| OpenChain::new(owner, now_ms), Ok)?;
+        let uploaded = self.upload(&mut chain, &head, facts, key);
+        self.chain = Some(chain);
+        uploaded.map(|()| Some(head.index))
+    }
+
+    fn upload(
+        &mut self,
+        chain: &mut OpenChain,
+        head: &Head,
+        facts: StateFacts,
+        key: &ClusterKey,
+    ) -> Result<(), ArchiveError> {
+        let Self { files, interrupt, tracker, leftovers, .. } = self;
+        // What can't be deleted now is pruned with its chain.
+        drop(leftovers.drain(..).try_for_each(|name| files.delete(&name)));
+        chain.attempts += 1;
+        let StateFacts { cluster, recovery_epoch, class, calls, time_ms, .. } = facts;
+        let (number, parent) = (chain.attempts, chain.last.number);
+        let mut point = Point { number, parent, time_ms, index: head.index, ..Point::default() };
+        let (mut changes, mut bytes) = (NamedChanges::default(), 0);
+        tracker.visit::<ArchiveError>(&head.view, |table, record_key, record| {
+            interrupt()?;
+            bytes +=
+                RECORD_BYTES + record_key.len() + record.as_ref().map_or(0, |it| it.value.len());
+            match record {
+                Some(Versioned { version, value }) => {
+                    changes.of(table).put(record_key, version, value);
+                }
+                None => changes.of(table).delete(record_key),
+            }
+            if bytes > PART_BYTES {
+                let name = point.part_file(&chain.folder, leftovers.len());
+                let file =
+                    format::seal(&name, &format::encode(&std::mem::take(&mut changes)), key)?;
+                (bytes, point.bytes) = (0, point.bytes + file.len() as u64);
+                leftovers.push(name.clone());
+                files.put(&name, file)?;
+            }
+            Ok(())
+        })?;
+        let encoded = format::encode(&Manifest {
+            metadata: SnapshotMetadata {
+                class,
+                cluster: Some(cluster),
+                recovery_epoch,
+                written_ms: time_ms,
+            },
+            term: head.term,
+            state: format::to_pieces(&head.state, &chain.state),
+            tables: head.view.summaries().0,
+            new_tables: tracker.new_tables().cloned().collect(),
+            // The parts stay from here on: the point may arrive even if its upload reports an error.
+            parts: std::mem::take(leftovers).len(),
+            changes,
+        });
+        point.bytes += encoded.len() as u64 + SEAL_BYTES;
+        let name = point.file(&chain.folder);
+        files.put(&name, format::seal(&name, &encoded, key)?)?;
+        tracker.confirm();
+        let room = if parent == 0 { GROWTH_MAX * point.bytes.max(SMALL_BYTES) } else { chain.room };
+        chain.room = room.saturating_sub(point.bytes);
+        (chain.last, chain.state, chain.calls) = (point, head.state.clone(), calls);
+        Ok(())
+    }
+
+    /// Ends the chain if it has lost a file. Returns whether it was whole.
+    ///
+    /// # Errors
+    /// If the files can't be listed.
+    pub fn check_chain(&mut self) -> io::Result<bool> {
+        let Some(chain) = self.chain.as_ref().filter(|it| it.last.number > 0) else {
+            return Ok(true);
+        };
+        let listing = Listing::read(&*self.files, &chain.folder)?;
+        let is_whole =
+            listing.points().iter().any(|(_, it)| it.number == chain.last.number && it.is_complete);
+        if !is_whole {
+            self.end_chain();
+        }
+        Ok(is_whole)
+    }
+
+    /// Deletes expired chains, as long as `has_time`. Returns whether none is left.
+    ///
+    /// # Errors
+    /// If the files can't be listed or deleted.
+    pub fn prune(&self, now_ms: u64, has_time: impl Fn() -> bool) -> io::Result<bool> {
+        let Some(own) = &self.chain else { return Ok(true) };
+        let listing = Listing::read(&*self.files, &own.owner.0.to_string())?;
+        let expired = listing.expired(now_ms.saturating_sub(self.keep_ms));
+        for chain in expired.into_iter().filter(|chain| chain.folder != own.folder) {
+            // In this order, each point that is left is complete.
+            let points = chain.points.values().rev().map(|point| point.file(&chain.folder));
+            for name in
+                points.chain(chain.files.keys().filter(|it| !it.ends_with(".point")).cloned())
+            {
+                (self.interrupt)()?;
+                self.files.delete(&name)?;
+                if !has_time() {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl OpenChain {
+    fn new(owner: (ClusterId, u64, PublicKey), start_ms: u64) -> io::Result<Self> {
+        let folder = chain_folder(owner.0, owner.1, start_ms, random()?);
+        let (last, state) = Default::default();
+        Ok(Self { folder, owner, start_ms, attempts: 0, last, state, calls: 0, room: u64::MAX })
+    }
+}

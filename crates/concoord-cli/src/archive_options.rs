@@ -1,0 +1,72 @@
+//! The options of `concoord replica` for the archive.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use concoord_archive::Location;
+use concoord_server::node::config::ArchiveSpec;
+use concoord_server::storage::stored_class;
+
+use crate::exit::{Exit, Failure};
+use crate::parse::seconds;
+
+const INTERVAL: Duration = Duration::from_mins(1);
+const KEEP: Duration = Duration::from_hours(7 * 24);
+const INTERVAL_MAX: Duration = Duration::from_hours(24);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ArchiveOptions {
+    /// Keep a continuous backup in this folder, or in s3://BUCKET/PATH. Give all replicas the same one
+    #[arg(long, value_name = "URL", conflicts_with = "witness")]
+    archive: Option<PathBuf>,
+    /// The time between two points of the archive [default: 1m]
+    #[arg(long, value_parser = seconds, value_name = "DURATION", requires = "archive")]
+    archive_interval: Option<Duration>,
+    /// How long the archive keeps each point [default: 7d]
+    #[arg(long, value_parser = seconds, value_name = "DURATION", requires = "archive")]
+    archive_keep: Option<Duration>,
+}
+
+impl ArchiveOptions {
+    /// A new replica fails unless it can use the archive. A member must start despite an outage, so it
+    /// only reports that.
+    pub(crate) fn check(&self, data_dir: Option<&Path>) -> Result<Option<ArchiveSpec>, Failure> {
+        let Some(location) = self.archive.as_deref().map(location).transpose()? else {
+            return Ok(None);
+        };
+        let (interval, keep) =
+            (self.archive_interval.unwrap_or(INTERVAL), self.archive_keep.unwrap_or(KEEP));
+        if interval > INTERVAL_MAX || keep < interval {
+            let text = "--archive-interval is at most 1d, and at most --archive-keep. A number without a unit is seconds";
+            return Err(Failure::usage(text));
+        }
+        let is_id = |name: &str| name.len() == 16 && name.bytes().all(|it| it.is_ascii_hexdigit());
+        if location.to_string().rsplit('/').next().is_some_and(is_id) {
+            return Err(Failure::usage(
+                "--archive ends with the id of a cluster: name the folder above it",
+            ));
+        }
+        let absolute = |path: &Path| std::path::absolute(path).map_err(Failure::failed);
+        if let (Location::Folder(folder), Some(data)) = (&location, data_dir)
+            && absolute(folder)?.starts_with(absolute(data)?)
+        {
+            return Err(Failure::usage("the archive must be outside of the data folder"));
+        }
+        if data_dir.and_then(stored_class).is_none()
+            && let Err(error) = location.probe(Arc::new(|| Ok(())))
+        {
+            return Err(Failure::new(
+                Exit::Storage,
+                format!("the archive {location} can't be used: {error}"),
+            ));
+        }
+        Ok(Some(ArchiveSpec { location, interval, keep }))
+    }
+}
+
+/// Parses a URL. An error of clap would quote it, with any password in it.
+pub(crate) fn location(url: &Path) -> Result<Location, Failure> {
+    let parsed = url.to_str().map_or_else(|| Ok(Location::Folder(url.into())), str::parse);
+    parsed.map_err(|advice| Failure::usage(format!("the URL of the archive is invalid: {advice}")))
+}

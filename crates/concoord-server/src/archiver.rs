@@ -1,0 +1,127 @@
+//! Keeps the [archive](concoord_archive) up to date while this replica leads.
+//!
+//! Once in each interval a *round* begins. It waits until the store has a checkpoint with all entries that
+//! were applied by then, and passes that to a thread. No call waits for any of this.
+
+mod uploader;
+
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use concoord_core::replica::{Event, Replica};
+use concoord_protocol::retention::ArchiveStatus;
+
+use self::uploader::{Report, Uploader};
+use crate::access::ReplicaKeys;
+use crate::node::config::ArchiveSpec;
+use crate::storage::SharedStore;
+
+/// The pause after a failed round, unless the interval is shorter.
+const RETRY: Duration = Duration::from_secs(10);
+
+pub(crate) struct Archiver {
+    spec: ArchiveSpec,
+    keys: Rc<ReplicaKeys>,
+    uploader: Uploader,
+    round: Round,
+    /// Whether this replica is the last leader that it knows of.
+    is_on_duty: bool,
+    leads: bool,
+    /// The index that the archive is known to have, and since when a later entry is applied.
+    archived: u64,
+    lags_since: Option<Instant>,
+    problem: Option<String>,
+}
+
+#[derive(Clone, Copy)]
+enum Round {
+    Begins(Instant),
+    NeedsCheckpoint { began: Instant, index: u64 },
+    Uploads { began: Instant, index: u64 },
+}
+
+impl Archiver {
+    pub(crate) fn start(
+        spec: ArchiveSpec,
+        store: SharedStore,
+        keys: Rc<ReplicaKeys>,
+    ) -> io::Result<Self> {
+        let (uploader, round) =
+            (Uploader::start(spec.clone(), store)?, Round::Begins(Instant::now()));
+        Ok(Self {
+            spec,
+            keys,
+            uploader,
+            round,
+            is_on_duty: false,
+            leads: false,
+            archived: 0,
+            lags_since: None,
+            problem: None,
+        })
+    }
+
+    /// Advances the round. Returns the request for the checkpoint that it waits for.
+    pub(crate) fn tick(&mut self, replica: &Replica) -> Option<Event> {
+        let now = Instant::now();
+        self.leads = replica.leads();
+        while let Some(report) = self.uploader.take_report() {
+            self.handle(report, replica.applied());
+        }
+        if replica.leader_term().is_some() && replica.leads() != self.is_on_duty {
+            (self.is_on_duty, self.lags_since) = (replica.leads(), None);
+            self.uploader.end_chain();
+            // An upload continues, or a cluster with many elections would never finish one.
+            if !matches!(self.round, Round::Uploads { .. }) {
+                self.round = Round::Begins(now);
+            }
+        }
+        if !self.is_on_duty {
+            return None;
+        }
+        if replica.applied() > self.archived {
+            self.lags_since.get_or_insert(now);
+        }
+        match self.round {
+            Round::Begins(at) if at <= now && replica.has_leader() => {
+                self.round = Round::NeedsCheckpoint { began: now, index: replica.applied() };
+            }
+            Round::NeedsCheckpoint { began, index } => {
+                let Some(index) = replica.index_to_archive().filter(|stored| *stored >= index)
+                else {
+                    return Some(Event::CheckpointWanted(index));
+                };
+                self.uploader.upload(self.keys.ring().primary().clone());
+                self.round = Round::Uploads { began, index };
+            }
+            Round::Begins(_) | Round::Uploads { .. } => {}
+        }
+        None
+    }
+
+    fn handle(&mut self, report: Report, applied: u64) {
+        let interval = self.spec.interval;
+        match (report, self.round) {
+            (Report::Problem(problem), _) => self.problem = problem,
+            (Report::Archived(index), Round::Uploads { began, .. }) => {
+                (self.archived, self.lags_since) = (index, (applied > index).then_some(began));
+                self.round = Round::Begins(began + interval);
+            }
+            (Report::Paused, Round::Uploads { began, index }) => {
+                self.round = Round::NeedsCheckpoint { began, index: index + 1 };
+            }
+            (Report::Failed, _) => self.round = Round::Begins(Instant::now() + RETRY.min(interval)),
+            (Report::Archived(_) | Report::Paused, _) => unreachable!("only an upload ends so"),
+        }
+    }
+
+    pub(crate) fn status(&self) -> ArchiveStatus {
+        ArchiveStatus {
+            url: self.spec.location.to_string(),
+            interval: self.spec.interval,
+            lag: self.leads.then(|| self.lags_since.map(|it| it.elapsed()).unwrap_or_default()),
+            problem: self.problem.clone(),
+        }
+    }
+}

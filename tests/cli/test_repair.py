@@ -1,0 +1,122 @@
+"""`concoord objects restore`."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from savings import Account
+from support.bank import ACCOUNT, Bank
+
+import concoord
+from concoord._client.existence import proxy_parts
+from concoord.exception import AccessDeniedError, ObjectRemovedError
+
+
+def found(bank, index, *values):
+    return [it["name"] for it in bank.json("objects", "find", f"Account.{index}", *values)]
+
+
+def test_objects_come_back_on_all_replicas_and_others_keep_their_changes(tmp_path):
+    with Bank(tmp_path / "bank", size=3) as bank:
+        bank.open()
+        for name in "a1", "a2", "a3", "b":
+            bank[name].book(5, "first")
+            bank[name].book_later(3600, 1)
+        selection = "Account", "--prefix=a", "--at", bank.archived()
+        bank["a1"].wreck()
+        concoord.remove(bank["a2"])
+        bank["b"].book(1)
+
+        shown = bank.repair(*selection, "--dry-run").stdout
+        assert '"a1" would change\n  balance: 0 → 105\n  entries.0: (absent) → {' in shown
+        assert '"a2" would be created again' in shown
+        assert '"a3" is unchanged' in shown
+        assert bank["a1"].summary() == (0, [])
+
+        done = bank.repair(*selection)
+        assert (done.returncode, "is not undone" in done.stderr) == (0, True), done
+        assert "restore" in bank.ask("objects", "history", "Account", "a1")
+        bank["a1"].book(0)
+        bank.compare()
+        bank.archived()
+        bank.restart()
+        summaries = [bank[name].summary() for name in ("a1", "a2", "a3", "b")]
+        assert summaries == [(105, [5, 0]), (105, [5]), (105, [5]), (106, [5, 1])]
+        assert found(bank, "by_balance", "105") == ["a1", "a2", "a3"]
+        assert len(found(bank, "by_balance")) == 5
+        for name in "a1", "a2":
+            assert len(bank.json("objects", "show", "Account", name)["timers"]) == 1
+
+
+def test_objects_and_items_are_migrated_to_changed_and_renamed_classes(bank):
+    bank["a"].book(5)
+    bank.ask("snapshot", "save", "backup")
+    bank["a"].wreck()
+    bank.edit("    amount: int\n    note: str", "    note: str\n    amount: int\n    fee: int = 2")
+    bank.edit("[it.amount for", "[it.amount + it.fee for")
+    bank.edit("Account", "Wallet")
+    bank.ask("upgrade", "savings.Wallet", "--rename", f"{ACCOUNT}=savings.Wallet")
+    (bank.folder / "savings.py").unlink()
+    words = "objects", "restore", "Wallet", "--stdin", "--backup=backup", "-b", bank.bootstrap
+    process = bank.spawn("repair", *bank.program, *words)
+    assert process.communicate("\ufeffa\r\n\r\nnew\r\n")[0] == '"a" is restored\n', bank.logs()
+    assert (process.returncode, '"new" is not in the backup' in bank.log("repair")) == (15, True)
+    assert bank["a"].summary() == (105, [7])
+
+
+def test_each_object_is_restored_whole_or_not_at_all(bank):
+    for name in "abc":
+        bank[name].set_email(name)
+        bank[name].book(1)
+    for _ in range(5):
+        bank["large"].book(1, "x" * 900_000)
+    at = bank.archived()
+    for name, email in ("a", "x"), ("b", "a"), ("c", "y"), ("other", "c"):
+        bank[name].set_email(email)
+        bank[name].book(2)
+    done = bank.repair("Account", *"abc", "large", "--at", at, "--json")
+    outcomes = {it["name"]: it["outcome"] for it in json.loads(done.stdout)}
+    assert outcomes["a"] == outcomes["b"] == "is restored"
+    assert "DuplicateError" in outcomes["c"]
+    assert "more than 4.0 MiB" in outcomes["large"]
+    assert done.returncode != 0
+    assert bank["c"].summary() == (103, [1, 2])
+    assert found(bank, "by_email") == ["a", "b", "other", "c"]
+
+
+def test_restored_object_has_no_holders_and_no_waiters(bank):
+    bank["a"].acquire()
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(bank["a"].acquire)
+        bank.until(lambda: bank.json("objects", "show", "Account", "a")["waiters"])
+        assert bank.repair("Account", "a", "--at", bank.archived()).returncode == 0
+        with pytest.raises(ObjectRemovedError):
+            waiting.result()
+        assert not bank.json("objects", "show", "Account", "a")["holders"]
+        pool.submit(bank["a"].acquire).result()
+
+
+def test_no_token_may_send_a_record(bank):
+    bank.output("key", "client", "app", "--admin", "*", "-o", "token")
+    with concoord.proxy_for(Account)(f"{bank.bootstrap}?key={bank.folder}/token") as account:
+        client, _ = proxy_parts(account)
+        with pytest.raises(AccessDeniedError):
+            client.call("__concoordrestore__", 0, b"", [])
+
+
+def test_records_for_other_code_are_refused(bank):
+    client, _ = proxy_parts(bank["a"])
+    with pytest.raises(RuntimeError, match="an upgrade has come in between"):
+        client.call("__concoordrestore__", 0, b"", [])
+
+
+def test_point_with_the_code_of_a_release_that_was_rolled_back(bank):
+    bank.edit("    note: str\n", "    note: str\n    fee: int = 0\n")
+    bank.ask("upgrade", ACCOUNT)
+    bank["a"].book(5)
+    selection = "Account", "a", "--at", bank.archived()
+    bank["a"].wreck()
+    bank.ask("upgrade", "--rollback")
+    assert "add --rollback" in bank.repair(*selection).stderr
+    assert bank.repair(*selection, "--rollback").returncode == 0
+    assert bank["a"].summary() == (105, [5])
