@@ -11,7 +11,7 @@ RUN python3 scripts/lib/notices.py >LICENSE-THIRD-PARTY && pip wheel . --no-deps
 
 FROM python:3.13-slim-bookworm
 RUN --mount=from=build,source=/wheels,target=/wheels pip install --no-cache-dir /wheels/*.whl
-RUN useradd --uid 1000 --create-home concoord && install -d -o concoord /data /keys
+RUN useradd --uid 1000 --create-home concoord && install -d -o concoord /data /keys /archive
 USER 1000
 # To host your class, copy it into this folder: append `COPY booking.py .` to this file.
 WORKDIR /app

@@ -9,6 +9,8 @@ x-replica: &replica
     - --objectname=concoord.object.counter.Counter
     - --boot=replica1:14000,replica2:14000,replica3:14000
     - --data-dir=/data/replica
+    # To survive the loss of this host, write s3://BUCKET/PATH, and set the variables of AWS below.
+    - --archive=/archive
   environment:
     CONCOORD_KEY_FILE: /keys/cluster
   depends_on:
@@ -31,20 +33,21 @@ services:
     <<: *replica
     hostname: replica1
     ports: ["127.0.0.1:14001:14000"]
-    volumes: ["data1:/data", "keys:/keys"]
+    volumes: ["data1:/data", "keys:/keys", "archive:/archive"]
   replica2:
     <<: *replica
     hostname: replica2
     ports: ["127.0.0.1:14002:14000"]
-    volumes: ["data2:/data", "keys:/keys"]
+    volumes: ["data2:/data", "keys:/keys", "archive:/archive"]
   replica3:
     <<: *replica
     hostname: replica3
     ports: ["127.0.0.1:14003:14000"]
-    volumes: ["data3:/data", "keys:/keys"]
+    volumes: ["data3:/data", "keys:/keys", "archive:/archive"]
 
 volumes:
   keys:
+  archive:
   data1:
   data2:
   data3:

@@ -1,4 +1,5 @@
-# Three durable replicas. They need the secret `concoord`. See docs/guide/kubernetes.md.
+# Three durable replicas. They need the secrets `concoord` and `concoord-archive`.
+# See docs/guide/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -54,10 +55,13 @@ spec:
             # After the first start, write --boot=$(DOMAIN):14000. Then no pod founds a second cluster.
             - --boot=concoord-0.$(DOMAIN):14000,concoord-1.$(DOMAIN):14000,concoord-2.$(DOMAIN):14000
             - --data-dir=/data/replica
+            - --archive=$(ARCHIVE)
             # For a new cluster: half of the volume, and a third of the memory.
             - --quota=1GiB
             - --memory-quota=340MiB
             - --metrics=0.0.0.0:9400
+          envFrom:
+            - secretRef: {name: concoord-archive}
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

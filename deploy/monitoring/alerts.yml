@@ -36,10 +36,22 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full: delete data or other files, or enlarge it"
       - alert: ConcoordNoRecentBackup
-        expr: time() - max(max_over_time(concoord_last_backup_timestamp_seconds[1d])) > 3600
+        expr: time() - max(max_over_time(concoord_last_backup_timestamp_seconds[1d])) > 3600 unless count(concoord_archive_interval_seconds)
         for: 26h
         annotations:
-          summary: "No replica has sent a backup for more than a day: check the job that runs `concoord snapshot save`"
+          summary: "There is no archive, and no backup for more than a day: start the replicas with --archive"
+      - alert: ConcoordArchiveLate
+        expr: >-
+          count(concoord_archive_interval_seconds)
+          unless count(concoord_archive_lag_seconds <= 2 * concoord_archive_interval_seconds)
+        for: 3m
+        annotations:
+          summary: "The archive lacks recent changes, or no leader uploads: `concoord status` shows why"
+      - alert: ConcoordArchiveFailing
+        expr: concoord_archive_failing == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} can't write or prune the archive: `concoord status` shows why"
       - alert: ConcoordFrequentElections
         expr: max(increase(concoord_leader_changes_total[15m])) > 5
         for: 5m

@@ -10,6 +10,7 @@ import yaml
 from support.machine import Machine
 from support.paths import ROOT
 from support.pods import Pods
+from support.waiting import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,6 +41,7 @@ def start_stateful_set(pods: Pods, *names: str, only_joins: bool = False) -> Non
     _, stateful_set, _ = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
     command = " ".join(stateful_set["spec"]["template"]["spec"]["containers"][0]["args"])
     command = command.replace("$(DOMAIN)", pods.domain).replace("/data/", "")
+    command = command.replace("$(ARCHIVE)", "../archive")
     if only_joins:
         command = re.sub(r"--boot=\S+", f"--boot={pods.domain}:14000", command)
     for name in names:
@@ -139,7 +141,8 @@ def test_client_of_compose_fails_over_behind_mapped_ports(pods: Pods) -> None:
     del services["key"]
     rules = ""
     for name, service in services.items():
-        pods.start(name, " ".join(service["command"]).replace("/data/", ""))
+        command = " ".join(service["command"]).replace("/archive", "../archive")
+        pods.start(name, command.replace("/data/", ""))
         _, outer, inner = service["ports"][0].split(":")
         rules += f"tcp dport {outer} dnat to {pods.ips[name]}:{inner};"
     pods.wait_until_ready(*services)
@@ -155,17 +158,30 @@ def test_client_of_compose_fails_over_behind_mapped_ports(pods: Pods) -> None:
         pods.stop(leader, "KILL")
 
 
-def test_systemd_unit_is_the_same_on_three_hosts(pods: Pods) -> None:
-    unit = (DEPLOY / "systemd/concoord.service").read_text().replace("\\\n", "")
+def command_of(service: str) -> str:
+    unit = (DEPLOY / f"systemd/{service}.service").read_text().replace("\\\n", "")
     command = re.search(r"ExecStart=\S+ (.*)", unit)[1].replace("/var/lib/", "")
     for name, value in re.findall(
         r'(\w+)="?([^"\n]*)', (DEPLOY / "systemd/concoord.env").read_text()
     ):
         command = re.sub(rf"\$\{{?{name}}}?", value.replace("10.0.0.1", "10.0.0.4"), command)
+    return command.replace("/mnt/", "../")
+
+
+def test_systemd_units_start_three_hosts_and_restore_them_after_their_loss(pods: Pods) -> None:
+    command = command_of("concoord") + " --archive-interval 0.2"
     for pod in "abc":
         pods.start(pod, command)
     pods.wait_until_ready(*"abc")
-    assert len(ids(pods.status())) == 3
+    pods.run("call set [42]")
+    until(lambda: "has all changes" in pods.run("status"))
+    for pod in "abc":
+        pods.stop(pod, "KILL")
+    pods.machine.run("ann", f"rm -r ?/concoord; cd b; concoord {command_of('concoord-restore')}")
+    for pod in "bac":
+        pods.start(pod, command)
+        pods.wait_until_ready(pod)
+    assert (len(ids(pods.status())), pods.run("call getvalue")) == (3, "42\n")
 
 
 def test_first_replica_at_a_new_address_joins_the_cluster_of_its_domain(pods: Pods) -> None:
