@@ -114,7 +114,7 @@ fn list(archive: &Opened, shows_points: bool, as_json: bool) {
 fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
     let points = archive.listing.points();
     let (progress, mut problems) =
-        (crate::snapshot::progress(points.iter().map(|it| it.1.bytes).sum()), Vec::new());
+        (crate::backup_transfer::progress(points.iter().map(|it| it.1.bytes).sum()), Vec::new());
     for chain in &archive.listing.0 {
         let (complete, others): (Vec<Point>, _) =
             chain.points.values().partition(|it| it.is_complete);

@@ -10,10 +10,10 @@ use concoord_server::storage::{BackupFile, BackupFileError};
 use indicatif::ProgressFinish;
 
 use crate::archive::opened::Opened;
+use crate::backup_transfer::{self, BUFFER_BYTES, progress};
 use crate::cluster_options::ClusterOptions;
 use crate::exit::{Exit, Failure};
 use crate::snapshot::backup_io::open_input;
-use crate::snapshot::{self, BUFFER_BYTES, progress};
 use crate::typed_time::time_ms;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -39,7 +39,7 @@ impl Source {
         AtOption { at }: AtOption,
         key_file: &Path,
     ) -> Result<Self, Failure> {
-        let name = snapshot::name(path, "input");
+        let name = backup_transfer::name(path, "input");
         if path.is_dir() || !path.exists() && (name.contains("://") || at.is_some()) {
             let (file, signer) = Opened::new(path, Some(key_file))?.to_backup(at)?;
             let mut source = Self::check(Ok(file), name, key_file)?;
@@ -60,12 +60,12 @@ impl Source {
         timeout: Duration,
         folder: &Path,
     ) -> Result<Self, Failure> {
-        let unwritten = |error| snapshot::not_written(folder, &error);
+        let unwritten = |error| backup_transfer::not_written(folder, &error);
         let file = BufWriter::with_capacity(
             BUFFER_BYTES,
             tempfile::tempfile_in(folder).map_err(unwritten)?,
         );
-        let (.., file) = snapshot::download(cluster, timeout, folder, || file)?;
+        let (.., file) = backup_transfer::download(cluster, timeout, folder, || file)?;
         let file = file.into_inner().map_err(|error| unwritten(error.into()))?;
         Self::check(Ok(file), "the backup".into(), &cluster.credentials()?.path())
     }

@@ -19,12 +19,12 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use self::lines::{ExportError, Lines};
 use self::saved::Saved;
 use super::backup_source::{AtOption, Source};
+use super::backup_transfer::{BUFFER_BYTES, name};
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure};
 use super::output::{IntegerOptions, grouped, note};
 use super::parse::seconds;
 use super::snapshot::backup_io::BackupOutput;
-use super::snapshot::{BUFFER_BYTES, name};
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]

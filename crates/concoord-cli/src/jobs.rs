@@ -12,9 +12,9 @@ use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use self::job_text::STATES;
+use super::cluster_calls::call;
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
-use super::objects::call;
 use super::output::{IntegerOptions, note, say, say_json, say_result};
 use super::parse::seconds;
 

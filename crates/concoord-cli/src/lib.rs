@@ -9,12 +9,14 @@ mod archive;
 mod archive_options;
 mod archive_status;
 mod backup_source;
+mod backup_transfer;
 mod bench;
 mod call;
 mod calls_command;
 mod check;
 mod classes;
 mod client_errors;
+mod cluster_calls;
 mod cluster_classes;
 mod cluster_options;
 #[cfg(feature = "gateway")]

@@ -9,10 +9,10 @@ use concoord_json::to_json;
 use concoord_protocol::operation::Operation;
 use serde_json::Value as Json;
 
+use super::cluster_calls::call_for_all;
 use super::cluster_options::ClusterOptions;
 use super::exit::{EXIT_CODES, Failure, unexpected_answer};
 use super::holders::{field, head, rows};
-use super::objects::call_for_all;
 use super::output::{IntegerOptions, say_result, table, text};
 use super::parse::seconds;
 

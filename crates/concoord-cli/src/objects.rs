@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
+use concoord::{Client, ObjectName, Options as ClientOptions, Value};
 use concoord_json::to_json;
 use concoord_os::Compat;
 use concoord_protocol::classes::Prefer;
@@ -14,6 +14,7 @@ use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use super::backup_source::{AtOption, Source};
+use super::cluster_calls::{call, require_version};
 use super::cluster_classes::{self, dotted, interfaces};
 use super::cluster_options::ClusterOptions;
 use super::events_command;
@@ -158,38 +159,6 @@ pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> R
     }
 }
 
-/// Calls a method that the cluster itself provides. The default name stands for the whole cluster.
-pub(crate) fn call(
-    client: &Client,
-    object: ObjectName,
-    method: &str,
-    positional: Vec<Value>,
-    timeout: Duration,
-) -> Result<Value, Failure> {
-    let arguments = Arguments { positional, keyword: vec![] };
-    let call_options = CallOptions { object: Some(object), ..CallOptions::default() };
-    Ok(client.call_as(&call_options, method, &arguments, timeout, &mut || false)?)
-}
-
-/// Calls a method of the cluster that returns a limited number of objects, until it has returned
-/// all. `arguments` returns those of the request that continues after the last object.
-pub(crate) fn call_for_all(
-    client: &Client,
-    method: &str,
-    arguments: impl Fn(Option<&Value>) -> Vec<Value>,
-    timeout: Duration,
-) -> Result<Vec<Value>, Failure> {
-    let mut all = Vec::new();
-    loop {
-        let page = call(client, ObjectName::default(), method, arguments(all.last()), timeout)?;
-        let Value::List(page) = page else { return Err(unexpected_answer()) };
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page);
-    }
-}
-
 fn list(
     client: &Client,
     options: &Options,
@@ -291,17 +260,6 @@ fn show_saved(options: &Options, shown: &Show, backup: &Path) -> Result<(), Fail
         part,
         &Vec::from_iter(format!("{part:#}").lines().map(escape::json)).join("\n"),
     );
-    Ok(())
-}
-
-/// Fails while the cluster has an earlier version.
-pub(crate) fn require_version(client: &Client, version: Version) -> Result<(), Failure> {
-    if client.status()?.view.is_none_or(|view| view.version < version) {
-        return Err(Failure::new(
-            Exit::Refused,
-            "this works only once all replicas run this release",
-        ));
-    }
     Ok(())
 }
 

@@ -10,9 +10,9 @@ use concoord_protocol::quota::{ChosenQuotas, Quota, QuotaStatus, Refusing, Size}
 use concoord_protocol::version::Version;
 
 use super::archive_status::retention;
+use super::cluster_calls::require_version;
 use super::cluster_options::{ClusterOptions, with_address};
 use super::exit::{EXIT_CODES, Exit, Failure};
-use super::objects::require_version;
 use super::output::{grouped, note, say_result, table};
 use super::parse::{quota, seconds, wait};
 use super::replica_connection::ReplicaConnection;

@@ -25,7 +25,7 @@ use crate::cluster_options::ClusterOptions;
 use crate::exit::{Exit, Failure};
 use crate::export::saved::Saved;
 use crate::output::{note, say, say_json};
-use crate::{cluster_classes, objects, python};
+use crate::{cluster_calls, cluster_classes, python};
 
 /// The ready-made classes whose state only fits together with their timers, or with other objects.
 const INTERWOVEN: [&str; 5] = ["jobs", "jobpage", "storedjob", "schedule", "ratelimiter"];
@@ -79,7 +79,7 @@ pub(crate) fn run(
     options: &Options,
     installed: Option<&Path>,
 ) -> Result<(), Failure> {
-    objects::require_version(target.client, Version::V3)?;
+    cluster_calls::require_version(target.client, Version::V3)?;
     let (code, interfaces) =
         (cluster_classes::code(target.client)?, cluster_classes::interfaces(target.client)?);
     let class = interfaces.find(&options.class, Prefer::BuiltIn)?.class.clone();
@@ -169,7 +169,7 @@ fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
 fn restore(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
     let send = |name: &str| {
         let object = ObjectName { class: selected.class.clone(), name: name.into() };
-        objects::call(
+        cluster_calls::call(
             target.client,
             object,
             Operation::Restore.method(),

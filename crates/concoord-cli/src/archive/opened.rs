@@ -15,10 +15,10 @@ use concoord_server::observe::escape;
 use concoord_store::Store;
 
 use crate::archive_options::location;
+use crate::backup_transfer::{BUFFER_BYTES, progress};
 use crate::exit::{Exit, Failure};
 use crate::output::note;
 use crate::scratch_store::{ScratchStore, no_room};
-use crate::snapshot::{BUFFER_BYTES, progress};
 use crate::time_text::ago;
 
 pub(crate) struct Opened {

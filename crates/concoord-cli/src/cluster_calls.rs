@@ -1,0 +1,51 @@
+//! Calls that several commands make.
+
+use std::time::Duration;
+
+use concoord::{Arguments, CallOptions, Client, ObjectName, Value};
+use concoord_protocol::version::Version;
+
+use crate::exit::{Exit, Failure, unexpected_answer};
+
+/// Calls a method that the cluster itself provides. The default name stands for the whole cluster.
+pub(crate) fn call(
+    client: &Client,
+    object: ObjectName,
+    method: &str,
+    positional: Vec<Value>,
+    timeout: Duration,
+) -> Result<Value, Failure> {
+    let arguments = Arguments { positional, keyword: vec![] };
+    let call_options = CallOptions { object: Some(object), ..CallOptions::default() };
+    Ok(client.call_as(&call_options, method, &arguments, timeout, &mut || false)?)
+}
+
+/// Calls a method of the cluster that returns a limited number of objects, until it has returned
+/// all. `arguments` returns those of the request that continues after the last object.
+pub(crate) fn call_for_all(
+    client: &Client,
+    method: &str,
+    arguments: impl Fn(Option<&Value>) -> Vec<Value>,
+    timeout: Duration,
+) -> Result<Vec<Value>, Failure> {
+    let mut all = Vec::new();
+    loop {
+        let page = call(client, ObjectName::default(), method, arguments(all.last()), timeout)?;
+        let Value::List(page) = page else { return Err(unexpected_answer()) };
+        if page.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page);
+    }
+}
+
+/// Fails while the cluster has an earlier version.
+pub(crate) fn require_version(client: &Client, version: Version) -> Result<(), Failure> {
+    if client.status()?.view.is_none_or(|view| view.version < version) {
+        return Err(Failure::new(
+            Exit::Refused,
+            "this works only once all replicas run this release",
+        ));
+    }
+    Ok(())
+}
