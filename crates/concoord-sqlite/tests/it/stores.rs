@@ -209,7 +209,7 @@ fn written_keys_include_the_cleared_ones(place: Place) {
     assert!(follower.take() == set((0..4500).filter(|key| *key != 3).collect()));
     let next = table.follow();
     fill(&store, [1], 1).unwrap();
-    assert_eq!((follower.take(), next.take()), (set(vec![]), set(vec![1])));
+    assert_eq!((follower.take(), next.take()), (set(vec![1]), set(vec![1])));
 }
 
 fn table_is_deleted_only_after_its_last_handle(place: Place) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 
-use concoord_protocol::events::{EventFilter, KEPT_BYTES_MIN, LIMIT_KEYWORD};
+use concoord_protocol::events::{EventFilter, KEEP_KEYWORD, KEPT_BYTES_MIN, LIMIT_KEYWORD};
 use concoord_protocol::message::Emitted;
 use concoord_protocol::transaction;
 use concoord_protocol::value::Exception;
@@ -297,6 +297,7 @@ impl Lagging {
             // As after `force-solo`.
             self.machine.state.skip_lost_steps(index * 1000);
         }
+        self.machine.set_times(Times { time_ms: index * 100, clock_ms: 0 });
         self.machine.begin((index, 1), &mut emit);
         self.machine.apply(index, command, &mut emit).unwrap();
         if is_checkpoint {
@@ -426,4 +427,48 @@ fn replicas_that_lag_and_restart_keep_the_same_events_and_readers_miss_none_sile
         assert!(slow.machine.state.events == fast.machine.state.events, "seed {seed}");
     }
     assert!(seen > 1000 && lost > 10, "{seen} events were read, and {lost} readers lost");
+}
+
+#[test]
+fn replicas_that_lag_and_restart_erase_and_expire_the_same_events() {
+    for seed in 0..20 {
+        let mut random = Random::new(seed);
+        let mut log = vec![Command::Open(ReplicaId(1), ConnectionId(1), Origin::default())];
+        for sequence in 1..300 {
+            let mut entry = random_entry(sequence, &mut random);
+            if let Command::Call(call) = &mut entry {
+                if call.method == Operation::SetQuotas.method() {
+                    let keyword = vec![(KEEP_KEYWORD.into(), (1000_u64 << random.below(3)).into())];
+                    call.arguments =
+                        Arguments { positional: vec![Value::None; 2], keyword }.encode().unwrap();
+                } else if random.below(10) == 0 {
+                    call.method = Operation::Erase.method().into();
+                }
+            }
+            log.extend([Command::Publish(map("m"), 0), entry]);
+        }
+        log.push(Command::Checkpoint(0));
+        let (mut fast, mut slow) = (Lagging::new(), Lagging::new());
+        for command in &log {
+            fast.apply(command.clone());
+            fast.finish(0);
+            fast.store();
+        }
+        while slow.digests.keys().next_back() != Some(&fast.applied) {
+            match random.below(100) {
+                0..65 => log.get(slow.applied as usize).map_or((), |it| slow.apply(it.clone())),
+                65..90 => slow.finish(0),
+                90..99 => slow.store(),
+                _ => slow.restart(),
+            }
+        }
+        slow.restart();
+        assert_eq!(slow.digests, fast.digests, "seed {seed}");
+        assert!(slow.machine.state.events == fast.machine.state.events, "seed {seed}");
+        assert_eq!(slow.machine.state.erasures, fast.machine.state.erasures, "seed {seed}");
+        assert!(
+            fast.machine.state.erasures > 5 && fast.machine.state.events.usage().hosted < 200_000,
+            "seed {seed}"
+        );
+    }
 }

@@ -3,9 +3,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use concoord_auth::{Right, Rights};
-use concoord_protocol::call::{CallId, EncodedOrigin, Origin};
+use concoord_protocol::call::{CallId, EncodedOrigin, ObjectName, Origin};
 use concoord_protocol::history::{Act, Batch, Caller, Kept, Position, Record};
 use concoord_protocol::history_query::{Page, Query};
+use concoord_protocol::retention::Erasure;
 
 use super::handle::History;
 use super::scanner::Selection;
@@ -347,4 +348,28 @@ fn filter_rarely_claims_another_object() {
     let (index, class) = (block.index(), FilterKey::class("a.B"));
     let claimed = (500..100_500).filter(|it| index.may_have(class.object(&it.to_string()))).count();
     assert!(claimed < 200, "{claimed} of 100,000");
+}
+
+#[tokio::test]
+async fn erasure_covers_written_and_held_records_and_only_a_missed_one_deletes_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let history = start(Some(folder.path()));
+    append(&history, 100..2000);
+    history.flush();
+    let names = ["150", "1999", "2005", "2050"];
+    let objects = names.map(|name| ObjectName { class: "new.Name".into(), name: name.into() });
+    history.erase(Erasure { number: 1, until: position(2010), names: Some(objects.into()) });
+    history.syncer()();
+    append(&history, 2000..2100);
+    history.stop();
+
+    let history = start(Some(folder.path()));
+    history.erase(Erasure { number: 1, until: position(2100), names: None });
+    assert_eq!(read(&history, after(0)).await.0, Vec::from_iter(100..2100));
+    let erased =
+        Query { class: Some("new.Name".into()), name: Some("(erased)".into()), ..after(0) };
+    assert_eq!(read(&history, erased).await.0, [150, 1999, 2005]);
+
+    history.erase(Erasure { number: 2, until: position(3000), names: None });
+    assert!(read(&history, after(0)).await.0.is_empty());
 }
