@@ -14,6 +14,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from support.cluster import request
 from support.dev import CONCOORD, Dev
 from support.needs import require
 from support.pages import blocks
@@ -206,7 +207,7 @@ def test_alerts_and_dashboard_are_valid(tmp_path: Path) -> None:
     subprocess.run(["promtool", "check", "rules", ALERTS, tmp_path / "rules"], check=True)
 
 
-def test_alerts_and_dashboard_use_metrics_that_are_measured(tmp_path: Path) -> None:
+def test_alerts_and_dashboard_use_metrics_that_are_measured(tmp_path: Path, bank) -> None:
     (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
     with Dev(tmp_path, "invoices.Invoices") as dev:
         leader = dev.leader()
@@ -215,7 +216,8 @@ def test_alerts_and_dashboard_use_metrics_that_are_measured(tmp_path: Path) -> N
         with urllib.request.urlopen(f"http://{leader}/metrics") as reply:
             metrics = reply.read().decode()
     used = set(re.findall(r"concoord_\w+", ALERTS.read_text() + DASHBOARD.read_text()))
-    assert used <= set(re.findall(r"^\w+", metrics, re.MULTILINE))
+    with_archive = metrics + request(bank.addresses[0], "GET", "/metrics")
+    assert used <= set(re.findall(r"^\w+", with_archive, re.MULTILINE))
     assert '_count{class="invoices.Invoices",method="issue"} 2\n' in metrics
     assert "invented" not in metrics
     for name in ("apply", "turn", "disk_write"):

@@ -20,7 +20,8 @@ pub struct Chain {
     pub points: BTreeMap<u64, Point>,
     /// The size of each file by its name, also of those that belong to no point.
     pub files: BTreeMap<String, u64>,
-    recovery_epoch: u64,
+    /// The recovery epoch of its writer.
+    pub recovery_epoch: u64,
     start_ms: u64,
 }
 

@@ -360,11 +360,12 @@ async fn serve(
         started.notified().await;
         let step = last_step.expect("only a restore gets here");
         let result = spawn_blocking(step).await.expect("the step does not panic");
-        if result.is_ok() && !no_serve {
+        let serves = result.is_ok() && !no_serve;
+        outcome.set(Some(result));
+        if serves {
             report_serving(&address, is_witness);
             std::future::pending::<()>().await;
         }
-        outcome.set(Some(result));
     };
     let stop = async {
         tokio::select! {
@@ -398,7 +399,11 @@ async fn serve(
         Ok(reason) => {
             tracing::info!("{reason}");
             let is_restored = outcome.take().transpose()?.is_some();
-            if no_serve { report_restored(is_restored) } else { Ok(()) }
+            if no_serve || is_restoring && !is_restored {
+                report_restored(is_restored)
+            } else {
+                Ok(())
+            }
         }
         Err(error) => Err(failure(&error)),
     }

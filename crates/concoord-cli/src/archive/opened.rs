@@ -115,7 +115,17 @@ impl Opened {
                 lines.concat()
             )));
         }
-        match points.into_iter().rfind(|(_, point)| point.time_ms <= at_ms) {
+        let mut earlier = points.into_iter().filter(|(_, point)| point.time_ms <= at_ms);
+        match earlier.next_back() {
+            Some((chain, point))
+                if let Some((other, _)) = earlier.find(|it| it.1.time_ms > point.time_ms) =>
+            {
+                Err(Failure::usage(format!(
+                    "both sides of a `force-solo` have used this archive. Move the folders of the \
+                     abandoned one away: their names begin with {}- or with {}-",
+                    other.recovery_epoch, chain.recovery_epoch
+                )))
+            }
             Some(found) if found.1.is_complete => Ok(found),
             Some((chain, point)) => {
                 Err(self.unusable(point, &format!("a file in {} is missing or cut", chain.folder)))

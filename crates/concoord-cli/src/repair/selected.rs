@@ -58,7 +58,9 @@ impl Selected {
         let (scratch, code_digest) = (ScratchStore::new()?, code.digest());
         let (mut tables, names) = copy(saved, old_class, is_wanted, &scratch.store)?;
         if *old.code != code && !names.is_empty() {
-            note("Migrating the objects to the cluster's code.");
+            note(
+                "Migrating the objects to the cluster's code. Only its present __concoord_migrate__ runs.",
+            );
             let migration = Migration {
                 id: UpgradeId(backup.snapshot.index),
                 time_ms: old.time_ms,

@@ -28,7 +28,7 @@ use concoord_store::{Follower, Store, StoreError, Table, Tables};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use self::pages::{Pages, count};
+use self::pages::{PAGE_RECORDS, Pages, count};
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::WorkerSpec;
@@ -69,23 +69,26 @@ impl Old {
         self.worker.as_ref().expect("it has the class").export(Some(page)).await
     }
 
-    /// What takes longer would not fit into the pause either.
+    /// What takes longer would not fit into the pause either. A page that has grown gets more time.
     async fn in_time<T>(
         &self,
+        records: usize,
         work: impl Future<Output = Result<T, LoadError>>,
     ) -> Result<T, LoadError> {
         let late = |_| LoadError("it did not migrate its objects in time: raise --timeout".into());
-        timeout(self.migration.timeout, work).await.map_err(late)?
+        let pages = records.div_ceil(PAGE_RECORDS).max(1) as u32;
+        timeout(self.migration.timeout.saturating_mul(pages), work).await.map_err(late)?
     }
 
     /// Migrates an exported page into the draft of its class.
     async fn import(
         &self,
         class: &str,
-        page: Bytes,
+        (page, records): (Bytes, usize),
         new: &mut MigratedProcess,
     ) -> Result<(), LoadError> {
-        let changes = self.in_time(new.migrate_page(&self.migration, self.version, page)).await?;
+        let changes =
+            self.in_time(records, new.migrate_page(&self.migration, self.version, page)).await?;
         let name = self.migration.changes.renamed.get(class).map_or(class, String::as_str);
         let draft = [(name.into(), new.tables.of(name))].into();
         with_store(&self.store, move |store| store.write_drafts(&draft, &changes)).await?;
@@ -118,7 +121,8 @@ impl Migrator {
             let types = with_store(&old.store, move |store| types_in(store, &table)).await?;
             if fitting.remove(class).is_none_or(|checked| checked != types) {
                 let described = old.export(class, TablePart::Types(types.clone())).await?;
-                if let Some(reason) = old.in_time(new.compare_types(described, old.version)).await?
+                if let Some(reason) =
+                    old.in_time(0, new.compare_types(described, old.version)).await?
                 {
                     status.borrow_mut().classes.entry(class.clone()).or_default().reason =
                         Some(reason);
@@ -192,7 +196,7 @@ impl Migrator {
     pub(crate) async fn finish(&mut self) -> Result<(), LoadError> {
         for class in self.drafted.keys() {
             let page = self.old.export(class, TablePart::End).await?;
-            self.old.import(class, page, &mut self.new).await?;
+            self.old.import(class, (page, 0), &mut self.new).await?;
         }
         Ok(())
     }
@@ -214,7 +218,7 @@ impl Migrator {
                 if size == 0 {
                     return Ok(None);
                 }
-                old.export(class, TablePart::Records(keys)).await.map(Some)
+                old.export(class, TablePart::Records(keys)).await.map(|page| Some((page, size)))
             };
             let import = async {
                 let Some(page) = exported.take() else { return Ok(()) };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concoord_store::{Store, StoreError, Table};
 
 /// A page has so many records at first. While pages are quick, they grow: each costs a fork and a sync.
-const PAGE_RECORDS: usize = 1000;
+pub(super) const PAGE_RECORDS: usize = 1000;
 const PAGE_RECORDS_MAX: usize = 8000;
 const QUICK: Duration = Duration::from_millis(150);
 const SLOW: Duration = Duration::from_millis(600);
