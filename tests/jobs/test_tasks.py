@@ -498,3 +498,21 @@ def test_strict_job_waits_for_a_worker_that_keeps_its_values(jobs, local, monkey
     define(cents=(int, pydantic.Field(100, validation_alias=names)))
     local.objects.advance(60)
     assert handle.result() == 777
+
+
+def test_retry_keeps_a_failure_that_was_compensated(jobs):
+    ship = flaky(OSError())
+
+    def order(job):
+        try:
+            job.step("ship", ship)
+        except OSError as error:
+            job.step("refund", int)
+            raise FatalJobError("refunded") from error
+
+    handle = deploy(jobs, order).start()
+    for _ in range(2):
+        with pytest.raises(JobFailedError, match="refunded"):
+            handle.result()
+        handle.retry()
+    assert ship.call_count == 1

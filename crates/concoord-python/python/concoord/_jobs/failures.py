@@ -64,6 +64,8 @@ def causes(error: BaseException, *, is_strict: bool) -> set[int]:
     while left:
         if (each := left.pop()) is not None and id(each) not in found:
             found.add(id(each))
+            if isinstance(each, FatalJobError):  # the task may have undone its earlier steps
+                continue
             left += each.__cause__, *_members(each)
             # A cancellation may pass from one asyncio task to the next as a new exception.
             pair = each, each.__context__
@@ -79,9 +81,8 @@ def _is_raised_by_handler(error: BaseException) -> bool:
         last = last.tb_next
     if not last or not handled or last.tb_frame is not handled.tb_frame:
         return False
-    is_final = isinstance(error, AssertionError | FatalJobError)
     is_statement = dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
-    return is_statement and error.__cause__ is None and not is_final
+    return is_statement and error.__cause__ is None and not isinstance(error, AssertionError)
 
 
 def _members(error: Any) -> Any:

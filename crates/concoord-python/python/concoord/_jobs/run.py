@@ -107,7 +107,11 @@ class Run:
 
         def values() -> list[Any]:
             pairs = zip(ids, outcomes, strict=True)
-            return [value_of(*it, returns_error=return_exceptions) for it in pairs]
+            with dropped_values.collecting() as dropped:
+                found = [value_of(*it, returns_error=return_exceptions) for it in pairs]
+            for text in dropped:
+                self.object_to(f"a result for {name!r}: {text}")
+            return found
 
         async def collect(step: Try) -> BaseException | None:
             await self._wait(step, Wait(name, CHILDREN), have_ended)
