@@ -120,3 +120,8 @@ def test_point_with_the_code_of_a_release_that_was_rolled_back(bank):
     assert "add --rollback" in bank.repair(*selection).stderr
     assert bank.repair(*selection, "--rollback").returncode == 0
     assert bank["a"].summary() == (105, [5])
+
+
+def test_repair_needs_a_time_in_the_past(bank):
+    assert "before the damage" in bank.repair("Account", "a").stderr
+    assert "in the future" in bank.repair("Account", "a", "--at=9000-01-01").stderr

@@ -118,8 +118,10 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
     for chain in &archive.listing.0 {
         let (complete, others): (Vec<Point>, _) =
             chain.points.values().partition(|it| it.is_complete);
-        let mut report =
-            |point, text: &str| problems.push(format!("from {} on: {text}", time_of(point)));
+        let mut report = |point, text: &str| {
+            let last = chain.points.values().next_back().copied().unwrap_or(point);
+            problems.push(format!("{} to {}: {text}", time_of(point), time_of(last)));
+        };
         if let Some(&first) = others.first() {
             report(first, &format!("a file in {} is missing or cut", chain.folder));
         }
@@ -149,5 +151,9 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
         problems.join("\n")
     };
     say_result(as_json, &json!({ "points": points.len(), "problems": problems }), &text);
-    if problems.is_empty() { Ok(()) } else { Err(Failure::failed("some points can't be restored")) }
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::failed("the points in these ranges can't be restored; all others can"))
+    }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use concoord_auth::KeyStore;
+use concoord_server::date::wall_ms;
 use concoord_server::storage::{BackupFile, BackupFileError};
 use indicatif::ProgressFinish;
 
@@ -14,7 +15,11 @@ use crate::backup_transfer::{self, BUFFER_BYTES, progress};
 use crate::cluster_options::ClusterOptions;
 use crate::exit::{Exit, Failure};
 use crate::snapshot::backup_io::open_input;
+use crate::time_text::utc;
 use crate::typed_time::time_ms;
+
+/// How far the clock of a leader may be ahead of this one.
+const CLOCK_SKEW_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct AtOption {
@@ -22,6 +27,20 @@ pub(crate) struct AtOption {
     /// or '10 minutes ago' [default: the newest one]
     #[arg(long, value_parser = time_ms, value_name = "TIME", requires = "backup")]
     at: Option<u64>,
+}
+
+impl AtOption {
+    /// Fails for an archive without a time. Its newest point has the damage that a repair should undo.
+    pub(crate) fn require_for(self, path: &Path) -> Result<(), Failure> {
+        if self.at.is_none() && is_archive(path) {
+            return Err(Failure::usage("name a time before the damage with --at"));
+        }
+        Ok(())
+    }
+}
+
+fn is_archive(path: &Path) -> bool {
+    path.is_dir() || !path.exists() && path.to_string_lossy().contains("://")
 }
 
 /// A backup that was checked.
@@ -40,7 +59,10 @@ impl Source {
         key_file: &Path,
     ) -> Result<Self, Failure> {
         let name = backup_transfer::name(path, "input");
-        if path.is_dir() || !path.exists() && (name.contains("://") || at.is_some()) {
+        if let Some(at) = at.filter(|at| *at > wall_ms() + CLOCK_SKEW_MS) {
+            return Err(Failure::usage(format!("--at is in the future: {}", utc(at))));
+        }
+        if is_archive(path) || !path.exists() && at.is_some() {
             let (file, signer) = Opened::new(path, Some(key_file))?.to_backup(at)?;
             let mut source = Self::check(Ok(file), name, key_file)?;
             source.backup.signer = signer;
@@ -88,12 +110,13 @@ impl Source {
 
     /// Fails unless a key has signed the backup. `is_named`: the operator has chosen the key file.
     pub(crate) fn require_signature(&self, key_file: &Path, is_named: bool) -> Result<(), Failure> {
+        let missing = if key_file.exists() { "" } else { ". That key file does not exist yet" };
         let text = match KeyStore::load(key_file) {
             _ if self.backup.signer.is_some() => return Ok(()),
             Err(error) if is_named => format!("the signature can't be checked: {error}"),
             Ok(_) | Err(_) => format!(
                 "no key in {} has signed {}, and a backup can run code. If you know its origin, use \
-                 --trust, or name the key file of its cluster with --key",
+                 --trust, or name the key file of its cluster with --key{missing}",
                 key_file.display(),
                 self.name
             ),

@@ -91,6 +91,10 @@ pub(crate) fn run(
         return Err(Failure::new(Exit::Refused, text));
     }
     let named = if options.stdin { read_names()? } else { options.names.iter().cloned().collect() };
+    if options.stdin && named.is_empty() {
+        return Err(Failure::usage("standard input has no names"));
+    }
+    options.at.require_for(&options.backup)?;
     let key_file = target.cluster.credentials()?.path();
     let source = Source::open(&options.backup, options.at, &key_file)?;
     if !options.trust {
@@ -113,15 +117,19 @@ pub(crate) fn run(
         (code, &interfaces),
         (pythons, direction),
     )?;
+    if selected.names.is_empty() {
+        return Err(Failure::new(Exit::Missing, "the backup has no such object"));
+    }
+    let done =
+        if options.dry_run { compare(target, &selected) } else { restore(target, &selected) };
+    note(
+        "Existing objects keep their timers. Removed ones get their old timers, and come back even if they were erased.",
+    );
     let missing = Vec::from_iter(named.difference(&selected.names));
     for name in &missing {
         note(format!("{name:?} is not in the backup, and stays as it is."));
     }
-    if selected.names.is_empty() {
-        return Err(Failure::new(Exit::Missing, "the backup has no such object"));
-    }
-    if options.dry_run { compare(target, &selected) } else { restore(target, &selected) }?;
-    note("A restore also brings back objects that were erased on purpose.");
+    done?;
     match missing.len() {
         0 => Ok(()),
         count => {
@@ -163,6 +171,7 @@ fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
     if target.as_json {
         say_json(&results.into());
     }
+    note("A dry run does not check unique indexes.");
     Ok(())
 }
 
@@ -205,6 +214,11 @@ fn restore(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
     for (name, message) in &failed {
         report(name, &format!("has failed: {message}"));
     }
+    if failed.iter().any(|(_, message)| message.contains("DuplicateError")) {
+        note(
+            "--dry-run shows the key that is taken, and `concoord objects find` its owner. Change that, or remove it and restore both.",
+        );
+    }
     if target.as_json {
         say_json(&Json::from(results));
     }
@@ -215,7 +229,7 @@ fn restore(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
         0 => Ok(()),
         count => Err(Failure::new(
             Exit::Raised,
-            format!("{count} of {} objects stay as they are", selected.names.len()),
+            format!("{count} of the {} objects in the backup have failed", selected.names.len()),
         )),
     }
 }

@@ -19,6 +19,12 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Some(text) = text.strip_suffix("UTC") {
         return parse_time(text, &now.with_time_zone(TimeZone::UTC));
     }
+    // The history prints the abbreviation of the local zone.
+    if let Some((time, zone)) = text.rsplit_once(' ')
+        && zone == now.strftime("%Z").to_string()
+    {
+        return parse_time(time, now);
+    }
     if text == "now" {
         return Some(now.timestamp());
     }
