@@ -6,12 +6,13 @@ not have: while they are loaded or migrated, and as samples. Those get a `Separa
 
 from __future__ import annotations
 
+import types
 from typing import TYPE_CHECKING
 
 from concoord._host.waits import ObjectWaits
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from concoord._concoord import Running
 
@@ -26,14 +27,14 @@ class Separate:
     class_name = ""
     first_timer_number: Callable[[], int] | None = None
     """If it is set, timers get the numbers after its result."""
+    sees_session_ends = False
+    lengths: Mapping[object, int] = types.MappingProxyType({})
+    """In a migration: the length of each `SortedDict` of the object, by its number."""
     _timers = 0
 
     def __init__(self, name: str = "", waits: ObjectWaits | None = None, clock_ms: int = 0) -> None:
         """Describe the object."""
         self.name, self._waits, self.clock_ms = name, waits, clock_ms
-        self.sees_session_ends = False
-        self.lengths: dict[object, int] = {}
-        """In a migration: the length of each `SortedDict` of the object, by its number."""
 
     @property
     def waits(self) -> ObjectWaits:

@@ -350,7 +350,7 @@ def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
     return running.items(place)
 
 
-def _migrated_lengths() -> dict[object, int]:
+def _migrated_lengths() -> Mapping[object, int]:
     return scope.current.lengths if isinstance(scope.current, scope.Separate) else {}
 
 

@@ -45,9 +45,8 @@ class RecordFormat:
 
     def from_value(self, name: str, loaded: tuple[Any, ...]) -> Contents:
         """Return the contents for such a tuple, in the current scope."""
-        value, waits, sessions_seen, *rest = loaded
-        instance = self._serializer.from_value(value, name)
-        return instance, waits and ObjectWaits(waits), sessions_seen, rest[0] if rest else None
+        instance, waits = self._serializer.from_value(loaded[0], name), loaded[1]
+        return instance, waits and ObjectWaits(waits), loaded[2], loaded[3] if loaded[3:] else None
 
     def load(self, name: str, pickled: bytes) -> Contents:
         """Return the contents of a record, so that no step can notice it."""
@@ -56,8 +55,10 @@ class RecordFormat:
 
     def dump(self, contents: Contents) -> bytes:
         """Return the record of a plain object. Raise an error if its `__class__` has changed."""
-        self._serializer.from_value(contents[0])
-        return pickling.dumps(self.to_value(contents))
+        instance, waits, _, owned = contents
+        self._serializer.from_value(instance)
+        is_bare = waits is None and owned is None and not self._serializer.has_hooks
+        return pickling.dumps(contents[:3] if is_bare else self.to_value(contents))
 
     def round_trip(self, name: str, contents: Contents) -> tuple[bytes, Contents]:
         """Return the record of any object, and what that loads as."""

@@ -31,12 +31,12 @@ class ObjectSerializer:
             present, missing = (SNAPSHOT, RESTORE) if has_snapshot else (RESTORE, SNAPSHOT)
             message = f"{cls.__qualname__} defines {present} but no {missing}: it needs both"
             raise LoadError(message)
-        self._has_hooks = has_snapshot
+        self.has_hooks = has_snapshot
 
     def to_value(self, instance: Any) -> Any:
         """Return the value to pickle for an object."""
         # The tuple marks the format: an upgrade may add the hooks to a class.
-        return (getattr(instance, SNAPSHOT)(),) if self._has_hooks else instance
+        return (getattr(instance, SNAPSHOT)(),) if self.has_hooks else instance
 
     def from_value(self, value: Any, name: str = "") -> Any:
         """Return the object for a value that `to_value` returned."""
@@ -58,7 +58,7 @@ class ObjectSerializer:
             value = pickling.dumps(self.to_value(instance))
             self.from_value(pickle.loads(value))  # noqa: S301 - pickled here
         except Exception as error:
-            part = SNAPSHOT if self._has_hooks else _unpicklable_part(instance, "self", set())
+            part = SNAPSHOT if self.has_hooks else _unpicklable_part(instance, "self", set())
             part = "its state" if part == "self" else part
             message = f"{name} can't be replicated: {part} can't be pickled: {describe(error)}"
             raise LoadError(message) from error
