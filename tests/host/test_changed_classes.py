@@ -404,3 +404,9 @@ def test_failed_conversion_is_reported_and_stops_an_upgrade(upgrade, monkeypatch
         decoded(monkeypatch, *edit)
     assert "a validator of Price raises ValidationError" in reports[0]
     assert "have the field 'total'" in upgrade(*edit)
+
+
+def test_cluster_version_2_follows_no_alias(upgrade):
+    fields = "total: int", "cents: int = pydantic.Field(validation_alias='total')"
+    old, new = (PRICE.format(False, it) for it in fields)
+    assert "have the field 'total'" in upgrade(old, "Price(code='a', total=7)", new, version=2)

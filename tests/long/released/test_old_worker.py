@@ -45,6 +45,9 @@ def rule_of_version_3(name):
 UNUSED_RULES = {"reads_deferred_annotations", "has_all_uuids"}
 """These concern only Python 3.14 and later."""
 
+UNUSED_RULES |= {"has_indexes", "adapts_values", "checks_timers"}
+"""No scenario has an index, or changes a model or the parameters of a timer."""
+
 PLANTED = {
     **{
         name: rule_of_version_3(name)
