@@ -23,7 +23,7 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Some((time, zone)) = text.rsplit_once(' ')
         && zone == now.strftime("%Z").to_string()
     {
-        return parse_time(time, now);
+        return parse_time(time, &now.with_time_zone(TimeZone::fixed(now.offset())));
     }
     if text == "now" {
         return Some(now.timestamp());
@@ -78,5 +78,13 @@ mod tests {
         for text in ["", "3", "25:00", "yesterday", "99999y"] {
             assert_eq!(parse_time(text, &now), None, "{text}");
         }
+    }
+
+    #[test]
+    fn abbreviation_decides_the_hour_that_occurs_twice() {
+        let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let now: ZonedDateTime = "2026-12-01T00:00:00+00:00[+00:00]".parse().unwrap();
+        let time = parse_time("2026-10-25 02:30:00 CET", &now.with_time_zone(zone));
+        assert_eq!(time.unwrap().to_string(), "2026-10-25T01:30:00Z");
     }
 }
