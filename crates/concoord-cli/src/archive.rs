@@ -130,12 +130,17 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
             (ScratchStore::new()?, |bytes| progress.inc(bytes), chain.path_to(last));
         let reader = archive.reader(&scratch.store, &advance);
         // A point has no successor if its upload seemed to fail.
-        let mut ends = complete
+        let ends = complete
             .iter()
             .filter(|it| path.binary_search_by_key(&it.number, |it| it.number).is_err());
-        let checked =
-            ends.try_for_each(|it| reader.check(chain, *it).map_err(|error| (*it, error)));
-        match checked.and_then(|()| reader.restore(chain, last)) {
+        for &end in ends {
+            match reader.check(chain, end) {
+                Ok(()) => {}
+                Err(ArchiveError::Store(error)) => return Err(no_room(error)),
+                Err(error) => report(end, &error.to_string()),
+            }
+        }
+        match reader.restore(chain, last) {
             Ok(restored) if restored.signer.is_some() => {}
             Ok(_) => {
                 report(first, &format!("none of your keys has signed {}: use --key", chain.folder));
@@ -154,6 +159,8 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
     if problems.is_empty() {
         Ok(())
     } else {
-        Err(Failure::failed("the points in these ranges can't be restored; all others can"))
+        Err(Failure::failed(
+            "these ranges have damaged points; all points outside them can be restored",
+        ))
     }
 }
