@@ -47,7 +47,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: concoord}
       containers:
         - name: replica
-          image: registry.example.com/concoord:2.1.0
+          image: registry.example.com/concoord:2.2.0
           args:
             - replica
             - --objectname=concoord.object.counter.Counter
