@@ -126,7 +126,7 @@ def assert_comments_show(examples: list[str], output: str) -> None:
     ("page", "hosted", "output"),
     [
         ("docs/guide/compose.md", COUNTER, "1\n"),
-        ("docs/guide/hosts.md", "booking.Booking", ""),
+        ("docs/guide/production.md", "booking.Booking", ""),
         ("docs/guide/kubernetes.md", COUNTER, "1\n"),
         ("docs/reference/tooz.md", COUNTER, "one at a time\n"),
         ("docs/security.md", COUNTER, ""),
