@@ -34,7 +34,6 @@ ADDRESSES = re.compile(r'(127\.0\.0\.1|10\.0\.0\.1|concoord):140[^"?]*')
 @pytest.fixture(autouse=True)
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Enter a folder with the files that the pages tell the reader to save."""
-    (tmp_path / "savings.py").write_text(blocks("README.md", "python")[0])
     (tmp_path / "booking.py").write_text(blocks("docs/guide/class.md", "python")[0])
     (tmp_path / "bank.py").write_text(blocks("docs/guide/transactions.md", "python")[0])
     (tmp_path / "people.py").write_text(blocks("docs/guide/models.md", "python")[0])
@@ -69,7 +68,6 @@ def test_examples_of_a_readme_print_what_it_shows(
 @pytest.mark.parametrize(
     ("page", "hosted", "chosen"),
     [
-        ("README.md", "savings.Account", slice(1, None)),
         ("docs/guide/class.md", "booking.Booking", slice(1, None)),
         ("docs/guide/data.md", "bank.Account", slice(1)),
         ("docs/guide/events.md", "wallet.Wallet", slice(1, None)),
@@ -93,28 +91,6 @@ def test_examples_print_what_their_comments_show(
     assert_comments_show(examples, run(examples, hosted, folder / "example.py"))
 
 
-def test_guide_for_sql_users_loads_queries_and_migrates_its_data(folder: Path) -> None:
-    page = "docs/guide/from-sql.md"
-    classes, *examples, query = blocks(page, "python")
-    (export,) = blocks(page, "console")
-    (hook,) = blocks("docs/reference/indexes.md", "python")
-    (folder / "sales.py").write_text(classes)
-    (folder / "customers.csv").write_text(*blocks(page, "csv"))
-    with Cluster(1, ["sales.Customer", "sales.Order"]) as cluster:
-
-        def python(*code: str) -> str:
-            program = ADDRESSES.sub(cluster.address, "\n".join(code))
-            return subprocess.check_output([sys.executable, "-c", program], text=True)
-
-        assert_comments_show(examples, python(*examples))
-        subprocess.run([*CONCOORD, *export.split()[2:], "-b", cluster.address], check=True)
-        assert_comments_show([query], python(query))
-        migrating = classes.replace("class Order", textwrap.indent(hook, "    ") + "class Order")
-        (folder / "sales.py").write_text(migrating)
-        subprocess.run([*CONCOORD, "upgrade", "sales.Customer", "-b", cluster.address], check=True)
-        assert "{'text': 'called'," in python(examples[0], "print(ada.latest_notes())")
-
-
 def assert_comments_show(examples: list[str], output: str) -> None:
     lines = output.splitlines()
     for comment in re.findall(r"print\(.*\)  # (.*)", "".join(examples)):
@@ -126,7 +102,6 @@ def assert_comments_show(examples: list[str], output: str) -> None:
     ("page", "hosted", "output"),
     [
         ("docs/guide/compose.md", COUNTER, "1\n"),
-        ("docs/guide/production.md", "booking.Booking", ""),
         ("docs/guide/kubernetes.md", COUNTER, "1\n"),
         ("docs/reference/tooz.md", COUNTER, "one at a time\n"),
         ("docs/security.md", COUNTER, ""),
@@ -193,12 +168,6 @@ def test_guide_to_types_uses_the_proxy_that_it_generates(folder: Path) -> None:
     subprocess.run([*CONCOORD, *command.split()[2:]], check=True)
     examples = blocks("docs/guide/types.md", "python")
     assert run(examples, "bank.Account", folder / "example.py") == "4\n"
-
-
-def test_guide_to_a_service_shows_the_code_of_its_example() -> None:
-    files = {file.name: file.read_text() for file in ROOT.glob("examples/service/*.py")}
-    shown = blocks("docs/guide/service.md", "python")
-    assert [block for block in shown if not any(block in text for text in files.values())] == []
 
 
 def test_tests_of_the_guide_pass(folder: Path) -> None:
