@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import TYPE_CHECKING
 
@@ -47,6 +48,61 @@ def start_stateful_set(pods: Pods, *names: str, only_joins: bool = False) -> Non
     for name in names:
         pods.start(name, command.replace("$(POD)", name))
     pods.wait_until_ready(*names)
+
+
+def test_voters_and_learners_each_prefer_different_zones() -> None:
+    labels = []
+    for file in "kubernetes.yaml", "kubernetes-learners.yaml":
+        service, stateful_set, *_ = yaml.safe_load_all((DEPLOY / file).read_text())
+        pod = stateful_set["spec"]["template"]
+        labels.append(pod["metadata"]["labels"])
+        (spread,) = pod["spec"]["topologySpreadConstraints"]
+        assert spread["topologyKey"] == "topology.kubernetes.io/zone"
+        assert spread["whenUnsatisfiable"] == "ScheduleAnyway"
+        assert spread["labelSelector"]["matchLabels"] == service["spec"]["selector"] == labels[-1]
+        assert stateful_set["spec"]["serviceName"] == service["metadata"]["name"]
+    assert not labels[0].items() <= labels[1].items()
+
+
+def start_learner(pods: Pods, name: str) -> str:
+    """Start a pod of the learners' manifest, and return the address that its service gives it."""
+    service, stateful_set = yaml.safe_load_all((DEPLOY / "kubernetes-learners.yaml").read_text())
+    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+    values = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+    values |= {"POD": name, "NAMESPACE": "default", "ARCHIVE": "../archive"}
+    command = " ".join(container["args"]).replace("/data/", "")
+    for variable, value in values.items():
+        command = command.replace(f"$({variable})", value)
+    host = f"{name}.{service['metadata']['name']}.default.svc.cluster.local"
+    pods.create(name)
+    # The service of the voters does not select this pod.
+    ip = pods.ips[name]
+    pods.machine.run("root", f"sed -i 's/^{ip} .*/{ip} {host}/' /etc/hosts")
+    pods.start(name, command)
+    pods.wait_until_ready(name)
+    return f"{host}:14000"
+
+
+def test_learner_runs_reads_and_gets_no_vote_even_after_a_restart(pods: Pods) -> None:
+    start_stateful_set(pods, *(f"concoord-{n}" for n in range(3)))
+    pods.run("upgrade concoord.object.bank.Bank")
+    pods.run("call --class Bank open [7]")
+
+    def learner_has_read() -> bool:
+        balance = pods.run("call --class Bank deposit [7,10]")
+        read = f"concoord call --class Bank balance [7] -b '{pods.domain}:14000?reads=followers'"
+        assert pods.machine.run("ann", read) == balance
+        top = json.loads(pods.run(f"top --json --interval 0.01 --member {address}"))
+        return any(each["method"] == "balance" and each["calls"] for each in top["methods"])
+
+    for _ in range(2):
+        address = start_learner(pods, "concoord-learner-0")
+        until(learner_has_read)
+        members = pods.status()["members"]
+        assert [each["address"] for each in members if each["role"] == "learner"] == [address]
+        pods.delete("concoord-learner-0")
+    pods.run(f"members remove {address.removesuffix(':14000')}")
+    assert len(ids(pods.status())) == 3
 
 
 @pytest.mark.timeout(180)
