@@ -16,7 +16,8 @@ from support.pages import blocks
 from support.paths import ROOT
 from support.waiting import until
 
-from concoord import Session
+from concoord import Session, connect
+from concoord.exception import RemoteError
 from concoord.proxy.jobs import Jobs
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
@@ -79,8 +80,7 @@ def test_examples_of_a_readme_print_what_it_shows(
         ("docs/guide/transactions.md", "bank.Account", slice(1, None)),
         ("docs/recipes/job-once-a-night.md", COUNTER, slice(2, None)),
         ("docs/reference/objects/data.md", COUNTER, slice(None)),
-        # The first example watches forever.
-        ("docs/reference/python.md", COUNTER, slice(1, None)),
+        ("docs/reference/python.md", COUNTER, slice(None)),
         ("examples/README.md", "concoord.object.bank.Bank", slice(None)),
     ],
 )
@@ -113,6 +113,19 @@ def test_deployment_examples_run(folder: Path, page: str, hosted: str, output: s
     for words in ["show"], ["client", "web", "--call", "*", "-o", "web.token"]:
         subprocess.run([*CONCOORD, "key", *words], check=True, stdout=subprocess.DEVNULL)
     assert run(blocks(page, "python"), hosted, folder / "example.py") == output
+
+
+def test_ticket_of_the_guide_is_released_unless_it_is_paid(folder: Path) -> None:
+    booking, *_, ticket = blocks("docs/guide/class.md", "python")
+    (folder / "tickets.py").write_text(booking + ticket)
+    with Cluster(1, "tickets.Ticket") as cluster, connect(cluster.address) as seat:
+        seat.reserve("alice")
+        cluster.advance("11m")
+        seat.reserve("bob")
+        seat.pay("bob")
+        cluster.advance("11m")
+        with pytest.raises(RemoteError, match="bob has it"):
+            seat.reserve("carol")
 
 
 def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pickle
-import re
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,7 +17,7 @@ from support.frames import (
     WorkerProcess,
     restore,
 )
-from support.paths import ROOT
+from support.pages import blocks
 
 from concoord.exception import ObjectRemovedError
 
@@ -314,10 +313,8 @@ def test_exception_of_a_timer_does_not_affect_other_calls() -> None:
 
 @pytest.mark.pages
 def test_example_in_the_documentation_works(tmp_path: Path) -> None:
-    text = (ROOT / "docs/internals/workers.md").read_text()
-    (source,) = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
-    imports = "from concoord import *\nfrom concoord.exception import *\n"
-    (tmp_path / "mailbox.py").write_text(imports + source)
+    source = blocks("docs/reference/classes.md", "python")[1]
+    (tmp_path / "mailbox.py").write_text(source)
     with WorkerProcess("mailbox.Mailbox", folder=tmp_path) as worker:
         takes = [by(session, "take") for session in (1, 2, 3, 4)]
         assert worker.apply(*takes, clock_ms=0) == [Parked()] * 4
