@@ -43,7 +43,8 @@ def waiters(api: Api, object_path: str) -> int:
 @pytest.mark.pages
 def test_examples_of_the_guide_print_what_it_shows(dev: Dev) -> None:
     require("curl", "jq")
-    lines = "".join(blocks("docs/guide/http.md", "console")).splitlines()
+    examples = blocks("docs/guide/http.md", "console") + blocks("docs/reference/http.md", "console")
+    lines = "".join(examples).splitlines()
     script = "\n".join(line[2:] for line in lines if line.startswith("$ "))
     expected = "\n".join(line for line in lines if line and not line.startswith("$ "))
     script = script.replace("http://127.0.0.1:8140", dev.url)
@@ -52,12 +53,10 @@ def test_examples_of_the_guide_print_what_it_shows(dev: Dev) -> None:
     assert re.sub(r'(?<="step":)\d+', "…", output).replace("\n\n", "\n").strip() == expected
 
 
-def test_guide_lists_each_problem() -> None:
+def test_reference_lists_each_problem() -> None:
     source = (ROOT / "crates/concoord-gateway/src/problem.rs").read_text()
-    guide = (ROOT / "docs/guide/http.md").read_text()
-    assert (
-        re.findall(r'\((\d+), "(\S+)"', source) == re.findall(r"\| (\d+) \| `(\S+)`", guide) != []
-    )
+    page = (ROOT / "docs/reference/http.md").read_text()
+    assert re.findall(r'\((\d+), "(\S+)"', source) == re.findall(r"\| (\d+) \| `(\S+)`", page) != []
 
 
 def test_call_with_a_key_runs_once_at_two_gateways_at_the_same_time(dev: Dev) -> None:
