@@ -26,51 +26,53 @@
 //!
 //! # Failures
 //!
-//! - A unit hangs, or crashes the worker or the whole replica: its [mark](concoord_protocol::unit::Mark)
+//! - A unit hangs, or crashes the worker or the whole replica: its [mark](Mark)
 //!   names it. Once `crash_record` has barred it, new workers stop before its step, and the journal
 //!   asks for a verdict ([`Event::VerdictNeeded`]). A read is simply refused.
 //! - A step is slow, so it may time out elsewhere: its results wait for a verdict, too.
 //! - Two workers crash at a checkpoint: the journal reports that, too ([`Event::CheckpointCrashed`]).
 //! - Two workers crash while they write a snapshot or restore a state: that fails.
-//!
-//! # Files
-//!
-//! `sending` decides what the worker gets next, `answers` checks its results, `time_limits` how long
-//! they take, `saved_states` takes what it writes to pipes, and `worker_ends` blames its end.
 
-mod answers;
 mod checkpoint_progress;
 mod crash_record;
 mod progress;
 mod request_list;
-mod saved_states;
-mod sending;
 #[cfg(test)]
 mod tests;
-mod time_limits;
 mod version1;
-mod worker_ends;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{StepProgress, ToWorker};
-use concoord_protocol::unit::{Place, SkippedUnit};
+use concoord_protocol::message::{
+    ExportPage, FromWorker, MethodCall, SnapshotId, StepProgress, ToWorker, write_frame,
+};
+use concoord_protocol::unit::{Culprit, Mark, Place, SkippedUnit, UnitKind};
+use concoord_protocol::version::Version;
 
 pub use self::checkpoint_progress::CheckpointProgress;
 pub use self::crash_record::{CrashRecord, Evidence, EvidenceWriter};
-use self::progress::Progress;
+use self::crash_record::{WorkId, WorkerEnd};
 pub use self::progress::UnexpectedAnswer;
-use self::request_list::RequestList;
-pub use self::saved_states::SavedState;
-pub use self::sending::NextMessage;
+use self::progress::{Awaited, Progress};
+use self::request_list::{RequestList, state_id};
 use self::version1::BlockSchedule;
-use self::worker_ends::StateWork;
-use crate::replica::{Event, WorkerAction};
+use crate::peer::StepReport;
+use crate::replica::{Event, SavedChanges, WorkerAction};
+
+/// The limit of a method that has had a timeout.
+const SHORT_LIMIT: Duration = Duration::from_secs(2);
+
+/// A step that takes more than this fraction of the short limit waits for a verdict. So the speeds of
+/// replicas may differ by this factor.
+const SPEED_FACTOR: u32 = 10;
+
+/// A step that can't be skipped any more gets so many times the usual limit.
+const SETTLED_FACTOR: u32 = 4;
 
 /// The requests for one worker, and for the processes that replace it.
 #[derive(Default)]
@@ -247,5 +249,485 @@ impl Journal {
     /// Whether a new worker must not be started until the replica has decided what to do.
     pub fn has_failed(&self) -> bool {
         self.failed
+    }
+}
+
+/// What to send next to the worker.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NextMessage {
+    /// Nothing for now.
+    Nothing,
+    /// Frames, which were written to the buffer.
+    Frame,
+    /// A request to save the state with that id, together with a pipe for the state.
+    SaveState(ToWorker, SnapshotId),
+    /// A request to restore this state, together with a pipe that contains it.
+    RestoreState(Bytes),
+}
+
+/// What a worker gets next: the saved state, then the requests up to a barred step.
+impl Journal {
+    /// Returns what to send next to the worker. Writes a frame to `to`.
+    pub fn send(&mut self, to: &mut BytesMut) -> NextMessage {
+        let next = self.next_message(to);
+        self.is_used |= !self.progress.awaited.is_empty();
+        next
+    }
+
+    fn next_message(&mut self, to: &mut BytesMut) -> NextMessage {
+        if self.failed || self.progress.is_invalid {
+            return NextMessage::Nothing;
+        }
+        // Until the store has the last complete checkpoint, a new worker would read a mix of two.
+        if !self.progress.has_saved_state && self.checkpoints.is_unstored() {
+            return NextMessage::Nothing;
+        }
+        if !std::mem::replace(&mut self.progress.has_saved_state, true) {
+            match &self.saved_state {
+                StartingState::Loaded => {}
+                StartingState::Block(block) => {
+                    let block = block.clone();
+                    self.progress.awaited.push_back(Awaited::Restored);
+                    return NextMessage::RestoreState(block);
+                }
+                StartingState::Store => {
+                    self.progress.awaited.push_back(Awaited::Restored);
+                    write_frame(&ToWorker::Open, to);
+                    return NextMessage::Frame;
+                }
+            }
+        }
+        let stored = self.checkpoints.stored;
+        if std::mem::replace(&mut self.progress.stored, stored) < stored {
+            write_frame(&ToWorker::Stored(stored), to);
+            return NextMessage::Frame;
+        }
+        let Some(request) = self.requests.next() else { return NextMessage::Nothing };
+        if let Some(id) = state_id(request) {
+            let request = request.clone();
+            if let ToWorker::SaveChanges(number, _) = request {
+                self.requests.write_skips(number..=number, to);
+            }
+            self.requests.mark_next_sent();
+            if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(..)) {
+                self.progress.awaited.push_back(Awaited::Checkpointed(id));
+            }
+            return NextMessage::SaveState(request, id);
+        }
+        let read = matches!(request, ToWorker::Read { .. });
+        let record = self.record.borrow();
+        self.requests.refuse_reads(|MethodCall { object, method, .. }| {
+            record.restrictions().is_blocked(&object.class, &object.name, method)
+        });
+        drop(record);
+        let count = self.first_barred().map_or(usize::MAX, |(at, ..)| at);
+        let Some((first, last)) = self.requests.write_calls(count, to) else {
+            return NextMessage::Nothing;
+        };
+        self.progress.awaited.push_back(Awaited::Calls { first, last, read });
+        NextMessage::Frame
+    }
+
+    /// Returns the first unsent call of the next request that must not run, and its position among these.
+    fn first_barred(&self) -> Option<(usize, WorkId, Culprit)> {
+        let is_read = matches!(self.requests.next()?, ToWorker::Read { .. });
+        let (calls, mut record) = (self.requests.unsent_calls(), self.record.borrow_mut());
+        if !record.has_suspects(Some(calls.first()?.first_token).filter(|_| !is_read)) {
+            return None;
+        }
+        calls.iter().enumerate().find_map(|(at, call)| {
+            let step = WorkId::Step(self.requests.attempt(call));
+            let id = if is_read { WorkId::Read(call.step.call()?.id) } else { step };
+            record.check(id, call.number).map(|culprit| (at, id, culprit))
+        })
+    }
+
+    /// Returns an event for the replica if the worker is idle, and its next call must not run. Call it
+    /// when there is nothing to send.
+    pub fn report_barred(&mut self) -> Option<Event> {
+        if !self.progress.awaited.is_empty() || self.failed {
+            return None;
+        }
+        let (0, id, culprit) = self.first_barred()? else { return None };
+        let number = self.requests.unsent_calls().first()?.number;
+        match id {
+            // A read does not change the state, so this replica can refuse it alone.
+            WorkId::Read(read) => {
+                self.requests.refuse_reads(|call| call.id == read);
+                self.record.borrow_mut().forget_read(read);
+                Some(Event::ReadFailed(culprit))
+            }
+            WorkId::Step(attempt) if self.progress.reported.replace(attempt) == Some(attempt) => {
+                None
+            }
+            WorkId::Step(_) if self.requests.attempt_at(number)?.1 < Version::V3 => {
+                Some(Event::CallCrashed(number))
+            }
+            WorkId::Step(attempt) => {
+                Some(Event::VerdictNeeded(number, StepReport { attempt, culprit: Some(culprit) }))
+            }
+        }
+    }
+}
+
+/// The answers of a worker.
+impl Journal {
+    /// Handles an answer of the worker. Returns an event for the replica if there is one.
+    ///
+    /// # Errors
+    /// If the answer does not match the requests. Then the worker must be replaced.
+    pub fn receive(&mut self, answer: FromWorker) -> Result<Option<Event>, UnexpectedAnswer> {
+        if self.progress.is_invalid {
+            return Ok(None);
+        }
+        match answer {
+            FromWorker::Done { done, wake_at } => self.receive_done(done, wake_at),
+            FromWorker::Restored(result) => {
+                self.progress.answered(Awaited::Restored)?;
+                if !self.progress.has_saved_state
+                    || self.progress.awaited.contains(&Awaited::Restored)
+                {
+                    // The replica has requested another state since. Only that answer counts.
+                    return Ok(None);
+                }
+                self.failed = result.is_err();
+                Ok(std::mem::take(&mut self.is_restoring).then_some(Event::Restored(result)))
+            }
+            FromWorker::Checkpointed(id, result) => {
+                self.progress.answered(Awaited::Checkpointed(id))?;
+                if let Err(reason) = result {
+                    tracing::error!("the checkpoint of the object's state failed: {reason}");
+                }
+                Ok(None)
+            }
+            FromWorker::CheckpointDue => Ok(Some(Event::CheckpointDue)),
+            FromWorker::Slow(number) => Ok(self.hold(number)),
+            FromWorker::Report(report) => Ok(Some(Event::WorkerReport(report))),
+            FromWorker::Snapshot(..) | FromWorker::Loaded(..) | FromWorker::NotLoaded(_) => {
+                Err(UnexpectedAnswer)
+            }
+        }
+    }
+
+    /// Holds back the answers from a slow step on, if the others may still skip that.
+    fn hold(&mut self, number: u64) -> Option<Event> {
+        let (attempt, version) = self.requests.attempt_at(number)?;
+        if version < Version::V3 || number <= self.delivered || self.requests.is_skipped(number) {
+            return None;
+        }
+        self.progress.held = Some(attempt.step);
+        let report = StepReport { attempt, culprit: None };
+        self.is_holding().then_some(Event::VerdictNeeded(number, report))
+    }
+
+    fn receive_done(
+        &mut self,
+        done: Vec<StepProgress>,
+        wake_at: Option<u64>,
+    ) -> Result<Option<Event>, UnexpectedAnswer> {
+        let (mut new, mut answered) = (Vec::with_capacity(done.len()), None);
+        for done in done {
+            let Some(Awaited::Calls { first, last, read }) = self.progress.awaited.front_mut()
+            else {
+                return Err(UnexpectedAnswer);
+            };
+            let number = done.number();
+            if !(*first..=*last).contains(&number) {
+                return Err(UnexpectedAnswer);
+            }
+            // A call may wake others. Their results come before its own, which is the last one.
+            let is_last = done.is_last();
+            if is_last {
+                answered = Some(number);
+                if number < *last {
+                    *first = number + 1;
+                } else {
+                    if *read {
+                        self.requests.remove_read(number);
+                    }
+                    self.progress.awaited.pop_front();
+                }
+            }
+            // Drop answers that an earlier worker has already given.
+            if number > self.delivered && !self.requests.is_skipped(number) {
+                self.progress.woken.push(done);
+                if is_last {
+                    self.delivered = number;
+                    new.append(&mut self.progress.woken);
+                }
+            }
+        }
+        if let Some(number) = answered {
+            self.progress.has_answered = true;
+            self.record.borrow_mut().answered(number);
+        }
+        let is_news = !new.is_empty() || wake_at != self.wake_at;
+        self.wake_at = wake_at;
+        Ok(is_news.then_some(Event::Done(new, wake_at)))
+    }
+
+    /// Returns whether the worker has finished the calls before the request for that state, so that
+    /// it must now be writing the state.
+    pub fn is_saving(&self, id: SnapshotId) -> bool {
+        match self.progress.awaited.front() {
+            _ if self.is_holding() => false,
+            None => true,
+            Some(Awaited::Calls { first, .. }) => {
+                self.requests.last_call_before_state(id).is_none_or(|last| last < *first)
+            }
+            // These requests have their own timeout.
+            Some(Awaited::Restored | Awaited::Checkpointed(_)) => false,
+        }
+    }
+}
+
+/// How long a worker may take for one unit.
+impl Journal {
+    /// Takes the present mark of the worker, which has had the time `passed` since the last one.
+    /// Returns whether it has exceeded its limit, and must be killed.
+    pub fn observe(&mut self, mark: Option<Mark>, passed: Duration) -> bool {
+        let is_running = !self.is_holding() && !self.progress.awaited.is_empty();
+        let progress = &mut self.progress;
+        let count = |mark: &Option<Mark>| mark.as_ref().map(|it| it.count);
+        let is_same =
+            !std::mem::take(&mut progress.has_answered) && count(&mark) == count(&progress.mark);
+        progress.age = if is_same && is_running { progress.age + passed } else { Duration::ZERO };
+        progress.mark = mark;
+        self.has_timed_out()
+    }
+
+    /// Returns the last mark, and for how long its unit has run.
+    pub fn running(&self) -> Option<(&Mark, Duration)> {
+        self.progress.mark.as_ref().map(|mark| (mark, self.progress.age))
+    }
+
+    /// Returns the time of a step above which the worker must send [`FromWorker::Slow`].
+    pub fn slow_step(&self) -> Duration {
+        self.short_limit() / SPEED_FACTOR
+    }
+
+    /// Whether the next answers belong to a slow step that has no verdict yet. They must not be read.
+    pub fn is_holding(&self) -> bool {
+        self.progress.held.is_some_and(|step| !self.record.borrow().is_settled(step))
+    }
+
+    fn short_limit(&self) -> Duration {
+        SHORT_LIMIT.min(self.apply_timeout)
+    }
+
+    /// Whether the unit of the last mark has exceeded its limit.
+    pub fn has_timed_out(&self) -> bool {
+        self.progress.age > self.limit()
+    }
+
+    fn limit(&self) -> Duration {
+        let record = self.record.borrow();
+        match (&self.progress.mark, self.progress.awaited.front()) {
+            (Some(mark), _) if mark.unit.kind == UnitKind::Saving => self.load_timeout,
+            (Some(mark), _) if mark.attempt.is_some_and(|it| record.is_settled(it.step)) => {
+                self.apply_timeout.saturating_mul(SETTLED_FACTOR)
+            }
+            (Some(mark), _) if record.restrictions().has_short_limit(&mark.unit) => {
+                self.short_limit()
+            }
+            (Some(_), _) | (None, Some(Awaited::Calls { .. })) => self.apply_timeout,
+            (None, _) => self.load_timeout,
+        }
+    }
+}
+
+/// The state of a worker.
+#[derive(Debug)]
+pub struct SavedState {
+    /// What it has written.
+    pub bytes: Bytes,
+    /// See [`concoord_protocol::message::Written::has_sets`].
+    pub has_sets: bool,
+}
+
+/// What a worker writes to pipes: the changes of a checkpoint, an export, or a block.
+impl Journal {
+    /// Returns the number of the checkpoint whose changes have that id, if they are such.
+    pub fn checkpoint_of(&self, id: SnapshotId) -> Option<u64> {
+        let ToWorker::SaveChanges(number, _) = self.requests.sent_state_request(id)? else {
+            return None;
+        };
+        Some(*number)
+    }
+
+    /// Handles the end of a checkpoint. Returns an event for the replica if there is one.
+    pub fn receive_changes(&mut self, number: u64, mut saved: SavedChanges) -> Option<Event> {
+        // The next worker repeats this checkpoint without the skipped call.
+        if self.progress.is_invalid {
+            return None;
+        }
+        if self.checkpoints.is_reported(number) {
+            if let SavedChanges::Complete(_, changes) = saved {
+                self.progress.carried.merge(changes);
+            }
+            return None;
+        }
+        if let SavedChanges::Complete(_, changes) = &mut saved {
+            let own = std::mem::replace(changes, std::mem::take(&mut self.progress.carried));
+            changes.merge(own);
+            self.set_saved_state(StartingState::Store);
+            self.requests.remove_until_state(SnapshotId::Core(number));
+        }
+        Some(self.checkpoints.report(number, saved))
+    }
+
+    /// Requests a page of objects for a migration, or the block of all after the calls so far. That
+    /// needs no checkpoint, even if it contains sets. Earlier exports are dropped.
+    pub fn export(&mut self, page: Option<ExportPage>) {
+        self.exported = None;
+        self.last_export += 1;
+        let id = SnapshotId::Export(self.last_export);
+        self.requests.push(page.map_or(ToWorker::Snapshot(id), |it| ToWorker::ExportPage(id, it)));
+    }
+
+    /// Returns the result of the last export, once.
+    pub const fn take_exported(&mut self) -> Option<Result<Bytes, ExternalError>> {
+        self.exported.take()
+    }
+
+    /// Handles the export or the block with that id, or the reason why there is none. Returns an
+    /// event for the replica if there is one.
+    pub fn receive_state(
+        &mut self,
+        id: SnapshotId,
+        result: Result<SavedState, ExternalError>,
+    ) -> Option<Event> {
+        // The state may have been restored since. Then nobody needs this one.
+        self.requests.sent_state_request(id).filter(|_| !self.progress.is_invalid)?;
+        self.end_state(id, result)
+    }
+
+    fn end_state(
+        &mut self,
+        id: SnapshotId,
+        result: Result<SavedState, ExternalError>,
+    ) -> Option<Event> {
+        let SnapshotId::Export(number) = id else { return self.end_block(id, result) };
+        self.requests.remove_snapshot(id);
+        if number == self.last_export {
+            self.exported = Some(result.map(|state| state.bytes));
+        }
+        None
+    }
+}
+
+/// Work on the whole state, at which a worker may crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StateWork {
+    Restore,
+    Checkpoint(u64),
+    /// A checkpoint of version 1.
+    Reload(SnapshotId),
+    Snapshot(SnapshotId),
+}
+
+/// What follows from the end of a worker: which call or state is the cause, and when to give up.
+impl Journal {
+    /// Handles the end of the worker, whose last mark was [observed](Journal::observe). Returns an event
+    /// for the replica if there is one. The next worker starts from the saved state.
+    pub fn worker_ended(&mut self) -> Option<Event> {
+        let event = match self.progress.mark.clone() {
+            _ if self.progress.is_invalid || self.failed => None,
+            // The next steps have run on a state that a verdict may still change.
+            _ if self.is_holding() => None,
+            Some(mark) if mark.unit.kind == UnitKind::Saving => self.ended_in_checkpoint(&mark),
+            Some(mark) => self.ended_in_unit(&mark),
+            None => self.state_work().and_then(|work| self.ended_in_work(work)),
+        };
+        self.progress = Default::default();
+        self.requests.rewind();
+        event
+    }
+
+    fn ended_in_unit(&mut self, mark: &Mark) -> Option<Event> {
+        let is_settled =
+            mark.attempt.is_some_and(|attempt| self.record.borrow().is_settled(attempt.step));
+        // The step is gone if a state was restored since.
+        let has_verdicts =
+            mark.attempt.is_none() || self.requests.attempt_at(mark.number)?.1 >= Version::V3;
+        // Otherwise the replica may have to discard its state, so one timeout is not enough.
+        let is_proof = self.has_timed_out() && has_verdicts && !is_settled;
+        let ending = if is_proof { WorkerEnd::Timeout } else { WorkerEnd::Crash };
+        let was_slow = self.progress.age > self.short_limit();
+        self.failed = self.record.borrow_mut().count_end(mark, ending, was_slow) && is_settled;
+        self.failed.then_some(Event::WorkerStuck)
+    }
+
+    fn ended_in_checkpoint(&mut self, mark: &Mark) -> Option<Event> {
+        let work = StateWork::Checkpoint(mark.number);
+        let request = self.requests.sent_state_request(SnapshotId::Core(mark.number))?;
+        let can_skip_object = matches!(request, ToWorker::SaveChanges(_, it) if *it >= Version::V3);
+        self.crashed_object = (mark.place != Place::Own).then(|| mark.unit.object.clone());
+        if can_skip_object && mark.place != Place::Own && self.has_timed_out() {
+            self.hung_object = Some(mark.place);
+            return self.blame_work(work);
+        }
+        self.ended_in_work(work)
+    }
+
+    fn ended_in_work(&mut self, work: StateWork) -> Option<Event> {
+        self.hung_object = None;
+        let is_repeated = self.crashed_work.replace(work) == Some(work);
+        if is_repeated { self.blame_work(work) } else { None }
+    }
+
+    /// Returns what the worker does with its state, if it runs no unit.
+    fn state_work(&self) -> Option<StateWork> {
+        // A forked process may hang at one, and keep the worker from beginning the next.
+        let forked = self.requests.sent_checkpoints().find(|it| !self.checkpoints.is_reported(*it));
+        match self.progress.awaited.iter().find(|it| !matches!(it, Awaited::Calls { .. })) {
+            Some(Awaited::Restored) => Some(StateWork::Restore),
+            Some(&Awaited::Checkpointed(id)) => Some(match self.checkpoint_of(id) {
+                Some(number) => StateWork::Checkpoint(number.min(forked.unwrap_or(number))),
+                None => StateWork::Reload(id),
+            }),
+            Some(Awaited::Calls { .. }) | None => forked
+                .map(StateWork::Checkpoint)
+                .or_else(|| self.requests.unfinished_snapshot().map(StateWork::Snapshot)),
+        }
+    }
+
+    /// Handles work that is known to crash workers.
+    fn blame_work(&mut self, work: StateWork) -> Option<Event> {
+        let reason = match work {
+            StateWork::Snapshot(id) => {
+                return self
+                    .end_state(id, Err("the worker crashes when it saves its state".into()));
+            }
+            // Without it, sets would iterate differently from those of replicas that complete it.
+            StateWork::Checkpoint(number) => {
+                self.failed = true;
+                return Some(Event::CheckpointCrashed(number));
+            }
+            StateWork::Restore if !self.is_restoring => return None,
+            StateWork::Restore => "the worker crashes when it restores the state",
+            StateWork::Reload(_) => "the worker crashes at a checkpoint of its state",
+        };
+        self.is_restoring = false;
+        self.failed = true;
+        Some(Event::Restored(Err(reason.into())))
+    }
+
+    /// Gives up a checkpoint at which workers crash. The objects stay in memory, and the log stays.
+    fn skip_checkpoint(&mut self, number: u64) -> Option<Event> {
+        self.failed = false;
+        // If a skipped call has let a new worker start, that one may have received this checkpoint.
+        self.progress.is_invalid |= self.checkpoint_of(SnapshotId::Core(number)).is_some();
+        if let Some(place) = self.hung_object.take() {
+            // The checkpoint fails all the same. But the worker learns what to leave out of later ones.
+            self.requests.skip(number, SkippedUnit { place, blocks: Vec::new() });
+            return None;
+        }
+        self.requests.remove_state(SnapshotId::Core(number));
+        let object = self.crashed_object.take().map(|it| format!(", at {it}")).unwrap_or_default();
+        let failed = SavedChanges::Failed(
+            format!("the worker crashes when it saves its objects{object}").into(),
+        );
+        (!self.checkpoints.is_reported(number)).then(|| self.checkpoints.report(number, failed))
     }
 }
