@@ -25,44 +25,45 @@
 //! the code changes.
 //!
 //! Components don't see each other, and borrow only parts of the base. The replica passes the events
-//! to them, and acts on what they return. This file does so for calls and ticks. The others are
+//! to them, and acts on what they return. These subjects have their own files:
 //!
-//! - `turn`: the steps above;
 //! - `start`: a replica recovers from its disk, or creates a cluster;
-//! - `phases`: it joins, leaves and stops;
-//! - `member_events`: handshakes, requests of operators, and new views;
 //! - `solo`: it continues alone;
 //! - `entries`: it applies the log;
-//! - `store_events`: the store answers, or fails;
 //! - `status`: what the server asks.
 
 mod base;
 mod entries;
 mod events;
 mod health;
-mod member_events;
 mod membership;
 mod peer_problems;
 mod peers;
-mod phases;
 mod readiness;
 mod requests;
 mod snapshots;
 mod solo;
 mod start;
 mod status;
-mod store_events;
-mod turn;
 mod upgrades;
 mod witness;
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::code::UpgradeId;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{Answer, ClientHello, Request, StepProgress, Welcome};
-use concoord_protocol::view::ReplicaId;
+use concoord_protocol::message::{
+    AdminRequest, Answer, ClientHello, PeerHello, Purpose, Request, StepProgress, Welcome,
+};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Member, ReplicaId, View};
+use concoord_store::{StoreError, Summaries};
+use tracing::Level;
 
-use self::base::{Actions, Base, Phase};
+use self::base::{Actions, Base, Exit, Phase, RejoinReason};
 pub use self::events::{
     Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, QuotaConfig, SavedChanges,
     StopReason, StoreAction, WorkerAction,
@@ -70,14 +71,14 @@ pub use self::events::{
 use self::health::{Health, RecoveryAction};
 use self::membership::Membership;
 use self::peers::Peers;
-use self::requests::Requests;
+use self::requests::{Capacity, Requests};
 use self::snapshots::Snapshots;
 use self::upgrades::{Stage, Upgrades};
 use crate::error::FatalError;
 use crate::format::durable::Persist;
 use crate::format::entry::Command;
 pub use crate::machine::Hosting;
-use crate::peer::PeerMessage;
+use crate::peer::{CheckpointMessage, PeerMessage};
 use crate::raft::Envelope;
 
 /// Ticks between two checks of clients, checkpoints, witnesses, crashes and upgrades.
@@ -567,5 +568,513 @@ impl Replica {
             Some(RecoveryAction::StopServing) => self.requests.disconnect_all(&mut self.actions),
             None => {}
         }
+    }
+}
+
+/// What a replica does after a batch of events.
+impl Replica {
+    /// Proposes or forwards what the events since the last turn have queued, processes the output
+    /// of the consensus, and returns the actions. Calls go into as few log entries as possible.
+    /// `now` is monotonic time from any start, `wall_ms` is milliseconds since 1970.
+    pub fn turn(&mut self, now: Duration, wall_ms: u64, actions: &mut Vec<Action>) {
+        if self.base.clock.advance(now, wall_ms, self.base.config().election_timeout) {
+            // Disk and worker were not slow during the pause.
+            self.health.reset(self.base.now());
+            let now = self.base.now();
+            self.base.liveness.end_fence(now);
+            if self.base.consensus.is_leader() {
+                // The members may have sent messages that this process could not receive.
+                self.reset_liveness();
+            }
+        }
+        if self.base.phase() != Phase::Stopped {
+            self.handle_fenced();
+        }
+        if self.base.phase() != Phase::Stopped {
+            self.advance();
+        }
+        if std::mem::take(&mut self.compares_contacts) && self.base.phase() != Phase::Stopped {
+            self.peers.report_contacts(self.contacts(), &mut self.actions);
+        }
+        // These come first: the server must have them before it stores a checkpoint, or stops.
+        actions.extend(self.base.machine.take_erasures().into_iter().map(Action::Erase));
+        actions.extend(self.base.machine.take_history(self.applied_index).map(Action::History));
+        self.actions.move_to(actions);
+    }
+
+    /// Returns the local time at which this leader needs a turn to fire the next timer of an
+    /// object. Without that turn, the timer fires at the next tick.
+    #[must_use]
+    pub fn next_timer(&self) -> Option<Duration> {
+        let due_ms = self.base.machine.due().filter(|_| self.base.facts().is_serving_leader())?;
+        self.base.clock.local_time_of(due_ms)
+    }
+
+    fn advance(&mut self) {
+        if self.snapshots.strains_disk() {
+            self.requests.slow_down();
+        }
+        // Repeat if readers of events have queued requests, or if there is a new leader: all requests
+        // are then queued again.
+        loop {
+            let has_capacity = !self.health.is_worker_full(self.base.facts())
+                && !self.snapshots.is_full()
+                && !self.snapshots.log_fills_disk()
+                && !self.membership.is_leaving_voter_needed(self.base.facts());
+            let capacity = if has_capacity { Capacity::Any } else { Capacity::Verdicts };
+            let parts = &mut self.base.proposing(&mut self.actions);
+            self.requests.propose(capacity, self.snapshots.unfinished_bytes_max(), parts);
+            self.requests.request_read_index(parts);
+            while let Some(output) = self.base.consensus.next_output() {
+                // The disk works while this replica sends and applies.
+                if let Some(persist) = output.persist {
+                    self.persist(persist);
+                }
+                for message in output.messages {
+                    self.actions.send(message.to(), PeerMessage::Consensus(message));
+                }
+                for committed in output.committed {
+                    if let Err(reason) = self.apply(committed) {
+                        self.stop(Err(reason));
+                        return;
+                    }
+                }
+                self.requests.confirm_reads(output.reads);
+            }
+            let applied = self.applied_index;
+            assert_eq!(
+                applied,
+                self.base.consensus.applied_index(),
+                "reads and snapshots see all that is applied"
+            );
+            let Self { base, actions, requests, .. } = self;
+            // A backup is a read, too: it must contain all entries up to now.
+            for connection in requests.run_confirmed_reads(applied, &base.machine, actions) {
+                self.snapshots.request_backup(connection, applied);
+            }
+            if requests.dispatch_reads(applied, base.now(), &mut base.machine, actions) {
+                // Those members wait for it.
+                base.consensus.broadcast_commit_index();
+                continue;
+            }
+            if self.requests.serve_readers(applied, self.base.facts(), &mut self.actions) {
+                continue;
+            }
+            if !self.requests.follow_leader(self.base.facts(), &mut self.actions) {
+                break;
+            }
+            self.reset_liveness();
+            if matches!(self.base.phase(), Phase::Leaving { .. })
+                && !self.base.facts().is_serving_leader()
+            {
+                self.request_leave();
+            }
+        }
+        // Other replicas must not install a state that this one is about to discard.
+        let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
+        let is_valid = !is_rejoining && !self.health.has_diverged();
+        self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
+        if let Some(checkpoint) = self.snapshots.propose(self.base.facts()) {
+            self.requests.enqueue_before_calls(checkpoint);
+            return self.advance();
+        }
+        self.health.update_limits(self.base.facts(), &mut self.actions);
+        self.health.report_serving(self.base.facts(), &mut self.actions);
+    }
+
+    /// Starts to count the silence of all members and clients now.
+    fn reset_liveness(&mut self) {
+        self.base.liveness.reset(self.base.now());
+        self.membership.reset();
+        self.requests.reset_activity(&self.base.machine.state().sessions, self.base.now());
+    }
+}
+
+/// How a replica moves from one phase to the next.
+impl Replica {
+    /// Performs the periodic work of a replica that is no member yet.
+    fn tick_before_joining(&mut self) {
+        let facts = self.base.facts();
+        match facts.phase {
+            // The time is unknown before the first turn.
+            Phase::AwaitingGreeting { until: None } if facts.clock.started().is_none() => {}
+            Phase::AwaitingGreeting { until: None } => {
+                let until = Some(facts.now() + facts.config.greeting);
+                self.base.set_phase(Phase::AwaitingGreeting { until });
+            }
+            Phase::AwaitingGreeting { until: Some(until) } if facts.now() >= until => {
+                self.bootstrap();
+            }
+            Phase::Joining if self.peers.code().is_loading() => {}
+            Phase::Joining if self.peers.must_create_cluster(facts) => self.bootstrap(),
+            Phase::Joining => {
+                if let Some(exit) = self.peers.tick(facts, &mut self.actions) {
+                    self.exit(exit);
+                }
+            }
+            Phase::AwaitingGreeting { .. }
+            | Phase::Joined
+            | Phase::Leaving { .. }
+            | Phase::Stopped => {}
+        }
+    }
+
+    /// The server asks this replica to stop. It leaves the cluster first, unless it is durable or
+    /// the only voter with objects.
+    fn leave(&mut self) {
+        // A learner asks as well: it may have been promoted without knowing it yet.
+        let me = self.base.id();
+        let has_others = self.base.view().voters_with_objects().any(|other| other.id != me);
+        if self.base.phase() == Phase::Joined && has_others {
+            self.base.set_phase(Phase::Leaving { rejoin: None });
+            self.request_leave();
+        } else {
+            self.stop(Ok(StopReason::Stopped));
+        }
+    }
+
+    /// Joins again if a call has run here that the log makes all replicas skip. The state of the
+    /// others is the right one.
+    fn rejoin_if_skipped_call_ran(&mut self) {
+        if self.base.machine.steps().ran_skipped_call() {
+            self.rejoin(RejoinReason::RanSkippedCall);
+        }
+    }
+
+    /// Leaves the cluster in order to join again with an empty state. If several replicas simply
+    /// restarted at once, there might be no quorum.
+    fn rejoin(&mut self, reason: RejoinReason) {
+        // The others remove a diverged replica anyway.
+        if self.base.phase() == Phase::Joined && !self.health.has_diverged() {
+            self.actions.note(Level::WARN, reason.to_string());
+            self.base.set_phase(Phase::Leaving { rejoin: Some(reason) });
+            self.request_leave();
+        }
+    }
+
+    /// Asks the leader to remove this replica. A leader transfers leadership first. A durable
+    /// replica that was asked to stop stays a member.
+    fn request_leave(&mut self) {
+        let facts = self.base.facts();
+        if facts.is_serving_leader() {
+            self.transfer_leadership("this replica leaves");
+        } else if facts.config.member.durable && facts.phase == (Phase::Leaving { rejoin: None }) {
+            self.stop(Ok(StopReason::Stopped));
+        } else if let Some(leader) = facts.serving_leader() {
+            self.actions.send(leader, PeerMessage::Leave);
+        }
+    }
+
+    /// Another replica reports that this one is no longer a member.
+    fn handle_own_removal(&mut self, view: &View) {
+        let Self { base, actions, membership, health, .. } = self;
+        if let Some(exit) =
+            membership.handle_own_removal(view, health.has_diverged(), base.facts(), actions)
+        {
+            self.exit(exit);
+        }
+    }
+
+    fn stop(&mut self, reason: Result<StopReason, FatalError>) {
+        self.exit(Exit::Stop(reason));
+    }
+
+    fn exit(&mut self, exit: Exit) {
+        self.base.set_phase(Phase::Stopped);
+        self.actions.push(match exit {
+            Exit::Stop(reason) => Action::Stop(reason),
+            Exit::Restart(bootstrap, reason) => Action::Restart(bootstrap, reason),
+        });
+    }
+}
+
+/// Passes on what concerns the members: handshakes, requests of operators, and new views.
+impl Replica {
+    /// Returns the contacts that the server keeps a connection to. [`Action::Contacts`] reports
+    /// changes.
+    #[must_use]
+    pub fn contacts(&self) -> Vec<Contact> {
+        let Self { base, peers, membership, .. } = self;
+        peers.contacts(membership.to_greet(), membership.non_members(), base.facts())
+    }
+
+    /// Returns the hello for a connection of that purpose.
+    #[must_use]
+    pub fn hello(&self, purpose: Purpose) -> PeerHello {
+        Peers::hello(purpose, self.base.facts())
+    }
+
+    /// Answers the hello of a peer. After [`Welcome::Peer`], the server passes all messages of a
+    /// [`Purpose::Stream`] or [`Purpose::Snapshot`] connection to [`Replica::step`], with the
+    /// member in the hello as the sender.
+    pub fn answer_peer_hello(&mut self, hello: &PeerHello) -> Welcome {
+        self.compares_contacts = true;
+        if hello.view_id.is_none()
+            && let Err(error) = self.snapshots.check_member(&hello.member, self.base.facts())
+        {
+            return Welcome::Refused(error.to_string());
+        }
+        let Self { base, actions, peers, membership, .. } = self;
+        let is_removal_unpersisted =
+            membership.unpersisted_removals().any(|removed| removed.id == hello.member.id);
+        let (welcome, exit) =
+            peers.answer_hello(hello, is_removal_unpersisted, base.facts(), actions);
+        if let Some(exit) = exit {
+            self.exit(exit);
+        } else if matches!(welcome, Welcome::Peer { .. }) {
+            self.record_handshake(&hello.member);
+            if self.peers.code().lacks_code_of(hello, self.base.facts()) {
+                return Welcome::NotYet(
+                    "this replica has not loaded the cluster's code yet".into(),
+                );
+            }
+        }
+        welcome
+    }
+
+    /// Whether the contacts may differ after that event. Those on the path of a call change them only
+    /// by way of a new view.
+    fn may_change_contacts(&self, event: &Event) -> bool {
+        if matches!(event, Event::Persisted(_)) {
+            return self.membership.unpersisted_removals().next().is_some();
+        }
+        !matches!(
+            event,
+            Event::Request(_, Request::Call(_) | Request::KeepAlive(_) | Request::Events(..))
+                | Event::Message(
+                    _,
+                    PeerMessage::Consensus(_)
+                        | PeerMessage::Forward(_)
+                        | PeerMessage::ActiveSessions(_)
+                )
+                | Event::Done(..)
+                | Event::Drained(_)
+        )
+    }
+
+    /// A replica has answered our hello.
+    fn handle_welcome(&mut self, address: &Address, welcome: &Welcome) {
+        self.base.not_refused(address);
+        if self.membership.handle_welcome(address, welcome, self.base.now(), &mut self.actions) {
+            self.propose_change();
+        }
+        if let Welcome::Peer { member, .. } = welcome {
+            self.record_handshake(member);
+        }
+        let Self { base, actions, peers, .. } = self;
+        if let Some(exit) = peers.handle_welcome(address, welcome, base.facts(), actions) {
+            self.exit(exit);
+        } else if let Some(code) = peers.code_to_load(welcome, base.facts()) {
+            base.machine.adopt_code(Arc::clone(&code));
+            actions.push(CodeAction::Load(code, base.machine.default_class().into()).into());
+        } else if let Welcome::Removed(view) = welcome
+            && base.phase() != Phase::Joining
+        {
+            self.handle_own_removal(view);
+        }
+    }
+
+    /// Records what a peer has said about itself in its hello or welcome.
+    fn record_handshake(&mut self, peer: &Member) {
+        self.base.liveness.announce(peer.clone(), &self.base.machine.state().view);
+        self.record_process(peer);
+    }
+
+    fn record_process(&mut self, member: &Member) {
+        if self.base.record_process(member, &mut self.actions) {
+            self.membership.restarted(member.id);
+        }
+    }
+
+    /// The stream to that peer is open.
+    fn peer_reached(&mut self, id: ReplicaId) {
+        if self.base.consensus.is_going_solo() {
+            return;
+        }
+        self.base.liveness.heard(id, self.base.now());
+        if !self.peers.code().is_loading() {
+            self.membership.peer_reached(id, self.base.facts(), &mut self.actions);
+        }
+        // Commands that were forwarded on the last stream may be lost.
+        if self.base.facts().serving_leader() == Some(id) {
+            self.requests.resubmit_all();
+        }
+    }
+
+    /// A stream to or from that peer broke.
+    fn peer_lost(&mut self, id: ReplicaId) {
+        let base = &mut self.base;
+        base.consensus.unreachable(id);
+        self.requests.take_back_reads(id);
+        if base.consensus.leader() == Some(id) && base.phase().has_joined() {
+            self.requests.leader_lost();
+            base.consensus.leader_lost(&base.machine.state().view);
+        }
+    }
+
+    /// That member is proven dead.
+    fn handle_death(&mut self, id: ReplicaId) {
+        self.peer_lost(id);
+        self.go_solo_if_proven();
+        self.propose_change();
+    }
+
+    /// Processes a request of an operator.
+    fn handle_admin_request(&mut self, connection: ConnectionId, request: &AdminRequest) {
+        let mut result = self.membership.open_request(connection, request, self.base.facts());
+        if result.is_ok() && *request == AdminRequest::ForceSolo {
+            result = self.force_solo().inspect_err(|_| self.membership.close_request(connection));
+        }
+        match result {
+            Ok(()) => self.check_admin_requests(),
+            Err(response) => self.actions.answer(connection, Answer::Admin(response)),
+        }
+    }
+
+    /// Another replica forwards the request of an operator.
+    fn handle_forwarded_request(&mut self, from: ReplicaId, request: AdminRequest) {
+        let Self { base, actions, membership, health, .. } = self;
+        if membership.handle_forwarded_request(
+            from,
+            request,
+            health.reported(),
+            base.facts(),
+            actions,
+        ) {
+            base.consensus.followers_wait();
+            self.propose_change();
+        }
+    }
+
+    /// Tells operators how far their requests are.
+    fn check_admin_requests(&mut self) {
+        let not_ready = self.not_ready();
+        let Self { base, actions, membership, health, .. } = self;
+        membership.check_admin_requests(
+            not_ready.as_ref(),
+            health.reported(),
+            base.facts(),
+            actions,
+        );
+        if let Some(chosen) = membership.take_chosen_leader(base.facts()) {
+            base.consensus.transfer(chosen);
+        } else if membership.is_leader_dismissed(base.facts()) {
+            self.transfer_leadership("an operator removes this replica");
+        }
+    }
+
+    /// Proposes the next change of the members, if this replica leads and one is due.
+    fn propose_change(&mut self) {
+        if let Some(change) = self.membership.next_change(self.health.reported(), self.base.facts())
+        {
+            self.base.consensus.propose_change(&change);
+        }
+    }
+
+    /// Transfers leadership to the best other voter, if there is one.
+    fn transfer_leadership(&mut self, reason: &str) {
+        let successor = self.membership.successor(self.health.reported(), self.base.facts());
+        if let Some(&Member { id, ref address, .. }) = successor {
+            self.actions
+                .note(Level::INFO, format!("{reason}: transferring leadership to {address}"));
+            self.base.consensus.transfer(id);
+        }
+    }
+
+    /// Updates all components after a change of the view.
+    fn view_changed(&mut self) {
+        self.compares_contacts = true;
+        let Self { base, actions, peers, membership, health, .. } = self;
+        let view = base.view().clone();
+        if base.phase() == Phase::Joining && view.member(base.id()).is_some() {
+            base.set_phase(Phase::Joined);
+            actions.note(Level::INFO, format!("joined cluster {}", view.cluster));
+            peers.joined(&view, actions);
+        }
+        base.consensus.set_witnesses(&view);
+        base.liveness.set_members(&view, base.clock.now());
+        base.liveness.retain_processes(|id| {
+            view.member(*id).is_some() || peers.is_outsider(*id) || membership.is_joining(*id)
+        });
+        health.set_members(base.facts(), actions);
+        peers.view_changed(&view);
+        // A durable member may have been restarted since it joined, so the process in the view may
+        // be an old one.
+        for (member, _) in view.members.iter().filter(|(member, _)| !member.durable) {
+            self.record_process(member);
+        }
+        self.membership.view_changed(self.base.facts(), &mut self.actions);
+        // Clients connect to these if this replica fails.
+        let members = view.voters_with_objects().map(|member| member.address.clone()).collect();
+        self.requests.send_to_all(&Answer::Members(members), &mut self.actions);
+        self.actions.push(Action::View(view));
+        self.check_admin_requests();
+    }
+}
+
+/// What follows from the answers of the store, and from its failures.
+impl Replica {
+    /// The store has the checkpoint with that index and term.
+    fn handle_stored(&mut self, at: (u64, u64), summaries: Summaries) {
+        let digest = summaries.digest();
+        if self.snapshots.handle_stored(summaries, &mut self.base.capturing(&mut self.actions)) {
+            self.handle_store_digest(self.base.id(), at, digest);
+        }
+    }
+
+    /// The store of that member had this digest at a checkpoint.
+    fn handle_store_digest(&mut self, of: ReplicaId, at: (u64, u64), digest: u64) {
+        if self.snapshots.handle_digest(of, (at, digest), self.base.facts(), &mut self.actions) {
+            self.discard_store(RejoinReason::StoreDiffers);
+        }
+    }
+
+    fn handle_checkpoint_crash(&mut self, number: u64) {
+        self.snapshots.handle_crash(number, self.base.facts(), &mut self.actions);
+    }
+
+    /// Copies the state if that member has completed a checkpoint that crashes the worker here.
+    fn handle_checkpoint_message(&mut self, from: ReplicaId, message: CheckpointMessage) {
+        let Self { base, actions, snapshots, .. } = self;
+        if snapshots.handle_checkpoint_message(from, message, base.facts(), actions) {
+            self.rejoin(RejoinReason::CheckpointRanElsewhere);
+        }
+    }
+
+    /// Copies the state from the others if the store is too full for a snapshot, or if it is damaged and
+    /// there are any. Otherwise stops.
+    fn handle_store_failure(&mut self, error: StoreError) {
+        let facts = self.base.facts();
+        let has_others = facts.other_voters_with_objects().next().is_some();
+        if matches!(error, StoreError::Full(_)) {
+            if facts.phase == Phase::Joined && facts.view().version >= Version::V3 {
+                self.health.lacks_space(facts.now());
+            }
+        } else if !matches!(error, StoreError::Damaged(_)) {
+            self.stop(Err(FatalError::Store(error)));
+        } else if facts.phase.has_joined() && has_others {
+            if facts.phase == Phase::Joined {
+                self.actions.note(Level::ERROR, error.to_string());
+            }
+            self.discard_store(RejoinReason::StoreDamaged);
+        } else {
+            self.stop(Err(FatalError::StoreDamaged(error)));
+        }
+    }
+
+    fn discard_store(&mut self, reason: RejoinReason) {
+        self.rejoin(reason);
+        self.requests.disconnect_all(&mut self.actions);
+    }
+
+    /// Whether this replica must answer no call, since it can't trust its objects.
+    fn has_wrong_state(&self) -> bool {
+        let is_discarding = matches!(
+            self.base.phase(),
+            Phase::Leaving {
+                rejoin: Some(RejoinReason::StoreDamaged | RejoinReason::StoreDiffers)
+            }
+        );
+        is_discarding || self.health.has_diverged()
     }
 }
