@@ -5,7 +5,6 @@
 //! classes. It knows the instructions that protocol 5 writes.
 
 mod class_forms;
-mod instances;
 mod tree;
 
 use std::io;
