@@ -91,9 +91,6 @@ class Till:
     def __init__(self):
         self.sales = 0
 
-    def sell_soon(self):
-        concoord.call_later(0, "sell")
-
     @concoord.readonly
     def count(self):
         return self.sales
