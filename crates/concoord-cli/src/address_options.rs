@@ -25,6 +25,9 @@ pub(crate) struct AddressOptions {
     port: Option<u16>,
     /// Name or IP address at which others reach the replica; it may change between starts
     /// [default: this host's entry in -b, or -a and -p]
+    ///
+    /// With this option, the replica listens on all addresses and on this port, unless -a or -p say
+    /// otherwise.
     #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| unpadded(text).parse::<Address>())]
     advertise: Option<Address>,
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The exit codes. Each one stands for a case that scripts may handle differently. They are
-/// documented in `docs/reference/cli.md` and must not change. 0 means success.
+/// documented in `docs/reference/conventions.md` and must not change. 0 means success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {

@@ -15,13 +15,7 @@ use super::output::{note, say};
 use super::parse::{addresses, seconds};
 
 #[derive(Debug, clap::Args)]
-#[command(
-    long_about = "Continue a cluster with one replica if the others will never return.\n\n\
-        Calls that the others acknowledged without this replica are lost. Use this only if the \
-        others are destroyed, or if you give up their state: if they return, they discard it and \
-        join as new members.",
-    after_long_help = EXIT_CODES
-)]
+#[command(after_long_help = EXIT_CODES)]
 #[command(mut_arg("boot", |boot| boot.help("address:port of the one replica that continues")))]
 pub(crate) struct Options {
     #[command(flatten)]

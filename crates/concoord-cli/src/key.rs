@@ -57,6 +57,8 @@ pub(crate) enum Command {
         cluster: ClusterOptions,
     },
     /// Give all replicas of a running cluster a new primary key. Old keys remain valid
+    ///
+    /// This command and `remove` need --key, since other clusters may share the default file.
     Rotate(ClusterOptions),
     /// Remove an old key from all replicas. The tokens that it has signed become invalid
     Remove {
@@ -92,6 +94,8 @@ pub(crate) struct NewToken {
     #[arg(long, value_name = "PREFIX", value_parser = key_prefix)]
     write_keys: Vec<String>,
     /// A duration (90d), a last day (2030-06-01) or a time (2030-06-01T08:00), in UTC [default: never]
+    ///
+    /// With a multiple of 24 hours, the token lasts until the end of its last day.
     #[arg(long, value_name = "WHEN", value_parser = |text: &str| expiry(text, Timestamp::now()))]
     expires: Option<Expiry>,
     /// Write the token to this file, which only its owner can read; - prints it [default: -]

@@ -1,4 +1,5 @@
-//! The command line. Each subcommand has a file of its own.
+//! The command line. Each subcommand has a file of its own. The comments of commands and options are
+//! their help, from which `tests/golden_reference.rs` generates `docs/reference/cli.md`.
 //!
 //! There are two programs with this command line: that of `cargo install`, and the `concoord`
 //! command of the Python package, which also passes the Python that it was installed into.
@@ -122,30 +123,62 @@ struct Program {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Try it out: three replicas and a console on this host, until Ctrl-C
+    ///
+    /// The first class is the default class. Jobs, Schedule and RateLimiter are hosted too, unless
+    /// the command was installed with cargo. A replica that exits restarts after five seconds.
+    /// Ctrl-C deletes the data and the key.
+    ///
+    /// Saving a Python file below the current folder or PYTHONPATH runs `concoord upgrade` and
+    /// `concoord check`. At most 5,000 files and folders are scanned. To add, rename or remove a
+    /// class, run `concoord upgrade` yourself.
     #[cfg(feature = "gateway")]
     Dev(dev::Options),
-    /// Start a replica of an object
+    /// Start a replica
+    ///
+    /// Without -b, it creates a cluster, unless one answers at the domain of -n or contacts it as a
+    /// former member. With -b, it joins one. Replicas that are all listed in the same -b found a
+    /// cluster together if there is none.
     Replica(Box<replica::Options>),
     /// Show the members of a cluster and their state
     Status(status::Options),
     /// List, add, remove or promote members of a cluster
+    ///
+    /// A change returns when it is complete. After a timeout, you can repeat it.
     Members(members::Options),
     /// Show how much a cluster holds and may hold, or change its quotas
+    ///
+    /// A change needs the right `admin *`.
     Quota(quota::Options),
     /// Show which methods take the time of the worker, and the largest objects
+    ///
+    /// `BUSY %` and `CALLS/S` cover --interval, other times count from the start of the replica,
+    /// and sizes are those of the last checkpoint. The command needs the right `read *`.
     Top(top::Options),
     /// Block or unblock the calls of a method
+    ///
+    /// Changes need the right `admin`. A cluster keeps up to 100 blocks. They don't cover calls
+    /// through `concoord.get`.
     Calls(calls_command::Options),
     /// List, retry or delete the timers that have failed
+    ///
+    /// These commands need the right `admin *`.
     Timers(timers_command::Options),
     /// Continue a cluster with one replica if the others will never return
+    ///
+    /// Calls that the others acknowledged without this replica are lost. If the others return, they
+    /// discard their state and join as new members. The replica must have had no leader for three
+    /// seconds.
     ForceSolo(force_solo::Options),
     /// Serve a cluster over HTTP and JSON, with a console for the browser
+    ///
+    /// The gateway needs no key: each request carries a token of `concoord key client`.
     #[cfg(feature = "gateway")]
     Gateway(gateway::Options),
     /// Call a method of the object
     Call(call::Options),
     /// List the classes of a cluster and their code, or write their stored source
+    ///
+    /// The code is shown only with the cluster key.
     Classes(classes::Options),
     /// List, show or remove the objects of a cluster
     Objects(objects::Options),
@@ -154,6 +187,9 @@ enum Command {
     /// Run the jobs of a queue, until SIGTERM or Ctrl-C
     Worker(worker::Options),
     /// Count, list, show, retry, cancel or delete jobs
+    ///
+    /// A token needs the right to read or call Jobs/QUEUE. A change of several jobs continues after
+    /// one that fails.
     Jobs(jobs::Options),
     Lock(lock::Lock),
     Semaphore(lock::Semaphore),
@@ -165,6 +201,8 @@ enum Command {
     /// Find code in a Python class that is not deterministic, and state that can't be saved
     Check(check::Options),
     /// Add, rename or remove classes, or switch a running cluster to their new version
+    ///
+    /// The command needs the cluster key. Repeating it changes nothing.
     Upgrade(upgrade::Options),
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
@@ -184,8 +222,13 @@ enum Command {
     /// Measure the rate and the latency of calls
     Bench(bench::Options),
     /// Print the log records that replicas send with --logger
+    ///
+    /// Each line has the time, the sender and a JSON record, and is cut at 64 KiB. Replicas never
+    /// wait for the logger: the key `dropped` counts the records that they have skipped.
     Logger(logger::Options),
     /// Clear a damaged data folder, so that the replica fetches its state from the other members
+    ///
+    /// The content moves to DIR/damaged-N, and nothing is deleted. Then start the replica with -b.
     Rebuild(rebuild::Options),
     /// Compare, write or delete the records of a domain in Amazon Route 53
     #[command(subcommand)]
@@ -196,6 +239,8 @@ enum Command {
     #[cfg(feature = "route53")]
     Route53Id(route53_keys::Id),
     /// Store the AWS secret access key that replicas use for Route 53
+    ///
+    /// Both keys are in the private file ~/.config/concoord/CONFIG.
     #[command(name = "route53key")]
     #[cfg(feature = "route53")]
     Route53Key(route53_keys::Key),
@@ -353,6 +398,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    #[cfg(all(feature = "etcd", feature = "gateway", feature = "route53"))]
+    mod golden_reference;
     mod option_tests;
 
     use super::*;

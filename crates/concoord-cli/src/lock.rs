@@ -41,7 +41,7 @@ enum IfLost {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Common {
-    /// Its name; created if it does not exist. If it begins with a dash: -- NAME -- COMMAND
+    /// Its name; created if it does not exist. If it begins with a dash: `-- NAME -- COMMAND`
     pub(crate) name: String,
     /// The command, after two dashes
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
@@ -64,6 +64,9 @@ pub(crate) struct Common {
 /// The command finds the fencing token in CONCOORD_TOKEN, the name of the lock in CONCOORD_NAME and
 /// the replicas in CONCOORD_BOOT. If the lock is lost, the command and all processes that it has
 /// started receive SIGTERM, and SIGKILL after the grace.
+///
+/// The lock counts as lost once the cluster has not answered for the session timeout. Waiting
+/// commands get it in the order in which they asked.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = CODES)]
 pub(crate) struct Lock {

@@ -51,6 +51,8 @@ enum Action {
         address: String,
     },
     /// Remove a member, whether it is running or not
+    ///
+    /// A running member exits. It can join again only after you delete its data folder.
     Remove {
         /// Its address:port or its id
         member: String,
@@ -60,7 +62,7 @@ enum Action {
         /// Its address:port or its id
         member: String,
     },
-    /// Make a voter the leader
+    /// Make a voter the leader until the next election, without failing any call
     Lead {
         /// Its address:port or its id
         member: String,

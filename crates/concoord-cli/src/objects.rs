@@ -48,6 +48,8 @@ pub(crate) struct Options {
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     /// List objects (the default)
+    ///
+    /// A built-in object in its initial state, such as a free lock, is not stored or listed.
     List(Selection),
     /// Find objects through an index of their class
     Find(find_command::Options),
@@ -91,7 +93,7 @@ struct Object {
     /// Name of the class, such as booking.Booking, Booking or Lock
     class: String,
     /// Name of the object [default: the one without a name]
-    #[arg(default_value = "")]
+    #[arg(default_value = "", hide_default_value = true)]
     name: String,
 }
 

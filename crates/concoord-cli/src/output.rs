@@ -20,7 +20,7 @@ static INTEGERS: OnceLock<Integers> = OnceLock::new();
 /// The option of the commands that print values as JSON.
 #[derive(Debug, clap::Args)]
 pub(crate) struct IntegerOptions {
-    /// In JSON, print integers from 2^53 on as {"$int": "..."}, since JavaScript would round them
+    /// In JSON, print integers from 2^53 on as `{"$int": "..."}`, since JavaScript would round them
     #[arg(long, global = true)]
     safe_ints: bool,
 }

@@ -32,6 +32,10 @@ const INTERWOVEN: [&str; 5] = ["jobs", "jobpage", "storedjob", "schedule", "rate
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("selection").required(true).args(["names", "prefix", "stdin"]))]
+// clap would print the group before the class.
+#[command(
+    override_usage = "concoord objects restore [OPTIONS] --backup <FILE|URL> <CLASS> [NAME]..."
+)]
 pub(crate) struct Options {
     /// Name of the class
     class: String,

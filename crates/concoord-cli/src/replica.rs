@@ -99,6 +99,9 @@ pub(crate) struct Options {
     #[arg(long, value_parser = host_and_port, value_name = "ADDRESS:PORT")]
     metrics: Option<SocketAddr>,
     /// The Python that hosts the classes; repeat the option before an upgrade to another Python
+    ///
+    /// The default is the Python into which ConCoord was installed, then that of VIRTUAL_ENV, then
+    /// python3.
     #[arg(long)]
     python: Vec<PathBuf>,
     /// Which releases of its Python packages a new cluster accepts [default: exact, or the rule of
@@ -112,10 +115,15 @@ pub(crate) struct Options {
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     slow_call: Option<Duration>,
     /// The memory for Python objects that are not in use [default: 128MiB]
+    ///
+    /// This estimate leaves out objects above 1 MiB, and those changed since the last checkpoint.
+    /// For tests, `'10 objects'` sets a number.
     #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
     cache: Option<CacheLimit>,
     /// The space for the history of calls; 0 turns it off [default: 256MiB; without -w, 16MiB of
     /// memory]
+    ///
+    /// The minimum is 256KiB. Turning the history off deletes it.
     #[arg(long, value_parser = history_limit, value_name = "SIZE")]
     history: Option<u64>,
     /// Delete records of the history at this age [default: only for space]
@@ -137,6 +145,8 @@ pub(crate) struct Options {
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     session_timeout: Option<Duration>,
     /// How long a replica may be silent before it is removed [default: 10s; never with -w]
+    ///
+    /// An explicit value also applies to replicas with -w, even after a normal stop.
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     dead_timeout: Option<Duration>,
     /// End when this parent process does; for `concoord dev`
@@ -160,6 +170,9 @@ pub(crate) struct Options {
     #[arg(long, value_enum, value_name = "PROOF")]
     peer_death: Option<PeerDeath>,
     /// Shell command that ends the other one of two replicas for certain, once it is silent
+    ///
+    /// After exit code 0, this replica continues alone. The command finds its target in
+    /// CONCOORD_PEER_ADDRESS, CONCOORD_PEER_IP, CONCOORD_PEER_PORT and CONCOORD_PEER_ID.
     #[arg(long, value_name = "COMMAND", value_parser = fence_command)]
     fence_cmd: Option<OsString>,
     /// How long that command may take [default: 30s]

@@ -29,12 +29,19 @@ use super::time_text::utc;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Write a backup of a running cluster to a file
+    ///
+    /// The backup has every call that was acknowledged before the command started. The file is
+    /// private, and appears only when it is complete. A link is followed; another user's link must
+    /// lead to a file of that user. A pipe may receive a partial backup, so use `set -o pipefail`.
     #[command(after_long_help = EXIT_CODES)]
     Save(Save),
     /// Start the first replica of a new cluster from a backup
     ///
     /// With -o of a Python class, all classes of the backup are migrated to the local files, and
     /// those of -o that it lacks are added. The default class of the backup stays.
+    ///
+    /// The data folder must be empty, and -b is not allowed. For later starts, use `concoord
+    /// replica`.
     #[command(after_long_help = EXIT_CODES)]
     Restore(Restore),
     /// Check a backup and show what it contains

@@ -77,6 +77,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "MODULE:JOBS")]
     tasks: Vec<String>,
     /// Abort the upgrade if calls have waited for so long
+    ///
+    /// It also limits the migration of each page of objects.
     #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "20s")]
     timeout: Duration,
     /// The Python whose version and packages the cluster is to use

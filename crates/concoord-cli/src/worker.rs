@@ -25,6 +25,8 @@ pub(crate) struct Options {
     #[arg(short, long, value_name = "COUNT", default_value = "10")]
     concurrency: NonZeroU16,
     /// How long running steps may go on after SIGTERM; a second signal ends that [default: 8s]
+    ///
+    /// Keep it two seconds below the time after which the process is killed.
     #[arg(long, value_parser = grace, value_name = "DURATION")]
     grace: Option<Duration>,
     /// The Python in which the module can be imported

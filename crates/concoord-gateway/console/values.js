@@ -14,7 +14,7 @@ function quoted(text) {
   return quote + text.replaceAll("\\", "\\\\").replaceAll(quote, `\\${quote}`) + quote;
 }
 
-/** The values that JSON lacks. `docs/reference/cli.md` lists them. */
+/** The values that JSON lacks. `docs/reference/conventions.md` lists them. */
 const FORMS = {
   $tuple: (items) => ["(", all(items), items.length === 1 && ",", ")"],
   $set: (items) => (items.length ? ["{", all(items), "}"] : "set()"),

@@ -211,8 +211,8 @@ fn no_module_is_included_by_path() {
 
 #[test]
 fn exit_codes_are_documented() {
-    let page = text("docs/reference/cli.md");
-    for code in (0..=12).chain([126, 127]) {
+    let page = text("docs/reference/conventions.md");
+    for code in (0..=15).chain([126, 127, 130]) {
         assert!(page.contains(&format!("\n| {code} | ")), "{code}");
     }
 }
