@@ -26,6 +26,9 @@
 //!
 //! # Failures
 //!
+//! A unit gets `--apply-timeout`, which includes its guard, its constructor and the objects that it
+//! loads, but no waits for the disk. The constants below change that for some units.
+//!
 //! - A unit hangs, or crashes the worker or the whole replica: its [mark](Mark)
 //!   names it. Once `crash_record` has barred it, new workers stop before its step, and the journal
 //!   asks for a verdict ([`Event::VerdictNeeded`]). A read is simply refused.

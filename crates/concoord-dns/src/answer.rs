@@ -1,4 +1,8 @@
 //! The answer to a DNS query, computed from the zone alone.
+//!
+//! An unknown name below the domain gets NXDOMAIN, and an unknown type of an existing name NODATA,
+//! both with the SOA record. Other domains, classes other than IN, and zone transfers are refused.
+//! A query for ANY gets the records of one type (RFC 8482).
 
 use domain::base::iana::{Class, Opcode, OptRcode, Rcode, Rtype};
 use domain::base::message_builder::{AdditionalBuilder, AnswerBuilder, HashCompressor};

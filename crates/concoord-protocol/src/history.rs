@@ -2,6 +2,10 @@
 //!
 //! Each replica derives them from the entries that it applies, so their positions are equal on all
 //! replicas. They are no part of the replicated state. A record is decoded without copying.
+//!
+//! There is no record of a read, a watch, a repeated call, a creation or removal that finds nothing
+//! to do, or a call that never reaches the log. `__concoord_lost__` runs on every object of its
+//! class, so it has a record only if it raises, returns a value, or changes another object.
 
 mod kept;
 

@@ -72,7 +72,7 @@ pub enum Operation {
     RetryTimers,
     /// Deletes them instead.
     DeleteTimers,
-    /// Searches an index of the class of the call. `docs/internals/indexes.md` has the arguments.
+    /// Searches an index of the class of the call. `docs/internals/wire.md` has the arguments.
     Find,
     /// Removes the object, and also its events and its part of the history.
     Erase,

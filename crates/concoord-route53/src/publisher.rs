@@ -4,6 +4,11 @@
 //! The leader writes. A follower with `-r` waits, then writes if the records are still out of date:
 //! the leader may run without `-r` or have no access to AWS. The [`RecordsVersion`] prevents
 //! replicas from overwriting newer records.
+//!
+//! A leader may pause between reading and writing, while another one is elected. So each batch
+//! deletes the version that was read and creates the next one, and Route 53 refuses the whole batch
+//! if the version has changed. The other records are replaced in the same way, so a text that
+//! another program adds meanwhile is not lost.
 
 use std::io;
 use std::thread;

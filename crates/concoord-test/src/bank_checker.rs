@@ -2,6 +2,9 @@
 //!
 //! Each account lists the transfers that it has booked. So the final state shows which of those
 //! without a reply have taken effect, and the balances must then be exact.
+//!
+//! Each read of all accounts must have the same total and no negative balance. Both accounts must
+//! have booked an acknowledged transfer once, and neither an aborted one.
 
 use std::collections::HashMap;
 

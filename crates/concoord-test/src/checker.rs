@@ -4,6 +4,9 @@
 //! The search is that of Wing and Gong, with Lowe's memory of visited states. It builds the order
 //! from the front. A call may come next if no remaining call ended before it began. Keys are
 //! independent objects and linearizability is local, so each key is searched alone.
+//!
+//! A call without a reply may take effect at any time after its start, or never. The search gives
+//! up after a million positions, which fails a run of the torture test.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;

@@ -2,7 +2,7 @@
 //! if the code that reads it breaks its contract.
 //!
 //! The fuzzer calls them through `fuzz/fuzz_targets`. `tests/it/corpus.rs` runs them over the saved
-//! corpus. `docs/internals/testing.md` describes each target.
+//! corpus. The comment of each `run` says what it checks.
 
 pub mod dns_answer;
 pub mod dns_query;

@@ -1,4 +1,11 @@
 //! Checks that a lock had at most one holder at a time.
+//!
+//! Each holder appends its fencing token to a log, guarded by that token.
+//!
+//! - The tokens in the log never decrease, and no token was given twice.
+//! - Everything that was done under a token began before the next one was acquired.
+//! - Each acknowledged append is in the log once, and no refused or late one is.
+//! - No client that released a lock under its token had been refused before.
 
 use std::collections::{BTreeMap, HashMap};
 

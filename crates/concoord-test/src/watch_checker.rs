@@ -4,6 +4,9 @@
 //! The replies tell which call has made a revision. For calls without a reply the first watcher
 //! tells it, so it must follow all keys to the end, and no compaction may pass it. A replay of these
 //! calls gives the changes of each revision. All replies and all watchers must agree with it.
+//!
+//! That includes `prev_kv`, which only a compaction may delete, `compact_revision`, and progress
+//! notifications, which come after all changes that they cover and never go back.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;

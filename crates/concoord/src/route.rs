@@ -1,5 +1,8 @@
 //! Chooses the replica to connect to next.
 //!
+//! A client never switches to another cluster. If only replicas of other clusters answer at the
+//! known addresses, it looks up its names again before it reports the session as lost.
+//!
 //! # The problem
 //!
 //! A client knows the addresses and names that its user gave it (the *bootstrap*), and the members

@@ -1,4 +1,16 @@
-"""Moves a cluster under load from an old release to this build and back, one replica at a time."""
+"""Moves a cluster under load from an old release to this build and back, one replica at a time.
+
+A client of each release makes calls whose results depend on the order of sets, random numbers,
+time, timers and fencing tokens. With 2.1, each also runs loads of the soak test. Meanwhile:
+
+1. Two of three replicas move to this build. One of each release needs a snapshot from the other.
+2. Both return to the old release.
+3. All three move to this build, and the cluster version is raised. Idle records keep their bytes.
+4. The old release refuses a data folder, and changes none of its records.
+
+In each step every load must advance, and the digests, logs and metrics of all replicas must agree.
+Further tests plant a fault in one replica, which this comparison must find.
+"""
 
 import contextlib
 import json

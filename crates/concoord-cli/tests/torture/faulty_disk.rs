@@ -1,4 +1,7 @@
 //! The disks of replicas, and their faults.
+//!
+//! A full disk is a small tmpfs. For errors and delays, strace intercepts writes and syncs. A power
+//! loss shuts down ext4 on a loop device without a flush of its journal (`EXT4_IOC_SHUTDOWN`).
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,8 @@
 //! A dictionary in insertion order, whose entries may belong to sessions.
+//!
+//! Keys that are not in normal form have an index, which is rebuilt on loading and used only if the
+//! exact key is missing. Version 1 may have stored several spellings of one key. Each then finds
+//! its own entry, and any other finds the normal one, or else the oldest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

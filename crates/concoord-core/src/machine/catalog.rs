@@ -2,6 +2,9 @@
 //!
 //! The catalog is replicated. So all replicas agree on which classes and methods exist at each
 //! entry, also if their programs have [registered](crate::classes) more.
+//!
+//! A call may use a former name. The machine resolves it once, and continues with the present one.
+//! A replica may lag behind an upgrade, so it never refuses an unknown class without the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

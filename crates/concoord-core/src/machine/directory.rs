@@ -1,4 +1,8 @@
 //! The names of objects.
+//!
+//! The directory has all built-in and embedded objects. From version 2 on, it has a hosted object
+//! only while somebody watches it, so hosted objects can't fill it and keep a program from taking a
+//! lock. The worker answers all questions about which of them exist.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,5 +1,13 @@
 //! The objects that live in the replica's process, built-in and embedded: their steps, and the
 //! effects of these.
+//!
+//! The first call of an object creates it. After each step, an object in its initial state is
+//! deleted, since the next call creates it again. It stays if it has parked calls, timers or
+//! watchers, if it was created with arguments, or if the cluster was founded with it.
+//!
+//! A method that has to wait returns `Reply::Parked`, and a later step ends the call with
+//! `Context::answer`. When a session ends, its parked calls are cancelled first
+//! (`Object::cancelled`), and then each object releases what the session holds (`Object::lost`).
 
 mod undo_log;
 

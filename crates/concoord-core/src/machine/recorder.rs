@@ -8,6 +8,10 @@
 //! The recorder only reads the state, so it changes no result. The log alone decides which records
 //! there are. What the recorder remembers besides may fill a field, but never adds or drops a record:
 //! a replica that has just loaded a checkpoint does not know it.
+//!
+//! Only the worker knows which values `@concoord.unrecorded` hides, since that extends to inner
+//! calls and to exceptions that pass through other methods. So the arguments of a hosted call are
+//! held until the worker has answered, and a refused or skipped call is recorded without them.
 
 mod record_order;
 

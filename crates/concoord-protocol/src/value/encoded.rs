@@ -2,6 +2,10 @@
 //!
 //! A [`Value`] takes 32 bytes for each item, whose encoding may have one byte. Most values of
 //! built-in objects are only stored and returned, so they stay encoded.
+//!
+//! Keys, instances, exceptions, the arguments of `update` and `put_all`, and all that a client or a
+//! worker receives are still decoded as a whole, which takes up to 128 MiB. A `PriorityQueue` keeps
+//! its items decoded. `pytest -s -m '' -k memory_cap` measures large reads and calls.
 
 use minicbor::Decoder;
 use minicbor::data::Type;

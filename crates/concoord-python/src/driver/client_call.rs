@@ -1,4 +1,9 @@
 //! Runs the call of a client, from its encoded arguments to its outcome.
+//!
+//! If a hosted object guards the call, that object first runs its overdue timers and its share of
+//! the ended sessions. A read could not do that, so a guarded read goes through the log. Then
+//! `__concoord_guards__` decides. It only reads, and can't use other objects, whose timers might be
+//! overdue.
 
 use std::sync::Arc;
 

@@ -3,6 +3,10 @@
 //! It may concern any number of objects, so a step does only part of it. Before a call changes an
 //! object, that object's share is done. A read-only call may still see the earlier state. The headers
 //! of the classes have what remains to be done.
+//!
+//! An index names the objects at which a session waits, owns a lock, or has a `call_when_lost`, so
+//! only these are loaded. `__concoord_lost__` needs a walk over all objects of its class; sessions
+//! that end during one walk share the next one. Locks are released before hooks are called.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -6,6 +6,9 @@
 //!
 //! A timer of `call_later` follows log time, and one of `call_at` wall clock time. Each entry has both.
 //! The leader waits only for log time, so it is told to look at the wall clock now and then.
+//!
+//! The most overdue timer fires first, and those of one object and time fire in the order of their
+//! creation. A timer that is set during an entry fires with a later one, even after 0 seconds.
 
 use std::sync::Arc;
 

@@ -1,6 +1,10 @@
 //! The files of the history. Each segment is a file whose name is a number.
 //!
 //! A file is synced before the next one is created. So only the end of the last one can be torn.
+//!
+//! The history can be ahead of the log on disk, since entries are applied before this replica has
+//! persisted them. So a replica that continues alone removes the records after its last applied
+//! entry. One that gets a new id deletes all, since its next cluster may use the same positions.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;

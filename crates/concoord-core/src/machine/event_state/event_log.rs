@@ -1,4 +1,11 @@
 //! The latest events of many objects, in one order.
+//!
+//! The log knows the last position that it has dropped for each of 4,096 groups of objects, by a
+//! hash of their names. A reader gets an error only if its position is below that of its group, so
+//! a busy object ends few readers of other objects. From version 3 on, the hosted log knows the
+//! same for groups of classes.
+//!
+//! An event outlives its object, and keeps the name that its class had at the time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -5,6 +5,9 @@
 //! The log does not show who still reads. So each publisher counts for the client that has turned it
 //! on. Beyond the limit of the events, the client with the most bytes loses its oldest one. That ends
 //! all readers of the object, also those of other clients.
+//!
+//! An object also stops publishing when a client removes it. A new publisher takes a position of
+//! its own, so a position from an earlier period is never valid.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

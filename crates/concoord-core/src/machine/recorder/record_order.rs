@@ -2,6 +2,9 @@
 //!
 //! The worker finishes a step long after the machine has applied later calls of built-in objects.
 //! Their records are held until then, so the history is one sequence, and equal on all replicas.
+//!
+//! Steps that an upgrade has deferred belong to the entry that ends it. If a stuck worker holds
+//! back 64 MiB of records, the history gets a gap.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,10 @@
 //! Simulated disks that store bytes. Synced data survives a crash; unsynced data may be lost, block
 //! by block.
+//!
+//! After a kill, a prefix of an unsynced write is there. After a power failure, any of its blocks
+//! may be, some torn at a sector, and an unsynced rename or deletion may be undone. Each disk
+//! remembers what it has persisted. Recovery must find exactly that, or that and the complete write
+//! that was in progress, and must refuse damaged data.
 
 use std::collections::{BTreeMap, VecDeque};
 

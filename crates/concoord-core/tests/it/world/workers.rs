@@ -1,4 +1,7 @@
 //! The worker of each node: the real journal, and a model of the server's supervisor around it.
+//!
+//! In most runs a worker also crashes at random. No two such crashes hit the same request, since
+//! the journal would blame it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};

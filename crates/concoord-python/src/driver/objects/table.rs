@@ -1,4 +1,7 @@
 //! Finds and loads objects, and keeps the changed ones until they are saved.
+//!
+//! If a record can't be loaded, the replica stops: another one may have the object in memory, so an
+//! exception would make them diverge.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Collects the events of hosted objects until their step has ended.
+//!
+//! The events of a method that raises are dropped, and so are those that a savepoint undoes. The
+//! journal passes on the others together with the end of the step. So a step that crashes publishes
+//! nothing, and one that a new worker repeats publishes nothing twice.
 
 use bytes::Bytes;
 use concoord_protocol::message::Emitted;

@@ -9,7 +9,7 @@
 //!    objects still count as changed.
 //! 4. In any case, the savepoint around it takes over the images that it lacks.
 //!
-//! A crash needs no undo: the cluster skips the whole step, and the next worker never runs it.
+//! A crash needs no undo: the cluster skips the whole unit, and the next worker never runs it.
 
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;

@@ -3,6 +3,8 @@
 - Time is that of the current log entry, and does not advance during a call.
 - Random numbers and UUIDs are derived from the entry and the step.
 - Files to write, sockets, processes, threads and proxies raise `NonDeterministicError`.
+- A module that a step imports has random numbers of its own, and sees the time 0: after a restart,
+  another step is the first to import it.
 
 `install` patches the standard library before the modules of hosted classes are imported. The random
 numbers are not secret: anyone who can read the log can compute them.
