@@ -13,7 +13,7 @@
 //!
 //! Idempotency keys are part of the replicated state, so a request may be repeated at any gateway.
 //! Only sessions belong to one gateway.
-//! `docs/guide/http.md` describes the API.
+//! `docs/reference/http.md` describes the API.
 
 mod body;
 mod budget;

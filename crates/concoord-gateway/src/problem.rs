@@ -1,4 +1,4 @@
-//! Errors as problem details (RFC 9457). `docs/guide/http.md` lists them.
+//! Errors as problem details (RFC 9457). `docs/reference/http.md` lists them.
 
 use std::fmt::Display;
 
