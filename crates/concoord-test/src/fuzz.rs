@@ -4,6 +4,7 @@
 //! The fuzzer calls them through `fuzz/fuzz_targets`. `tests/it/corpus.rs` runs them over the saved
 //! corpus. The comment of each `run` says what it checks.
 
+pub mod archive;
 pub mod dns_answer;
 pub mod dns_query;
 pub mod frames;
@@ -23,7 +24,8 @@ pub mod wal_record;
 pub type Run = fn(&[u8]);
 
 /// All targets by name.
-pub const TARGETS: [(&str, Run); 13] = [
+pub const TARGETS: [(&str, Run); 14] = [
+    ("archive", archive::run),
     ("dns_answer", dns_answer::run),
     ("dns_query", dns_query::run),
     ("frames", frames::run),

@@ -238,7 +238,7 @@ fn abandoned_downgrade_leaves_a_read_lock() {
     let downgrade = harness.call_by(1, READ_WRITE, "downgrade");
     let call = harness.next_call();
     harness.session.abandon(harness.now, downgrade);
-    assert_eq!(cancels(&harness.received()), []);
+    assert!(cancels(&harness.received()).is_empty());
     harness.send(&reply(call.sequence, Value::Int(8)));
     harness.call_by(1, READ_WRITE, "release_read");
     assert_eq!(harness.next_call().method, "release_read");
