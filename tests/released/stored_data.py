@@ -59,11 +59,11 @@ class Stored(Cluster):
             (site / "sitecustomize.py").write_text(CLAIM_VERSION.format(self.recorded["python"]))
             self.environment["PYTHONPATH"] = str(site)
 
-    def restore_backup(self, *options: str) -> None:
+    def restore_backup(self, *options: str, source: str = "backup") -> None:
         for data in self.folder.glob("[012]"):
             shutil.rmtree(data)
         self.addresses.clear()
-        self.restore(self.folder / "backup", None, self.folder, *KEEP_SESSIONS, *options)
+        self.restore(self.folder / source, None, self.folder, *KEEP_SESSIONS, *options)
 
     def await_raised_version(self) -> None:
         self.until(lambda: self.status()["version"] == VERSION)

@@ -1,4 +1,4 @@
-"""This build opens what release 2.1 has written. `write_records.py` shows what that contains."""
+"""This build opens what releases from 2.1 on have written with `write_records.py`."""
 
 from __future__ import annotations
 
@@ -9,29 +9,51 @@ import threading
 import pytest
 from released.readings import DAY, RELEASED, text
 from released.stored_data import Stored
-from released.write_records import NAMES, DispatchProxy, add_once, queue_of, read
+from released.write_records import NAMES, DispatchProxy, ShelfProxy, add_once, queue_of, read
+from stockroom import KEYS, Shelf
 from support.cluster import PATIENCE_SECONDS
 
 from concoord._jobs.fit import unfit_jobs
-from concoord.exception import NoSuchMethodError
+from concoord.exception import DuplicateError, NoSuchMethodError, ObjectCrashedError
 
 
 @pytest.fixture
-def stored(tmp_path, monkeypatch):
-    with Stored(tmp_path, "2.1", size=1) as stored:
+def stored(tmp_path, monkeypatch, release):
+    with Stored(tmp_path, release, size=1) as stored:
         stored.unpack()
         monkeypatch.setenv("CONCOORD_KEY_FILE", str(stored.folder / "key"))
         yield stored
 
 
-@pytest.mark.parametrize("source", ["data folder", "backup"])
-def test_hosted_objects_jobs_and_schedules_continue(stored, source):
+def serve(stored, source):
     stored.use_stored_python()
-    if source == "backup":
-        stored.restore_backup()
-    else:
+    if source == "data folder":
         stored.serve([0])
+    else:
+        stored.restore_backup(source=source)
     stored.await_raised_version()
+
+
+def upgrade_jobs_of_2_1(stored, session, jobs):
+    with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
+        jobs.workers()
+    stored.ask("classes", "--write", stored.folder / "code")
+    shutil.rmtree(stored.folder / "code/concoord", ignore_errors=True)
+    assert "concoord upgrade Jobs" in str(unfit_jobs(session).gaps)
+    is_upgraded = threading.Event()
+    running = jobs.task(lambda job: job.step("wait", is_upgraded.wait) and job.attempt).start()
+    with jobs.worker():
+        stored.until(lambda: running.status() == "running")
+        stored.ask("upgrade", "Jobs", folder=stored.folder / "code")
+        stored.until(jobs.workers)
+        is_upgraded.set()
+        assert running.result(PATIENCE_SECONDS) == 1
+
+
+@pytest.mark.parametrize("release", ["2.1", "2.2"])
+@pytest.mark.parametrize("source", ["data folder", "backup"])
+def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
+    serve(stored, source)
     session, gateway = stored.session(), stored.open_gateway()
     for name in NAMES:
         recorded = stored.recorded[name]
@@ -39,20 +61,8 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, source):
         assert add_once(gateway, name) == {"result": 2}
 
     jobs = queue_of(session, "by this build")
-    with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
-        jobs.workers()
-    if source == "backup":
-        stored.ask("classes", "--write", stored.folder / "code")
-        shutil.rmtree(stored.folder / "code/concoord", ignore_errors=True)
-        assert "concoord upgrade Jobs" in str(unfit_jobs(session).gaps)
-        is_upgraded = threading.Event()
-        running = jobs.task(lambda job: job.step("wait", is_upgraded.wait) and job.attempt).start()
-        with jobs.worker():
-            stored.until(lambda: running.status() == "running")
-            stored.ask("upgrade", "Jobs", folder=stored.folder / "code")
-            stored.until(jobs.workers)
-            is_upgraded.set()
-            assert running.result(PATIENCE_SECONDS) == 1
+    if (release, source) == ("2.1", "backup"):
+        upgrade_jobs_of_2_1(stored, session, jobs)
     stored.advance(DAY + 60)
     with jobs.worker():
         for name in NAMES:
@@ -63,7 +73,53 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, source):
             assert reminder.note == "after a day"
 
 
-def test_export_keeps_its_lines_and_keys(stored):
+@pytest.mark.parametrize("release", ["2.2"])
+@pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
+def test_indexes_items_blocks_and_stored_failures_continue(stored, source):
+    serve(stored, source)
+    session = stored.session()
+    for name in NAMES:
+        shelf, rows = ShelfProxy(session=session, name=name), list(session.find(Shelf.by_key, name))
+        assert shelf.keys() == [it.key[1] for it in rows] == KEYS
+        for number, (key, cursor) in enumerate(
+            zip(KEYS, stored.recorded[name]["cursors"], strict=True)
+        ):
+            assert shelf.get(key) == number
+            assert list(session.find(Shelf.by_key, name, after=cursor)) == rows[number + 1 :]
+            with pytest.raises(DuplicateError):
+                shelf.place(name, key)
+        with pytest.raises(ObjectCrashedError):
+            shelf.blocked()
+        assert name in stored.ask("timers", "list")
+
+    stored.advance(DAY + 60)
+    jobs = queue_of(session, "by this build")
+    with jobs.worker():
+        for name in NAMES:
+            failed = jobs.handle(f"{name}/failed")
+            failed.signal("go", 1)
+            assert failed.result(PATIENCE_SECONDS) == ("by the release", 1)
+            assert jobs.handle(f"{name}/ready").result(PATIENCE_SECONDS) == name
+            assert ShelfProxy(session=session, name=name).get("timer") == "after a day"
+
+    stored.ask("upgrade", "--rollback")
+    stored.ask("classes", "--write", stored.folder / "code")
+    assert "Upgraded" not in (stored.folder / "code/stockroom.py").read_text()
+
+
+@pytest.mark.parametrize("release", ["2.2"])
+def test_each_point_of_the_archive_opens(stored):
+    assert list(stored.folder.glob("archive/**/*.part"))
+    stored.output("archive", "verify", "archive")
+    for point, expected in ("full", 0), ("small", 2), ("large", 8):
+        lines = stored.output(
+            "export", "--backup", "archive", "--at", stored.recorded["points"][point]
+        )
+        assert [json.loads(it).get("name") for it in lines.splitlines()].count("large") == expected
+
+
+@pytest.mark.parametrize("release", ["2.1", "2.2"])
+def test_export_keeps_its_lines_and_keys(stored, release):
     exported = list(map(json.loads, stored.output("export", "--backup", "backup").splitlines()))
-    for line in (RELEASED / "2.1/export.jsonl").read_text(encoding="utf-8").splitlines():
+    for line in (RELEASED / release / "export.jsonl").read_text(encoding="utf-8").splitlines():
         assert any(json.loads(line).items() <= each.items() for each in exported), line

@@ -1,4 +1,4 @@
-"""Writes the records of hosted objects, jobs and schedules, as a release from 2.1 on stores them.
+"""Writes the records of hosted objects, jobs and schedules, as this build stores them.
 
     PYTHONPATH=tests:tests/classes python -m released.write_records FOLDER
 
@@ -8,15 +8,18 @@ Like `write_data.py`, but for one replica. `export.jsonl` gets the export of the
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 from dispatch import Dispatch
 from released.readings import DAY, Gateway, text
 from released.write_data import ADDRESSES, VALUES, pack
+from stockroom import KEYS, Shelf
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
 from support.paths import CLASSES
 
@@ -26,11 +29,17 @@ from concoord.proxy.keyspace import Keyspace
 from concoord.proxy.map import Map
 from concoord.proxy.schedule import Schedule
 
-HOSTED = ["dispatch.Dispatch", "concoord.object.jobs.Jobs", "concoord.object.schedule.Schedule"]
+HOSTED = [
+    "dispatch.Dispatch",
+    "stockroom.Shelf",
+    "concoord.object.jobs.Jobs",
+    "concoord.object.schedule.Schedule",
+]
 NAMES = ["in-store", "in-log"]
 """The name of an object, job or schedule says where the data folder has its state."""
 
 DispatchProxy = concoord.proxy_for(Dispatch)
+ShelfProxy = concoord.proxy_for(Shelf)
 
 
 def queue_of(session: concoord.Session, step_result: str) -> Jobs:
@@ -42,6 +51,17 @@ def queue_of(session: concoord.Session, step_result: str) -> Jobs:
         packed = job.step("pack", lambda: step_result)
         job.sleep("travel", DAY)
         return parcel, packed
+
+    @jobs.task
+    def recover(job):
+        def fail():
+            raise ValueError(step_result)
+
+        try:
+            job.step("fail", fail)
+        except ValueError as error:
+            reason = str(error)
+        return reason, job.wait_for("go")
 
     @jobs.task
     def report(job, name):
@@ -90,10 +110,57 @@ def fill(replicas: Cluster, session: concoord.Session, name: str) -> dict[str, o
     }
 
 
+def fill_version_3(replicas: Cluster, session: concoord.Session, name: str) -> dict[str, object]:
+    shelf = ShelfProxy(session=session, name=name)
+    for number, key in enumerate(KEYS):
+        ShelfProxy(session=session, name=f"{name}/{number}").place(name, key)
+        shelf.put(key, number)
+    shelf.put_at(time.time() + DAY, "timer", "after a day")
+    shelf.fail_later()
+    replicas.until(lambda: name in replicas.ask("timers", "list"))
+    replicas.ask("calls", "block", "Shelf.blocked", "--name", name)
+    ShelfProxy(session=session, name=f"{name}/erased").place(name, "erased")
+    replicas.ask("objects", "remove", "--erase", "Shelf", f"{name}/erased")
+
+    jobs = queue_of(session, "by the release")
+    job = jobs.start("recover", id=f"{name}/failed")
+    with jobs.worker():
+        replicas.until(lambda: job.status() == "waiting")
+    jobs.start("report", [name], id=f"{name}/ready", key="one at a time")
+    return {"cursors": [it.cursor for it in session.find(Shelf.by_key, name)]}
+
+
+def write_archive(replicas: Cluster) -> dict[str, str]:
+    """Start the replica with an archive. Return the times of a full point and two increments."""
+
+    def archived() -> str:
+        time.sleep(0.5)  # a replica notices an entry at its next tick
+        replicas.until(
+            lambda: all(it["lag_seconds"] == 0 for it in replicas.status()["archive"].values())
+        )
+        return json.loads(replicas.output("archive", "list", "archive", "--json"))[-1]["time"]
+
+    replicas.serve([0], "--archive", str(replicas.folder / "archive"), "--archive-interval=0.3")
+    times = {"full": archived()}
+    with ShelfProxy(replicas.bootstrap, name="large") as shelf:
+        shelf.put("small", 1)
+        times["small"] = archived()
+        # One step, so that one point has all of it and needs parts.
+        shelf.fill(6)
+        times["large"] = archived()
+    replicas.ask("objects", "remove", "Shelf", "large")
+    archived()
+    return times
+
+
 def write(replicas: Cluster, target: Path) -> None:
-    for source in "depot.py", "dispatch.py":
+    for source in "depot.py", "dispatch.py", "stockroom.py":
         shutil.copy(CLASSES / source, replicas.folder)
     replicas.serve([0], *(f"-o{name}" for name in HOSTED))
+    # The cluster keeps the earlier code for a rollback.
+    with (replicas.folder / "stockroom.py").open("a") as source:
+        source.write("# Upgraded.\n")
+    replicas.ask("upgrade", "stockroom.Shelf")
     replicas.output("key", "client", "writer", "--call", "*", "-o", "writer.token")
     gateway = Gateway(replicas.gateway(), (replicas.folder / "writer.token").read_text())
     recorded = {}
@@ -105,13 +172,13 @@ def write(replicas: Cluster, target: Path) -> None:
         for name in NAMES:
             # A backup causes a checkpoint.
             replicas.ask("snapshot", "save", "backup")
-            recorded[name] = fill(replicas, session, name)
+            recorded[name] = fill(replicas, session, name) | fill_version_3(replicas, session, name)
             add_once(gateway, name)
     replicas.kill(0)
 
-    # The backup comes from a copy, so that the last calls stay only in the log.
+    # The backup and the archive come from a copy, so that the last calls stay only in the log.
     shutil.copytree(replicas.folder / "0", replicas.folder / "killed")
-    replicas.serve([0])
+    recorded["points"] = write_archive(replicas)
     replicas.ask("snapshot", "save", "backup")
     replicas.stop(0)
     shutil.rmtree(replicas.folder / "0")

@@ -50,7 +50,7 @@ impl Version {
     /// The version of release 2.2.
     pub const V3: Self = Self(3);
     /// The latest version whose formats are final. Tests keep its messages and files.
-    pub const RELEASED: Self = Self::V2;
+    pub const RELEASED: Self = Self::V3;
 }
 
 impl Versions {
