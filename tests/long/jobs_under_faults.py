@@ -2,9 +2,17 @@
 
     make test-jobs OPTIONS='--jobs 10000'
 
-It needs root, `ip` and `nft`, and runs in a network namespace of its own. The exit code is 1 unless
-all jobs end, no stored step runs again, no result is stored twice, and the jobs of a killed worker
-move on in time. `docs/performance.md` describes the checks.
+It needs root, `ip` and `nft`, and runs in a network namespace of its own. Up to three workers at a
+time have a fault, for half to twice the session timeout. Each step returns the fencing token of its
+attempt, and notes in a file that it has run. The exit code is 1 unless all of this holds:
+
+- All jobs end. Each one is done, and the queue has counted it once.
+- No stored step runs again. It ran once with the token that it has stored, and with no later one.
+- No result is stored twice. All attempts got the same result for a step. One attempt has finished
+  the job, and the result is its own.
+- A killed worker's job moves on. Its next attempt begins within the session timeout and two
+  seconds, from the kill or from the last change of leader, whichever is later. That includes the
+  wait for a free worker, so the test needs an idle machine.
 """
 
 from __future__ import annotations

@@ -3,7 +3,32 @@
     make soak OPTIONS='--minutes 3 --kill-seconds 10'
 
 The exit code is 1 unless nothing is lost, calls are answered, and memory and disk are flat in the
-second half. `docs/internals/testing.md` describes the checks.
+second half, as `usage.py` defines it. The load is paced, so the test can share its machine.
+
+Two of three kills hit the leader. The others hit a job worker, the Python process of a replica, or
+a follower. The run fails if a call takes more than a minute, if the Python clients get more errors
+than there were kills, or if a replica discards its data and copies that of another.
+
+The loads, and what they check:
+
+- Numbered transfers, as atomic methods and as transactions. Each acknowledged one ran once,
+  overdrafts left nothing, and each balance is what the client has computed. Two readers get each
+  event once and in order.
+- Jobs of five steps. Each is done once, and no stored step runs again.
+- Three clients of a lock. Fencing tokens grow, nobody writes between a holder's read and its write,
+  and a late write is refused.
+- etcd's API. No read is stale, and a watcher gets each acknowledged swap once, in order and with
+  its revision. A key lasts as long as its lease, and at most a minute longer.
+- Searches in two indexes, and the items of a `SortedDict`. Each page, count and refused duplicate
+  agrees with the client's model.
+- Methods that raise, crash Python or hang. The last two leave no change, and other calls go on.
+- Upgrades and rollbacks, which may collide with kills and bad methods. The right code runs
+  afterwards, and each migration changes each object and item once.
+- The archive. At the end it passes `archive verify`, and its last point has the final state.
+
+A restart would hide a leak, so one replica is never killed. But crashes, hangs and upgrades replace
+the Python process of every replica. To find leaks there, use `--calm`: they then end after a third
+of the run, while exceptions and rehearsed migrations continue.
 """
 
 from __future__ import annotations
@@ -11,6 +36,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
+import json
+import math
 import os
 import shutil
 import signal
@@ -20,10 +47,12 @@ from typing import TYPE_CHECKING
 
 from long.command import REPLICAS, durable_cluster, parser_of
 from long.loads.clients import repeated
+from long.loads.disruptions import BadMethods, Upgrades
 from long.loads.etcd import serves_etcd
-from long.loads.jobs import start_worker
+from long.loads.jobs import JOBS, start_worker
 from long.loads.mixed import MixedLoad
 from long.loads.outages import outages
+from long.loads.searches import Items, Searches
 from long.loads.threads import CheckError, Threads, require, wait_until
 from long.usage import Usage, measure
 from support.paths import CLASSES
@@ -39,8 +68,12 @@ if TYPE_CHECKING:
 SURVIVOR, *MORTALS = REPLICAS
 """The first replica and its Python process are never killed, so no restart hides their leaks."""
 
-LIMITS = "--history=2MiB", "--cache=1MiB", "--apply-timeout=5m"
-"""The bounded stores fill within minutes."""
+LIMITS = "--history=2MiB", "--cache=1MiB", "--apply-timeout=15s"
+"""The bounded stores fill within ten minutes, and a hang ends before other calls time out."""
+
+ARCHIVE = "archive"
+ARCHIVING = f"--archive={ARCHIVE}", "--archive-interval=3s", "--archive-keep=2m"
+HOSTED = "-oassortment.Product", "-oassortment.Diary", "-ofaulty.Faulty"
 
 NAME = "soak"
 JOB_WORKERS = 2
@@ -104,8 +137,15 @@ class Killer:
 
     def _kill_python(self, turn: int) -> str:
         replica = self._cluster.replicas[MORTALS[turn % len(MORTALS)]].pid
-        wait_until(lambda: children_of(replica), "the replica has a Python process")
-        os.kill(children_of(replica)[0], signal.SIGKILL)
+
+        def kill() -> bool:
+            # A bad method or an upgrade may have just ended it.
+            with contextlib.suppress(IndexError, ProcessLookupError):
+                os.kill(children_of(replica)[0], signal.SIGKILL)
+                return True
+            return False
+
+        wait_until(kill, "the replica has a Python process")
         return "Python processes"
 
     def _kill_job_worker(self, turn: int) -> str:
@@ -133,30 +173,57 @@ def observe(cluster: Cluster, threads: Threads, minutes: float) -> Usage:
     usage, start, printed = Usage(), time.monotonic(), 0
     used = cpu_seconds([os.getpid()])
     while (elapsed := (time.monotonic() - start) / 60) < minutes:
+        quarter = int(4 * elapsed / minutes)
+        if quarter >= 2:
+            usage.add_pythons(children_of(cluster.replicas[SURVIVOR].pid))
+        with contextlib.suppress(FileNotFoundError):
+            usage.add_archive(quarter, cluster.folder / ARCHIVE)
         for n in REPLICAS:
             found = cluster.metrics(n, timeout=1)
             for alarm in ALARMS:
                 require(not found.get(alarm), f"replica {n} reports {alarm}")
             # A process or a file may go meanwhile.
             with contextlib.suppress(OSError):
-                if found.get("concoord_ready"):
-                    figures = measure(cluster.replicas[n].pid, cluster.folder / str(n), found)
-                    usage.add(n, int(4 * elapsed / minutes), figures)
+                pid = cluster.replicas[n].pid
+                # During an upgrade, a replica has two Python processes.
+                if found.get("concoord_ready") and len(children_of(pid)) == 1:
+                    figures = measure(pid, cluster.folder / str(n), found)
+                    usage.add(n, quarter, figures)
         threads.check()
         time.sleep(SAMPLE_SECONDS)
         if (minute := int((time.monotonic() - start) / 60)) > printed:
             printed, counts = minute, threads.counts.copy()
             faults = f"{kills_of(threads)} kills, {outages.errors.total()} errors"
-            done = (f"{counts[it]:,} {it}" for it in ("transfers", "jobs", "locks", "swaps"))
+            shown = "transfers", "jobs", "locks", "swaps", "searches", "items"
+            done = (f"{counts[it]:,} {it}" for it in shown)
             print(f"{minute:3} min: {faults}, {', '.join(done)}; {usage.describe()}")
     cores = (cpu_seconds([os.getpid()]) - used) / (time.monotonic() - start)
     print(f"All processes together took {cores:.2f} cores.")
     return usage
 
 
+def check_archive(cluster: Cluster) -> None:
+    """Wait until the last point has the final state, stop the replicas, and verify all files."""
+
+    def state_in(export: str) -> list[str]:
+        # The queue goes on deleting finished jobs. The first and the last line have no class.
+        return sorted(it for it in export.splitlines() if json.loads(it).get("class", JOBS) != JOBS)
+
+    def is_archived() -> bool:
+        final = state_in(cluster.ask("export"))
+        require(final, "the export is empty")
+        return state_in(cluster.output("export", "--backup", ARCHIVE)) == final
+
+    wait_until(is_archived, "the archive has the final state")
+    for n in REPLICAS:
+        cluster.kill(n)
+    print(cluster.output("archive", "verify", ARCHIVE).strip())
+
+
 def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     """Run the load and the kills, and check what has happened."""
-    shutil.copy(CLASSES / "bookkeeping.py", cluster.folder)
+    for file in "assortment.py", "bookkeeping.py", "faulty.py":
+        shutil.copy(CLASSES / file, cluster.folder)
     for n in REPLICAS:
         cluster.serve([n])
     threads, killer = Threads(), Killer(cluster, options)
@@ -164,8 +231,13 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     cluster.ask("quota", "--events", "1MiB")
     with Keyspace(cluster.bootstrap, name="etcd") as keys:
         repeated(keys.limit_history, 2 * MIB)
-    lasting = children_of(cluster.replicas[SURVIVOR].pid)
     load = MixedLoad(threads, cluster.bootstrap, NAME, options.rate, cluster.folder)
+    searches = Searches(threads, cluster.bootstrap, options.rate / 5)
+    items = Items(threads, cluster.bootstrap, NAME, options.rate / 3)
+    calm = time.monotonic() + (60 * options.minutes / 3 if options.calm else math.inf)
+    # Every third upgrade begins shortly before a kill, or with it.
+    Upgrades(threads, cluster, options.kill_seconds * 0.666, calm)
+    BadMethods(threads, cluster.bootstrap, options.kill_seconds * 1.1, calm)
     killing = threads.start(killer.kill_in_turn, threads)
     try:
         usage = observe(cluster, threads, options.minutes)
@@ -178,14 +250,18 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     growth = list(usage.judge(SURVIVOR))
     problems = list(outages.judge(kills_of(threads)))
     killer.await_all()
+    threads.start(searches.finish)
+    threads.start(items.finish)
     load.finish()
-    require(threads.counts["killed leaders"], "the run was too short for a kill")
+    check_archive(cluster)
+    expected = "killed leaders", "refused duplicates", *BadMethods.COUNTED, *Upgrades.CYCLE
+    problems += [f"the run was too short for {it}" for it in expected if not threads.counts[it]]
     # Clients don't notice if a replica repairs itself with the state of another.
     log = "".join(map(cluster.log, REPLICAS))
     require("restarts as a new member" not in log, "a replica has discarded its data")
     print("Nothing was lost.")
-    python = children_of(cluster.replicas[SURVIVOR].pid)
-    require(python == lasting, f"the Python process of replica {SURVIVOR} has ended by itself")
+    if options.calm and not usage.lasting_pythons:
+        growth.append(f"the Python process of replica {SURVIVOR} has ended in the second half")
     if options.minutes < JUDGED_MINUTES:
         print(f"Memory and disk are judged only in runs of at least {JUDGED_MINUTES} minutes.")
     elif growth:
@@ -201,9 +277,10 @@ def main() -> None:
     add("--minutes", type=float, default=60)
     add("--rate", type=float, default=30, help="transfers per second; the other loads follow it")
     add("--kill-seconds", type=float, default=60, help="between two kills")
+    add("--calm", action="store_true", help="end crashes, hangs and upgrades after a third")
     options = parser.parse_args()
     try:
-        with durable_cluster(options, *MixedLoad.OPTIONS, *LIMITS) as cluster:
+        with durable_cluster(options, *MixedLoad.OPTIONS, *HOSTED, *LIMITS, *ARCHIVING) as cluster:
             soak(cluster, options)
     except CheckError as error:
         sys.exit(f"FAILED: {error}")
