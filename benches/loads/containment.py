@@ -3,6 +3,9 @@
 Three durable replicas have default options. Another client holds a lock and a lease of etcd, and
 calls another class at half of the worker's capacity. Methods wait instead of computing, so the
 workers do not compete for processors.
+
+The command fails if a call of that client fails, its lock or lease is lost, or a refused call runs.
+In the scenes of overload, the leader is killed halfway.
 """
 
 import asyncio

@@ -1,6 +1,8 @@
 """Requests per second over HTTP, beside the JSON gateway of etcd 3.5.
 
-Both have three members in memory.
+Both have three members in memory, and `wrk` sends HTTP without TLS. Behind the gateways, ConCoord
+uses Unix sockets and etcd uses TCP. ConCoord checks a token; etcd has no authentication.
+Rounds alternate between the systems, not between the loads, so compare only within a row.
 """
 
 import contextlib

@@ -1,6 +1,16 @@
 """Jobs per second, their processor time and the time of a takeover, beside DBOS.
 
 A job has five steps. The measured programs are in `benches/programs`.
+
+ConCoord has three durable replicas, and DBOS one PostgreSQL that syncs each commit. Both use one
+disk and Unix sockets. One process starts the jobs from 16 threads while the workers run, and a
+round lasts until all are done. A figure is the median of alternating rounds, after a warm-up.
+"Clients" are the workers and the starting process. The workers of DBOS poll each 50 ms, since the
+default of a second would limit them. They also poll during ConCoord's rounds.
+
+At the end, the worker of a running job is killed. ConCoord has its default session timeout, and
+DBOS runs without its Conductor service. If the job has not moved after `--patience`, the worker is
+restarted under the same name.
 """
 
 import contextlib

@@ -1,4 +1,9 @@
-"""Many clients of one lock, on ConCoord, etcd and ZooKeeper."""
+"""Many clients of one lock, on ConCoord, etcd and ZooKeeper.
+
+Each client acquires the lock and releases it at once. Each system has three servers in memory. etcd
+uses its lock service, and ZooKeeper the recipe of its documentation, both over plain TCP. ConCoord
+uses Unix sockets, or TLS with `CONCOORD_FORCE_TLS=1`.
+"""
 
 import resource
 import subprocess

@@ -1,4 +1,4 @@
-"""The time of `concoord upgrade` among many objects, beside another revision.
+"""The time of `concoord upgrade` among many objects, optionally beside another revision.
 
 Each round edits a method, and then changes the data: accounts get an attribute from a hook, and the
 model in each order gets a field. A figure is the median of alternating rounds on idle replicas.
@@ -10,8 +10,8 @@ import time
 from argparse import Namespace
 from collections.abc import Callable
 
-from loads.objects import Shop
-from runner import builds, servers
+from loads.objects import Shop, builds_of
+from runner import servers
 from runner.builds import path
 from runner.rounds import Figures, alternate, medians
 from runner.servers import FOLDER
@@ -35,11 +35,7 @@ def options(add: Callable) -> None:
 
 
 def run(options: Namespace) -> Rows:
-    compared = [builds.revision("now", None, options.program)]
-    if options.revision:
-        compared.append(builds.revision("before", options.revision, options.base_concoord))
-    for build in compared:
-        builds.install(build.python, "-m", "pip", "install", "--quiet", "pydantic")
+    compared = builds_of(options)
     for name, count in itertools.product(options.classes, options.objects):
         with contextlib.ExitStack() as stack:
             shops = [Shop(stack, build, f"shop.{name}", count, options) for build in compared]

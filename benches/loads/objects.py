@@ -1,7 +1,10 @@
-"""Processor time of calls to many hosted objects, beside another revision; 25 minutes.
+"""Processor time of calls to many hosted objects, optionally beside another revision.
 
 Each revision has durable replicas that also host `Jobs`. The time is that of a replica with its
 worker, and includes checkpoints and commits. A figure is the median of alternating rounds.
+
+An account has one integer. An order has a pydantic model, a `Decimal`, a date and five dataclasses.
+64 clients call random objects. At the largest size, it also times the recovery from a kill.
 """
 
 import contextlib
@@ -25,7 +28,7 @@ ADD, MOVE = ("--method=add", "--args=[1]"), ("--method=move", '--args=["{other}"
 
 
 def options(add: Callable) -> None:
-    add("revision", help="the revision to compare this checkout with")
+    add("revision", nargs="?", help="the revision to compare this checkout with")
     add("--base-concoord", type=path, help="the same as --program, for that revision")
     add("--folder", **FOLDER)
     add("--classes", nargs="+", default=("Account", "Order"))
@@ -36,15 +39,22 @@ def options(add: Callable) -> None:
     add("--seconds", type=float, default=5, help="how long each load runs")
 
 
-def run(options: Namespace) -> Rows:
-    before = builds.revision("before", options.revision, options.base_concoord)
-    both = before, builds.revision("now", None, options.program)
-    for build in both:
+def builds_of(options: Namespace) -> list[Build]:
+    """Return this checkout and, if the options name one, another revision. Both get pydantic."""
+    compared = [builds.revision("now", None, options.program)]
+    if options.revision:
+        compared.append(builds.revision("before", options.revision, options.base_concoord))
+    for build in compared:
         builds.install(build.python, "-m", "pip", "install", "--quiet", "pydantic")
+    return compared
+
+
+def run(options: Namespace) -> Rows:
+    compared = builds_of(options)
     for count in options.objects:
         for name in options.classes:
             with contextlib.ExitStack() as stack:
-                shops = [Shop(stack, build, f"shop.{name}", count, options) for build in both]
+                shops = [Shop(stack, build, f"shop.{name}", count, options) for build in compared]
                 for row in compare(shops, count, options):
                     yield {"class": name, "objects": count, **row}
 
@@ -111,7 +121,8 @@ def compare(shops: list[Shop], count: int, options: Namespace) -> Rows:
             lambda shop, it: shop.recovery((*many, *MOVE), kills[it]), shops, kills, options.rounds
         )
     for load, rounds in results.items():
-        old, new = map(medians, rounds.values())
-        for unit in old:
-            figures = {"before": old[unit], "now": new[unit], "ratio": new[unit] / old[unit]}
+        for unit in rounds["now"][0]:
+            figures = {name: medians(it)[unit] for name, it in rounds.items()}
+            if "before" in figures:
+                figures["ratio"] = figures["now"] / figures["before"]
             yield {"load": load, "unit": unit, **figures}

@@ -4,6 +4,8 @@ Each revision is built in release mode and measured with its own `concoord bench
 protocol may differ. A round measures each load on one revision and then on the other. A figure is
 the median over all rounds. The exit code is 1 if, for any load, calls/s or calls per second of
 processor time are less than `--least` times those before.
+
+Single rounds vary by a third. With `CONCOORD_FORCE_TLS=1`, it measures TLS.
 """
 
 import json

@@ -1,4 +1,9 @@
-"""Memory of a replica with up to 1,000,000 sleeping jobs, and the speed of other jobs."""
+"""Memory of a replica with up to 1,000,000 sleeping jobs, and the speed of other jobs.
+
+One durable replica gets jobs with a delay of 30 days. Memory is the peak of its proportional set
+size, with its worker. The command fails if the last size takes more than twice that of the first.
+Then the rounds of the load `jobs` alternate between this replica and an empty one.
+"""
 
 import itertools
 import sys

@@ -6,6 +6,10 @@ warehouse for each transaction, and they wait for deliveries. An address is one 
 Clients of ConCoord are tasks of one process, and those of PostgreSQL are processes. A figure is the
 median of alternating rounds, and the times are processor time for each transaction. Before that,
 both systems must give equal results for equal inputs. The programs are `benches/programs/tpcc_*`.
+
+ConCoord runs plain classes with an index and `SortedDict`, and keeps the lines of an order in one
+item. PostgreSQL has no replicas, and gets prepared statements from psycopg at READ COMMITTED,
+without stored procedures. At the end, the consistency conditions 1 to 4 must hold in both.
 """
 
 import asyncio

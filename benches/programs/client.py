@@ -56,7 +56,7 @@ def call_in_thread(seconds: float, target: str, address: str) -> None:
 
 
 async def call_in_tasks(tasks: int, seconds: float, target: str, address: str) -> None:
-    """Do the same in tasks that share a client."""
+    """Do the same in tasks that share a client. That of redis-py has a pool of connections."""
     if target == "redis":
         redis = importlib.import_module("redis.asyncio")
         client = redis.Redis(unix_socket_path=address, max_connections=tasks)

@@ -5,6 +5,8 @@
 
 A load that sets `PASSES_ON` gets the unknown options as `options.rest`. Loads import `concoord`
 only inside functions, since it may not be built yet.
+
+`loads/export.py` is a short example. Give a new load a tiny size in `tests/long/test_benches.py`.
 """
 
 import argparse

@@ -18,13 +18,14 @@ JOBS = "--rounds 1 --jobs 10 --concurrency 4"
 TPCC = f"{BRIEF} --shrink 100 --clients 4"
 
 LOADS = {
-    "calls": ("--seconds 0.3 --without-disk --json", "calls_per_second"),
     "archive": (f"{BRIEF} --objects 200 --interval 0.2", "increment"),
+    "calls": ("--seconds 0.3 --without-disk --json", "calls_per_second"),
     "compare": (f"{BRIEF} --clients 1 4 --round-trips 1 --objects 10 20 --output .", "| 20 |"),
     "containment": ("--scenes crash 2x --seconds 20", "| 2x |"),
     "etcd": (BRIEF, "All clients use gRPC"),
     "events": (f"{BRIEF} --readers 40 --rates 0 --old-program {PROGRAM}", "| watches, old |"),
     "export": ("--accounts 10 20", "| 20 |"),
+    "failover": ("--rounds 1", "| a silent host | etcd |"),
     "gateway": ("--rounds 1 --seconds 1", "| read | 64 |"),
     "growth": ("--sizes 2000 4000 --rounds 1 --calls 100", "| freeing the items: longest call"),
     "history": (f"{BRIEF} --least 0", "| 64 clients, hosted, durable |"),
@@ -32,6 +33,7 @@ LOADS = {
     "locks": ("--seconds 0.5", "ZooKeeper"),
     "migrations": ("--objects 100 --rounds 1", "| the data |"),
     "objects": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --objects 100", "| Order |"),
+    "reads": (BRIEF, "| report | 2 followers and 2 learners |"),
     "revisions": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --least 0", "calls/s before"),
     "sleeping-jobs": (f"{JOBS} --sleepers 10 20", "| with sleeping jobs |"),
     "snapshots": ("--sizes '1 KB' --seconds 0.3 --backups 2", "| 1 KB | backups |"),

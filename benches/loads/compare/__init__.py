@@ -1,12 +1,25 @@
 """Tables and plots beside etcd, Valkey and another revision; as root, 15 minutes.
 
 It prints Markdown tables, and saves them with the plots and the JSON of all rounds.
-Programs that no option names are built or installed. The parts:
+Programs that no option names are built or installed. Without micromamba, Redis replaces Valkey.
 
-  ratios    Python and Rust clients beside Redis in memory, and beside etcd on the disk
+  ratios    Python and Rust clients beside Valkey in memory, and beside etcd on the disk
   latency   more and more clients, durable and with TLS; plots latency.svg
   distance  the same with a delay between the servers; needs root
   objects   more and more hosted objects, on this checkout only; plots objects.svg
+
+ConCoord and Valkey increment a counter. etcd has no increment, so its leader gets puts of one key.
+Each client sends its next call after the reply. Rust clients share one thread, and have a
+connection each. Tasks share one proxy, or a pool of redis-py with a connection for each task.
+redis-py parses with hiredis. Systems in memory use Unix sockets, and Valkey has no log and no
+replicas. Durable systems share one disk, and use TLS for clients and peers unless a row says so.
+
+The systems stay up, and get each load in turn. Rates and processor time are totals of all rounds,
+so they include checkpoints. A latency is the median of the rounds. Processor time is that of all
+servers and their workers, from the start of a load until they are idle, or 5 s after its end.
+
+For `distance`, each server has a network namespace. A relay on a TUN device delays the packets
+between them, but not those of clients. It shares the cores, and its time is not counted.
 """
 
 import importlib.metadata
