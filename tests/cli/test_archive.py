@@ -190,6 +190,21 @@ def test_damage_is_reported_and_a_gap_gets_a_full_backup(bank):
     assert "has lost a file" in bank.log(0)
 
 
+def test_damaged_point_without_a_successor_hides_no_other_damage(bank):
+    for _ in range(3):
+        bank["a"].book(1)
+        bank.archived()
+    bank.session.close()
+    bank.stop(0)
+    *_, earlier, last = sorted(Path(bank.url).glob("*/*/*.point"))
+    # A second attempt with the same parent, as after an upload that seemed to fail.
+    shutil.copy(last, last.with_name(f"999999{last.name[6:]}"))
+    for file in earlier, last:
+        file.write_bytes(file.read_bytes().replace(b"machine", b"Machine"))
+    report = bank.run("archive", "verify", bank.url).stdout
+    assert all(f"{it.name} is damaged" in report for it in (earlier, last)), report
+
+
 def test_pruning_takes_deleted_data_out_of_an_idle_archive(tmp_path):
     with Bank(tmp_path / "bank", "--archive-keep=2s", url=tmp_path / "bank/archive") as bank:
         bank.open()

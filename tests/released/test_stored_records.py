@@ -35,8 +35,6 @@ def serve(stored, source):
 
 
 def upgrade_jobs_of_2_1(stored, session, jobs):
-    with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
-        jobs.workers()
     stored.ask("classes", "--write", stored.folder / "code")
     shutil.rmtree(stored.folder / "code/concoord", ignore_errors=True)
     assert "concoord upgrade Jobs" in str(unfit_jobs(session).gaps)
@@ -61,6 +59,9 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
         assert add_once(gateway, name) == {"result": 2}
 
     jobs = queue_of(session, "by this build")
+    if release == "2.1":
+        with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
+            jobs.workers()
     if (release, source) == ("2.1", "backup"):
         upgrade_jobs_of_2_1(stored, session, jobs)
     stored.advance(DAY + 60)

@@ -90,3 +90,7 @@ def run(data):
     assert found == (rows[first:] if "after" in options else rows[first : first + len(found)])
     if options.get("after") in cursors:
         assert first == cursors.index(options["after"]) + 1
+    if options.keys() in ({"start"}, {"stop"}):
+        (bound,) = options.values()
+        find = functools.partial(entries().find, group, has_texts=True)
+        assert find(stop=bound) + find(start=bound) == all_rows(group, reverse=False)

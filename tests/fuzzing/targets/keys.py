@@ -13,11 +13,13 @@ def run(data):
     values = [draw() for _ in range(3)]
     try:
         pairs = [(it, sort_key(it)) for it in values]
+        other = sort_key(source.kind()())
     except ValueError as error:
         if "too large" in str(error):
             return
         raise
     for (a, key_a), (b, key_b) in itertools.permutations(pairs, 2):
         assert (a < b, a == b) == (key_a < key_b, key_a.startswith(key_b)), (a, b)
+        assert key_a == other or not key_a.startswith(other), (a, other)
         # A range of all keys with a prefix ends before this byte.
         assert key_a < b"\xff"
