@@ -19,11 +19,10 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Some(text) = text.strip_suffix("UTC") {
         return parse_time(text, &now.with_time_zone(TimeZone::UTC));
     }
-    // The history prints the abbreviation of the local zone.
-    if let Some((time, zone)) = text.rsplit_once(' ')
-        && zone == now.strftime("%Z").to_string()
+    if let Some((time, abbreviation)) = text.rsplit_once(' ')
+        && let Some(zone) = local_zone(abbreviation, now)
     {
-        return parse_time(time, &now.with_time_zone(TimeZone::fixed(now.offset())));
+        return parse_time(time, &now.with_time_zone(zone));
     }
     if text == "now" {
         return Some(now.timestamp());
@@ -49,6 +48,14 @@ fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
         now.checked_sub(concoord_os::parse_duration(text.trim_start_matches('-'))?).ok()?
     };
     Some(zoned.timestamp())
+}
+
+/// Resolves an abbreviation that the local zone had in the last year, as the history prints it.
+fn local_zone(abbreviation: &str, now: &ZonedDateTime) -> Option<TimeZone> {
+    (0..12)
+        .filter_map(|months| now.checked_sub(Span::new().months(months)).ok())
+        .find(|then| then.strftime("%Z").to_string() == abbreviation)
+        .map(|then| TimeZone::fixed(then.offset()))
 }
 
 #[cfg(test)]
@@ -84,7 +91,9 @@ mod tests {
     fn abbreviation_decides_the_hour_that_occurs_twice() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let now: ZonedDateTime = "2026-12-01T00:00:00+00:00[+00:00]".parse().unwrap();
-        let time = parse_time("2026-10-25 02:30:00 CET", &now.with_time_zone(zone));
-        assert_eq!(time.unwrap().to_string(), "2026-10-25T01:30:00Z");
+        let now = now.with_time_zone(zone);
+        let parsed = |text| parse_time(text, &now).unwrap().to_string();
+        assert_eq!(parsed("2026-10-25 02:30:00 CET"), "2026-10-25T01:30:00Z");
+        assert_eq!(parsed("2026-10-25 02:30:00 CEST"), "2026-10-25T00:30:00Z");
     }
 }
