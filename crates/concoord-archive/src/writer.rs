@@ -16,7 +16,7 @@ use crate::listing::{Listing, Point, chain_folder};
 use crate::location::random;
 
 /// A part ends with the record that exceeds so many bytes.
-const PART_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
+const PART_BYTES: usize = 4 << 20;
 
 /// What a record takes in a part besides its key and its value, at most.
 const RECORD_BYTES: usize = 20;
@@ -54,6 +54,7 @@ pub struct Writer {
     files: Box<dyn Files>,
     interrupt: Interrupt,
     keep_ms: u64,
+    part_bytes: usize,
     /// The changes since the last point of the chain.
     tracker: Tracker,
     chain: Option<OpenChain>,
@@ -83,10 +84,17 @@ impl Writer {
             files,
             interrupt,
             keep_ms,
+            part_bytes: PART_BYTES,
             tracker: Tracker::default(),
             chain: None,
             leftovers: Vec::new(),
         }
+    }
+
+    /// Sets the size of parts, so that tests get several with little data.
+    #[must_use]
+    pub fn with_part_bytes(self, part_bytes: usize) -> Self {
+        Self { part_bytes, ..self }
     }
 
     /// Continues with another connection to the same archive.
@@ -145,7 +153,7 @@ impl Writer {
         facts: StateFacts,
         key: &ClusterKey,
     ) -> Result<(), ArchiveError> {
-        let Self { files, interrupt, tracker, leftovers, .. } = self;
+        let Self { files, interrupt, part_bytes, tracker, leftovers, .. } = self;
         // What can't be deleted now is pruned with its chain.
         drop(leftovers.drain(..).try_for_each(|name| files.delete(&name)));
         chain.attempts += 1;
@@ -163,7 +171,7 @@ impl Writer {
                 }
                 None => changes.of(table).delete(record_key),
             }
-            if bytes > PART_BYTES {
+            if bytes > *part_bytes {
                 let name = point.part_file(&chain.folder, leftovers.len());
                 let file =
                     format::seal(&name, &format::encode(&std::mem::take(&mut changes)), key)?;

@@ -102,6 +102,7 @@ impl World {
             Arc::new(|| Ok(())),
             Duration::from_millis(KEEP_MS),
         )
+        .with_part_bytes(1 << 10)
     }
 
     fn change(&mut self) {

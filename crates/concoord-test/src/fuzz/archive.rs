@@ -52,7 +52,8 @@ pub fn run(bytes: &[u8]) {
 fn write(input: &mut Input<'_>, files: &Memory) -> BTreeMap<u64, State> {
     let (store, mut tables, mut states) = (Store::in_memory(), Tables::new(), BTreeMap::new());
     let keep = Duration::from_secs(1);
-    let mut writer = Writer::new(Box::new(files.clone()), Arc::new(|| Ok(())), keep);
+    let mut writer =
+        Writer::new(Box::new(files.clone()), Arc::new(|| Ok(())), keep).with_part_bytes(48);
     for index in (1..).take(1 + input.below(4)) {
         let mut checkpoint = Checkpoint { index, ..Checkpoint::default() };
         tables.remove(&input.below(8).to_string());
