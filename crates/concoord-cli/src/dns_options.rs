@@ -30,7 +30,7 @@ pub(crate) struct DnsOptions {
     /// Id of the hosted zone in Route 53 [default: the public zone that contains the domain]
     #[arg(long, value_name = "ID", requires = "route53")]
     hosted_zone: Option<String>,
-    /// How long resolvers may cache the records [default: 5s]
+    /// How long resolvers may cache the records, up to 1d [default: 5s]
     #[arg(long, value_name = "DURATION", requires = "domainname", value_parser = ttl())]
     dns_ttl: Option<u32>,
     /// Address for DNS queries, or several separated by commas [default: that of the replica]

@@ -84,7 +84,7 @@ pub(crate) struct NewToken {
     /// Allow all public methods; may be repeated
     #[arg(long, value_name = "PATTERN")]
     call: Vec<Pattern>,
-    /// Also allow __concoordinit__ and the removal of objects; may be repeated
+    /// Also allow __concoordinit__, removing objects, and reading their state and history; may be repeated
     #[arg(long, value_name = "PATTERN")]
     admin: Vec<Pattern>,
     /// Allow reading the keys of etcd's API that start with this; may be repeated

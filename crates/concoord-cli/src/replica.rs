@@ -132,6 +132,8 @@ pub(crate) struct Options {
     #[command(flatten)]
     archive: ArchiveOptions,
     /// The space on the disk that new data may not take [default: 256MiB, or less on a small disk]
+    ///
+    /// With 0, this disk never makes the cluster refuse data.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk_margin: Option<u64>,
     /// How much a new cluster may store [default: half of the free disk; without -w, of the memory]

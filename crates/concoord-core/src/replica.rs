@@ -788,7 +788,7 @@ impl Replica {
     }
 }
 
-/// Passes on what concerns the members: handshakes, requests of operators, and new views.
+/// Handles handshakes, requests of operators, and new views.
 impl Replica {
     /// Returns the contacts that the server keeps a connection to. [`Action::Contacts`] reports
     /// changes.
@@ -1012,7 +1012,7 @@ impl Replica {
     }
 }
 
-/// What follows from the answers of the store, and from its failures.
+/// Handles the answers and failures of the store.
 impl Replica {
     /// The store has the checkpoint with that index and term.
     fn handle_stored(&mut self, at: (u64, u64), summaries: Summaries) {

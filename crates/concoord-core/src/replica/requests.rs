@@ -500,7 +500,7 @@ impl Requests {
     }
 }
 
-/// Tells clients what the log has made of their requests.
+/// Sends clients the outcomes of their requests.
 impl Requests {
     /// An entry with that call is applied.
     pub(crate) fn applied(&mut self, call: &Call) {
