@@ -95,6 +95,11 @@ class Till:
     def count(self):
         return self.sales
 
+    @concoord.atomic
+    def sell_report(self, name):
+        self.sales += 1
+        return concoord.get(Report, name).render()
+
     def sell(self, seconds=0):
         act(seconds)
         self.sales += 1

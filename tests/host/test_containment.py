@@ -97,6 +97,18 @@ def test_hanging_call_is_shown_and_can_be_blocked(office):
     assert office.report("march").render() == 1
 
 
+def test_block_covers_the_calls_of_other_objects(office):
+    office.open()
+    till = office.till
+    office.ask("calls", "block", "Report.render", "--name=march")
+    with pytest.raises(ObjectCrashedError, match="render is blocked"):
+        till.sell_report("march")
+    assert (till.sell_report("april"), till.count()) == (1, 1)
+    office.ask("calls", "unblock", "Report.render")
+    assert till.sell_report("march") == 1
+    office.compare()
+
+
 def test_block_needs_a_method_and_the_right(office):
     office.open()
     for wrong in "Report.rendr", "Reprt.render", "render", "Lock.acquire":

@@ -156,8 +156,8 @@ enum Command {
     Top(top::Options),
     /// Block or unblock the calls of a method
     ///
-    /// Changes need the right `admin`. A cluster keeps up to 100 blocks. They don't cover calls
-    /// through `concoord.get`.
+    /// Changes need the right `admin`. A cluster keeps up to 100 blocks. They also cover calls
+    /// through `concoord.get`, but not those through `self`.
     Calls(calls_command::Options),
     /// List, retry or delete the timers that have failed
     ///

@@ -219,7 +219,7 @@ class CompactedError(KeyspaceError):
 
 
 class ObjectCrashedError(RefusedError):
-    """The call crashed the process that hosts the object, or never ended. The replicas skip it."""
+    """The call has had no effect: it crashed Python or never ended, or its method is blocked."""
 
 
 class DuplicateError(ConcoordError, ValueError):

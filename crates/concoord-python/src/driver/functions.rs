@@ -6,7 +6,6 @@ use concoord_protocol::call::{EncodedOrigin, Origin};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
-use super::classes::Key;
 use super::errors::runtime_error;
 use super::frames::{Frame, Mode};
 use super::inner_calls::{self, Target};
@@ -136,13 +135,14 @@ impl Running {
         Ok(RecordRange::new(&self.0, &key, keys::index_entry(index, b"", "").into()))
     }
 
-    fn prepare_calls(&self, cls: &Any<'_>, names: Vec<String>, method: &str) -> bool {
+    fn read_ahead(&self, cls: &Any<'_>, names: Vec<String>) {
         let objects = &self.0.objects;
-        let Some(class) = objects.classes.with_type(cls) else { return false };
-        objects.records.lock().fill_cache(class, names.iter().map(|it| keys::object(it)).collect());
-        !names
-            .into_iter()
-            .any(|it| objects.headers.lock().is_blocked(&Key::new(class, &it), method))
+        if let Some(class) = objects.classes.with_type(cls) {
+            objects
+                .records
+                .lock()
+                .fill_cache(class, names.into_iter().map(|it| keys::object(&it)).collect());
+        }
     }
 
     fn remove_self(&self) -> PyResult<()> {

@@ -11,7 +11,10 @@ use pyo3::prelude::*;
 use pyo3::types::{PyString, PyType};
 
 use super::classes::{CANCELLED_HOOK, Key, Method, REMOVING_HOOK};
-use super::errors::{QuotaError, Signal, TooLargeError, exception, grouped, quoted, runtime_error};
+use super::errors::{
+    ObjectCrashedError, QuotaError, Signal, TooLargeError, exception, grouped, quoted,
+    runtime_error,
+};
 use super::frames::{Frame, Mode};
 use super::object::Object;
 use super::parts::is_scalar;
@@ -167,6 +170,10 @@ impl<'a, 'py> Target<'a, 'py> {
             return runtime_error(format!(
                 "a read-only method can't call {class}.{name}, which is not read-only"
             ));
+        }
+        if self.runner.objects.headers.lock().is_blocked(&self.key, name) {
+            let text = format!("{class}.{name} is blocked: see `concoord calls list`");
+            return Err(ObjectCrashedError::new_err(text));
         }
         self.count_use()?;
         self.run(Callee::Method(method), arguments)

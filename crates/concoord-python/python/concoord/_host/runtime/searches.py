@@ -113,8 +113,7 @@ def _call(cls: type, names: list[str], method: str | None) -> list[Any]:
     if not hasattr(getattr(cls, method, None), READ_ONLY):
         raise TypeError(f"{cls.__name__} has no read-only method {method!r:.200}")
     running = running_for("concoord.find")
-    if not running.prepare_calls(cls, names, method):
-        raise ObjectCrashedError(f"{cls.__name__}.{method} is blocked")
+    running.read_ahead(cls, names)
     return [running.call(cls, name, method, (), {}) for name in names]
 
 
