@@ -93,6 +93,23 @@ def test_each_point_restores_after_the_loss_of_all_hosts(tmp_path):
         lose_all_hosts(bank, 4)
 
 
+def test_empty_replicas_wait_for_the_restore_of_their_archive(bank, tmp_path):
+    bank["a"].book(1)
+    bank.archived()
+    bank.session.close()
+    bank.kill(0)
+    with Bank(tmp_path / "new", size=3) as new:
+        assert new.launch(0, "replica", "-o", ACCOUNT).wait(60) == 2
+        assert "concoord snapshot restore" in new.log(0)
+        for n in 1, 2:
+            new.launch(n, "replica", "-o", ACCOUNT, "-b", new.bootstrap)
+        new.until(lambda: all("waits to join" in new.log(n) for n in (1, 2)))
+        time.sleep(7)  # two founders of three would begin after five seconds
+        new.recover(bank.url)
+        new.until(lambda: [it.get("ready") for it in new.status()["members"]] == [True] * 3)
+        assert json.loads(new.ask("objects", "show", "Account", "a", "--state"))["balance"] == 101
+
+
 def test_commands_read_the_last_point_before_a_time(bank):
     bank["a"].book(5, "first")
     at = bank.archived()

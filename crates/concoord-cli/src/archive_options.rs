@@ -1,14 +1,16 @@
 //! The options of `concoord replica` for the archive.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_archive::Location;
-use concoord_server::node::config::ArchiveSpec;
+use concoord_archive::{Listing, Location};
+use concoord_server::node::config::{ArchiveSpec, ReplicaConfig};
 use concoord_server::storage::stored_class;
 
 use crate::exit::{Exit, Failure};
+use crate::output::note;
 use crate::parse::seconds;
 
 const INTERVAL: Duration = Duration::from_mins(1);
@@ -53,16 +55,41 @@ impl ArchiveOptions {
         {
             return Err(Failure::usage("the archive must be outside of the data folder"));
         }
-        if data_dir.and_then(stored_class).is_none()
-            && let Err(error) = location.probe(Arc::new(|| Ok(())))
-        {
-            return Err(Failure::new(
-                Exit::Storage,
-                format!("the archive {location} can't be used: {error}"),
-            ));
-        }
-        Ok(Some(ArchiveSpec { location, interval, keep }))
+        let unusable = |error| {
+            Failure::new(Exit::Storage, format!("the archive {location} can't be used: {error}"))
+        };
+        let has_cluster =
+            data_dir.and_then(stored_class).is_none() && probe(&location).map_err(unusable)?;
+        Ok(Some(ArchiveSpec { location, interval, keep, has_cluster }))
     }
+}
+
+/// Tries to write to an archive. Returns whether it has a point.
+fn probe(location: &Location) -> io::Result<bool> {
+    location.probe(Arc::new(|| Ok(())))?;
+    let files = location.open(Arc::new(|| Ok(())))?;
+    Ok(!Listing::read(&*files, "")?.points().is_empty())
+}
+
+/// After the loss of all disks, an empty cluster would pass for the service that is in the archive.
+pub(crate) fn refuse_empty_cluster(config: &ReplicaConfig) -> Result<(), Failure> {
+    let Some(ArchiveSpec { location, has_cluster: true, .. }) = &config.archive else {
+        return Ok(());
+    };
+    let advice = format!(
+        "If that cluster is lost, use `concoord snapshot restore {location}`. A new cluster needs another archive"
+    );
+    if !config.founders.is_empty() {
+        note(format!(
+            "The archive belongs to a cluster, so this replica waits to join it. {advice}."
+        ));
+    } else if config.restore.is_none() && config.bootstrap.is_empty() && config.join_names.is_none()
+    {
+        return Err(Failure::usage(format!(
+            "the archive belongs to a cluster: join it with -b. {advice}"
+        )));
+    }
+    Ok(())
 }
 
 /// Parses a URL. An error of clap would quote it, with any password in it.

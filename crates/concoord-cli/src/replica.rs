@@ -33,7 +33,7 @@ pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
 use self::ready_notice::report_serving;
 use super::address_options::AddressOptions;
-use super::archive_options::ArchiveOptions;
+use super::archive_options::{ArchiveOptions, refuse_empty_cluster};
 use super::cluster_options::{KeyOption, with_key};
 #[cfg(feature = "dns")]
 use super::dns_options::DnsOptions;
@@ -244,6 +244,7 @@ pub(crate) fn run(
     config.archive = options.archive.check(data_dir.as_deref())?;
     config.data_dir = data_dir;
     config.restore = backup;
+    refuse_empty_cluster(&config)?;
     config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
     config.key_file = key_file;
     #[cfg(feature = "dns")]

@@ -92,7 +92,7 @@ impl Opened {
         Ok((file.into_inner().map_err(no_room)?, signer))
     }
 
-    /// It never guesses: the later of two clusters may be a copy, or an empty one that has started by mistake.
+    /// It never guesses: the later of two clusters may be a copy for a test.
     fn choose(&self, at_ms: u64) -> Result<(&Chain, Point), Failure> {
         let (points, mut clusters) = (self.listing.points(), BTreeMap::new());
         for (chain, point) in &points {

@@ -158,7 +158,7 @@ impl Thread {
 
     /// Sets the report before the upkeep, whose failure does not undo the upload.
     fn upload(&mut self, key: &ClusterKey, report: &mut Report) -> Result<(), ArchiveError> {
-        let (ArchiveSpec { location, interval, keep }, began) = (&self.spec, Instant::now());
+        let (ArchiveSpec { location, interval, keep, .. }, began) = (&self.spec, Instant::now());
         let open = || location.open(Arc::clone(&self.interrupt));
         let writer = match &mut self.writer {
             Some(writer) => writer,

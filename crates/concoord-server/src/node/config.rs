@@ -146,6 +146,8 @@ pub struct ArchiveSpec {
     pub interval: Duration,
     /// How long each point is kept.
     pub keep: Duration,
+    /// Whether this replica was empty at its start, and the archive was not. As a founder, it only joins.
+    pub has_cluster: bool,
 }
 
 /// A backup that a new cluster starts with.

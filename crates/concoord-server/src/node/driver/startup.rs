@@ -183,11 +183,13 @@ async fn restore(
     })
 }
 
-/// A founder can only join if it has no class, or if it has belonged to a cluster.
+/// A founder can only join if it has no class, or if its folder or its archive has had a cluster.
 fn must_join_founders(config: &ReplicaConfig, hosting: &Hosting) -> bool {
     let has_class =
         hosting.classes.get(&hosting.default_class).is_some() || !hosting.code.is_empty();
-    !has_class || config.data_dir.as_deref().is_some_and(was_rebuilt)
+    !has_class
+        || config.data_dir.as_deref().is_some_and(was_rebuilt)
+        || config.archive.as_ref().is_some_and(|it| it.has_cluster)
 }
 
 /// Creates the replica from its persisted state, or a new one if there is none. If it is `joining`,
