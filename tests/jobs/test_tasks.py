@@ -275,6 +275,7 @@ def test_worker_leaves_a_job_whose_arguments_it_lacks(jobs, local, wrap):
         local.advance(60)
     shown = jobs.show(handle.id)
     assert "'language'" in shown["waits_for"]
+    assert shown["error"].startswith("declined: ")
     assert [it["outcome"] for it in shown["attempts"]] == ["declined"]
     deploy(jobs, lambda job, to, language="en": (language, job.attempt))
     local.advance(60)

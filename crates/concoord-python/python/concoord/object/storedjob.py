@@ -375,13 +375,15 @@ class StoredJob:
         worker = self.attempts[-1]["worker"] if self.attempts else None
         found = {name: getattr(self, name) for name in names}
         error = None if self.state == DONE else self._last_error()
+        if objection := self._present_objection():
+            error = f"declined: {objection}"
         return {**found, "worker": worker, "error": error}
 
     @concoord.internal
     @concoord.readonly
     def details(self) -> dict[str, Any]:
         """Return the summary, the steps and the attempts. Values of users are short texts."""
-        objection = None if self.state in (RUNNING, *FINISHED) else self.objection
+        objection = self._present_objection()
         return {
             **self.summary(),
             "per_key": self.per_key,
@@ -508,6 +510,9 @@ class StoredJob:
             self.refusals, self.objection = 0, None
         self.attempts[-1].update(ended=time.time(), outcome=outcome)
         return self.attempts[-1]
+
+    def _present_objection(self) -> str | None:
+        return None if self.state in (RUNNING, *FINISHED) else self.objection
 
     def _last_error(self) -> str | None:
         return next((it["error"] for it in reversed(self.attempts) if it["error"]), None)
