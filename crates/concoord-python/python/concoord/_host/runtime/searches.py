@@ -13,7 +13,7 @@ from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.sorted_dict import END, after, check_bound
 from concoord._index import COUNTED_MAX, PAGE_ROWS_MAX, Index, Row, Search, indexes_of
 from concoord._interface import READ_ONLY
-from concoord.exception import ObjectCrashedError, TooLargeError
+from concoord.exception import TooLargeError
 
 if TYPE_CHECKING:
     from concoord._concoord import RecordRange
