@@ -100,6 +100,9 @@ class Till:
         self.sales += 1
         return concoord.get(Report, name).render()
 
+    def order_report(self, name):
+        concoord.call_later(0, "sell_report", name)
+
     def sell(self, seconds=0):
         act(seconds)
         self.sales += 1

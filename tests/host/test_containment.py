@@ -109,6 +109,19 @@ def test_block_covers_the_calls_of_other_objects(office):
     office.compare()
 
 
+@pytest.mark.long
+def test_timer_that_calls_a_blocked_method_is_postponed(office):
+    office.open()
+    office.ask("calls", "block", "Report.render")
+    office.till.order_report("march")
+    office.until(lambda: any(it["method"] == "sell_report" for it in office.top()["methods"]))
+    office.restart()
+    assert (office.till.count(), office.json("timers", "list")) == (0, [])
+    office.ask("calls", "unblock", "Report.render")
+    assert office.until(office.till.count) == len(office.report("march").look()) == 1
+    office.compare()
+
+
 def test_block_needs_a_method_and_the_right(office):
     office.open()
     for wrong in "Report.rendr", "Reprt.render", "render", "Lock.acquire":

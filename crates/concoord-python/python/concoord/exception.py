@@ -219,7 +219,10 @@ class CompactedError(KeyspaceError):
 
 
 class ObjectCrashedError(RefusedError):
-    """The call has had no effect: it crashed Python or never ended, or its method is blocked."""
+    """The call was skipped: it crashed Python or never ended, or its method is blocked.
+
+    A method gets this error, too, if it calls a blocked one. If it is atomic, that undoes it.
+    """
 
 
 class DuplicateError(ConcoordError, ValueError):

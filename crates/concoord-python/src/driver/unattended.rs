@@ -1,7 +1,7 @@
 //! Runs the units for which no client waits: timers, and the hooks for sessions.
 //!
 //! From version 3 on, one that raises or is skipped stays with its object as a *failed
-//! timer*, and one whose method is blocked becomes a later timer.
+//! timer*, and one that a block stops becomes a later timer.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::method_ends;
 use super::methods::{report_failure, unblocked};
 use super::object::Object;
 use super::objects::set_aside::Unloaded;
-use super::python::Timer;
+use super::python::{Atomicity, Timer};
 use super::runner::Runner;
 
 /// A timer of a blocked method is tried again after this time.
@@ -77,9 +77,9 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
     let (py, name) = (timer.method.py(), timer.method.clone());
     let (object, method) = (runner.change(py, key)?, name.to_str().unwrap_or_default());
     let Some(instance) = object.instance(py) else { return Ok(()) };
+    let later = runner.context.lock().clock_ms + POSTPONED_MS;
     if runner.objects.headers.lock().is_blocked(key, method) {
-        timer.due = runner.context.lock().clock_ms + POSTPONED_MS;
-        return keep(runner, &object, timer, None);
+        return keep(runner, &object, Timer { due: later, ..timer }, None);
     }
     let kind = if session.is_some() { UnitKind::Hook } else { UnitKind::Timer };
     runner.objects.units.lock().begin_next(kind, key, method);
@@ -89,18 +89,26 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         &(timer.args.clone(), Some(timer.kwargs.clone())),
         session,
     );
+    let mut is_atomic = false;
     let result = if runner.objects.follow_verdict() {
         Err(ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit"))
     } else {
         runner.frames.run(Frame::changing(&object), |_| {
             let call = || instance.call_method(&name, &timer.args, Some(&timer.kwargs));
             let atomicity = key.class.python.atomicity(py, &name)?;
+            is_atomic = atomicity != Atomicity::Plain;
             unblocked(py, runner, method_ends::run(py, runner, &object, atomicity, call))
         })
     };
     runner.notes.end(py, &result);
     runner.outbox.lock().end_unit(result.is_ok());
-    if let Err(error) = result {
+    if is_atomic
+        && runner.rules().contains_failures
+        && result.as_ref().is_err_and(|it| it.is_instance_of::<ObjectCrashedError>(py))
+    {
+        // It has called a blocked method, and was undone.
+        keep(runner, &object, Timer { due: later, ..timer }, None)?;
+    } else if let Err(error) = result {
         if runner.rules().contains_failures {
             exit_if_out_of_memory(py, &error);
             timer.due = runner.context.lock().time_ms;
