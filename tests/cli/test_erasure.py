@@ -100,6 +100,7 @@ def test_events_and_history_end_by_age_in_an_idle_cluster(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(600)
 def test_no_file_has_an_erased_value_after_the_stated_time(tmp_path):
     with Bank(tmp_path / "bank", size=3, interval=0) as bank:
         bank.open()

@@ -298,6 +298,9 @@ class Scenario:
             state = self.worker.normalize()
             self.transcript.append(("block", Record(state)))
             return state
+        if self.worker.version > 2:
+            # Unlike a replica, scenarios reuse numbers: this one may have been a skipped step's.
+            self.worker.send(frames.skip(self.worker.number + 1, []))
         self.unstored.append((self.worker.checkpoint(is_stored=False), self.worker.number))
         store = frames.Store()
         store.tables = self.worker.store.tables
