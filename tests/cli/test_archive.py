@@ -101,13 +101,17 @@ def test_empty_replicas_wait_for_the_restore_of_their_archive(bank, tmp_path):
     with Bank(tmp_path / "new", size=3) as new:
         assert new.launch(0, "replica", "-o", ACCOUNT).wait(60) == 2
         assert "concoord snapshot restore" in new.log(0)
-        for n in 1, 2:
+        for n in range(3):
             new.launch(n, "replica", "-o", ACCOUNT, "-b", new.bootstrap)
-        new.until(lambda: all("waits to join" in new.log(n) for n in (1, 2)))
-        time.sleep(7)  # two founders of three would begin after five seconds
-        new.recover(bank.url)
+        new.until(lambda: all("waits to join" in new.log(n) for n in range(3)))
+        time.sleep(2)  # three founders would have begun by now
+        new.stop(0)
+        restore = "snapshot", "restore", bank.url, "--pause-jobs", "--no-serve"
+        assert new.launch(0, *restore).wait(60) == 0, new.log(0)
+        new.serve([0], "-o", ACCOUNT)
+        new.connect()
         new.until(lambda: [it.get("ready") for it in new.status()["members"]] == [True] * 3)
-        assert json.loads(new.ask("objects", "show", "Account", "a", "--state"))["balance"] == 101
+        assert new["a"].summary()[0] == 101
 
 
 def test_commands_read_the_last_point_before_a_time(bank):

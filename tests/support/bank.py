@@ -26,6 +26,9 @@ class Bank(Cluster):
 
     def open(self, *options):
         self.serve(range(len(self.addresses)), "-o", ACCOUNT, *options)
+        self.connect()
+
+    def connect(self):
         self.session = self.enter_context(closing(concoord.Session(self.bootstrap)))
 
     def recover(self, *words):
