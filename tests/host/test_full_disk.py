@@ -248,8 +248,9 @@ def test_upgrade_first_checks_the_space_for_its_copy(depot):
     depot.ask("snapshot", "save", "backup")
     filler = depot.fill_disk(0)
     depot.until(lambda: "its disk is nearly full" in depot.ask("status"))
-    # That may be a measurement from while the file was still growing.
-    depot.until(lambda: depot.metrics(0)["concoord_disk_free_bytes"] < 128 * MIB)
+    # That may be a measurement from while the file was still growing. In the end, only the
+    # reserve is free.
+    depot.until(lambda: depot.metrics(0)["concoord_disk_free_bytes"] < 70 * MIB)
     with (depot.folder / "parcels.py").open("a") as file:
         file.write("\n    def __concoord_migrate__(self):\n        pass\n")
     refused = depot.run("upgrade", "parcels.Parcel", "-b", depot.bootstrap)
