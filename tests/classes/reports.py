@@ -1,9 +1,11 @@
 """A class whose code hangs, crashes or is slow on request, and a sound one."""
 
+import functools
 import os
 import select
 
 import concoord
+from concoord.exception import ObjectCrashedError
 from concoord.threadingobject.dlock import DLock
 
 
@@ -87,6 +89,15 @@ class Report:
         self.is_mended = True
 
 
+def counted(method):
+    @functools.wraps(method)
+    def count_and_run(self, *args):
+        self.sales += 1
+        return method(self, *args)
+
+    return count_and_run
+
+
 class Till:
     def __init__(self):
         self.sales = 0
@@ -100,8 +111,21 @@ class Till:
         self.sales += 1
         return concoord.get(Report, name).render()
 
-    def order_report(self, name):
-        concoord.call_later(0, "sell_report", name)
+    @concoord.atomic
+    def resell_report(self, name):
+        return concoord.get(Till, "branch").sell_report(name)
+
+    @counted
+    @concoord.atomic
+    def lend_report(self, name):
+        return concoord.get(Report, name).render()
+
+    @concoord.atomic
+    def refuse_report(self, name):
+        raise ObjectCrashedError(name)
+
+    def order_report(self, name, method="sell_report"):
+        concoord.call_later(0, method, name)
 
     def sell(self, seconds=0):
         act(seconds)

@@ -69,6 +69,8 @@ def test_method_is_blocked_after_three_timeouts(office):
             office.report(str(skips)).render("hang")
     with pytest.raises(ObjectCrashedError, match="blocked"):
         office.report().render()
+    with pytest.raises(ObjectCrashedError, match="render is blocked"):
+        office.till.sell_report("march")
     (penalty,) = office.json("calls", "list")
     assert (penalty["method"], penalty["state"], penalty["skips"]) == ("render", "blocked", 3)
     assert re.search(r'reports\.py", line \d+ in render', office.log(0)), "the stack is logged"
@@ -119,6 +121,17 @@ def test_timer_that_calls_a_blocked_method_is_postponed(office):
     assert (office.till.count(), office.json("timers", "list")) == (0, [])
     office.ask("calls", "unblock", "Report.render")
     assert office.until(office.till.count) == len(office.report("march").look()) == 1
+    office.compare()
+
+
+def test_timer_fails_unless_a_block_has_undone_all_of_it(office):
+    office.open()
+    office.ask("calls", "block", "Report.render")
+    for method in "resell_report", "lend_report", "refuse_report":
+        office.till.order_report("march", method)
+    failed = {"lend_report", "refuse_report"}
+    office.until(lambda: {it["method"] for it in office.json("timers", "list")} == failed)
+    assert office.till.count() == 1
     office.compare()
 
 

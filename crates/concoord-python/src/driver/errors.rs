@@ -17,6 +17,8 @@ import_exception!(concoord.exception, RefusedError);
 import_exception!(concoord.exception, ObjectCrashedError);
 import_exception!(concoord.exception, TooLargeError);
 
+const BLOCKED_METHOD: &str = "blocked_method";
+
 /// What a method means by an exception.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Signal {
@@ -80,6 +82,20 @@ pub(crate) fn runtime_error<T>(text: impl Into<String>) -> PyResult<T> {
 /// Returns the exception for the calls that wait at an object that is removed.
 pub(crate) fn removed(py: Python<'_>, name: &str) -> PyErr {
     ObjectRemovedError::new_err(format!("{} was removed", quoted(py, name)))
+}
+
+/// Returns the exception for a method that calls a blocked one.
+pub(crate) fn blocked(py: Python<'_>, method: &str) -> PyErr {
+    let error =
+        ObjectCrashedError::new_err(format!("{method} is blocked: see `concoord calls list`"));
+    error.value(py).setattr(BLOCKED_METHOD, method).err().unwrap_or(error)
+}
+
+/// Whether [`blocked`] has made the exception. A class can raise one of the same type.
+pub(crate) fn is_from_block(py: Python<'_>, error: &PyErr) -> bool {
+    let error = error.value(py);
+    error.is_exact_instance_of::<ObjectCrashedError>()
+        && error.hasattr(BLOCKED_METHOD).unwrap_or(false)
 }
 
 /// Returns a text as Python's `repr` does.

@@ -12,8 +12,7 @@ use pyo3::types::{PyString, PyType};
 
 use super::classes::{CANCELLED_HOOK, Key, Method, REMOVING_HOOK};
 use super::errors::{
-    ObjectCrashedError, QuotaError, Signal, TooLargeError, exception, grouped, quoted,
-    runtime_error,
+    QuotaError, Signal, TooLargeError, blocked, exception, grouped, quoted, runtime_error,
 };
 use super::frames::{Frame, Mode};
 use super::object::Object;
@@ -172,8 +171,7 @@ impl<'a, 'py> Target<'a, 'py> {
             ));
         }
         if self.runner.objects.headers.lock().is_blocked(&self.key, name) {
-            let text = format!("{class}.{name} is blocked: see `concoord calls list`");
-            return Err(ObjectCrashedError::new_err(text));
+            return Err(blocked(self.name.py(), &format!("{class}.{name}")));
         }
         self.count_use()?;
         self.run(Callee::Method(method), arguments)

@@ -11,13 +11,13 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
 use super::classes::Key;
-use super::errors::{ObjectCrashedError, describe, exit_if_out_of_memory};
+use super::errors::{ObjectCrashedError, describe, exit_if_out_of_memory, is_from_block};
 use super::frames::Frame;
 use super::method_ends;
 use super::methods::{report_failure, unblocked};
 use super::object::Object;
 use super::objects::set_aside::Unloaded;
-use super::python::{Atomicity, Timer};
+use super::python::Timer;
 use super::runner::Runner;
 
 /// A timer of a blocked method is tried again after this time.
@@ -89,24 +89,21 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         &(timer.args.clone(), Some(timer.kwargs.clone())),
         session,
     );
-    let mut is_atomic = false;
     let result = if runner.objects.follow_verdict() {
         Err(ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit"))
     } else {
         runner.frames.run(Frame::changing(&object), |_| {
             let call = || instance.call_method(&name, &timer.args, Some(&timer.kwargs));
             let atomicity = key.class.python.atomicity(py, &name)?;
-            is_atomic = atomicity != Atomicity::Plain;
             unblocked(py, runner, method_ends::run(py, runner, &object, atomicity, call))
         })
     };
     runner.notes.end(py, &result);
     runner.outbox.lock().end_unit(result.is_ok());
-    if is_atomic
-        && runner.rules().contains_failures
-        && result.as_ref().is_err_and(|it| it.is_instance_of::<ObjectCrashedError>(py))
+    if result.as_ref().is_err_and(|it| is_from_block(py, it))
+        && key.class.python.is_wholly_atomic(py, &name)?
     {
-        // It has called a blocked method, and was undone.
+        // All of it was undone, so it can run again.
         keep(runner, &object, Timer { due: later, ..timer }, None)?;
     } else if let Err(error) = result {
         if runner.rules().contains_failures {

@@ -122,7 +122,7 @@ class HostedClass:
         }
         members = {key: it for base in reversed(cls.__mro__) for key, it in vars(base).items()}
         functions = (key for key, it in members.items() if type(it) is FunctionType)
-        self._atomic = {key for key in functions if hasattr(members[key], ATOMIC)}
+        self._atomic = {key: members[key] for key in functions if hasattr(members[key], ATOMIC)}
         if shared := [key for key, it in members.items() if type(it) is sorted_dict.SortedDict]:
             raise LoadError(f"{name}.{shared[0]} would not be stored: create it in __init__")
         self.is_explicit = is_explicit(cls)
@@ -135,6 +135,9 @@ class HostedClass:
     def atomicity(self, method: str) -> Atomicity:
         """Examine the method of a timer or hook. An attribute of the object may replace it."""
         return Atomicity.WRAPPED if method in self._atomic else Atomicity.PLAIN
+
+    def is_wholly_atomic(self, method: str) -> bool:
+        return Atomicity.of(self._atomic.get(method)) is Atomicity.WHOLE
 
     def check_sample(self, instance: Any) -> None:
         """Raise `LoadError` if a new object can't be stored."""
