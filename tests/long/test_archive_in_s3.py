@@ -20,6 +20,7 @@ WEED = shutil.which(ROOT / "target/seaweedfs/bin/weed") or shutil.which("weed")
 
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.timeout(300),
     pytest.mark.skipif(not WEED, reason="needs SeaweedFS"),
 ]
 
