@@ -72,6 +72,7 @@ struct Position {
 impl Search {
     fn new(mut operations: Vec<Operation>) -> Self {
         operations.sort_by_key(|operation| operation.start);
+        merge_unseen_writes(&mut operations);
         let dequeued = dequeued(&operations);
         for operation in &mut operations {
             // An item that was dequeued had been enqueued, even if that call has no reply.
@@ -198,6 +199,30 @@ impl Search {
             }
         }
         positions
+    }
+}
+
+/// Gives one value to all unanswered writes whose values no call has read or compared. They can only explain a
+/// failed swap, for which any of them will do, so the search need not try their subsets.
+fn merge_unseen_writes(operations: &mut [Operation]) {
+    let mut seen = HashSet::new();
+    for operation in &*operations {
+        match (operation.call, operation.end) {
+            (Call::Read, Some((_, Answer::Number(value)))) | (Call::Swap { old: value, .. }, _) => {
+                seen.insert(value);
+            }
+            (Call::Read | Call::Write(_), _) => {}
+            // Other calls may compute with a value.
+            _ => return,
+        }
+    }
+    let mut first = None;
+    for operation in operations.iter_mut().filter(|it| it.end.is_none()) {
+        if let Call::Write(value) = &mut operation.call
+            && !seen.contains(value)
+        {
+            *value = *first.get_or_insert(*value);
+        }
     }
 }
 

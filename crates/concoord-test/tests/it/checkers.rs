@@ -58,6 +58,15 @@ fn call_that_took_effect_twice_is_detected() {
 }
 
 #[test]
+fn many_unanswered_writes_do_not_exhaust_the_search() {
+    let after_writes =
+        |last| (1..40).map(|it| unanswered(Write(it), 0)).chain([last]).collect::<Vec<_>>();
+    good(&after_writes(call(Swap { old: 0, new: 50 }, 1, 2, Flag(false))));
+    good(&after_writes(call(Read, 1, 2, Number(20))));
+    bad(&after_writes(call(Read, 1, 2, Number(50))));
+}
+
+#[test]
 fn call_without_a_reply_takes_effect_at_most_once() {
     let lost = unanswered(Write(1), 0);
     good(&[lost, call(Read, 1, 2, Number(0))]);
