@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import TYPE_CHECKING
+
+import pytest
 
 from concoord import aio
 from concoord.proxy.map import Map
@@ -57,3 +60,32 @@ def test_tasks_can_read_more_at_once_than_a_connection_buffers(cluster: Cluster)
         await values.close()
 
     asyncio.run(read())
+
+
+async def forward_slowly(reader, writer):
+    with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+        while part := await reader.read(MIB // 16):
+            writer.write(part)
+            await asyncio.sleep(len(part) / (MIB / 4))
+
+
+# The larger call takes longer than the session timeout.
+@pytest.mark.parametrize("size", [MIB, pytest.param(4_000_000, marks=pytest.mark.long)])
+def test_large_call_passes_a_slow_link_with_a_large_buffer(cluster, size):
+    cluster.start("concoord.object.counter.Counter")
+
+    async def relay(from_client, to_client):
+        from_replica, to_replica = await asyncio.open_connection(*cluster.bootstrap.split(":"))
+        await asyncio.gather(
+            forward_slowly(from_client, to_replica), forward_slowly(from_replica, to_client)
+        )
+
+    async def call():
+        server = await asyncio.start_server(relay, cluster.host, limit=8 * MIB)
+        with contextlib.closing(server):
+            items = aio.Map(f"{cluster.host}:{server.sockets[0].getsockname()[1]}", timeout=40)
+            await items.put("large", bytes(size))
+            assert await items.keys() == ["large"]
+            await items.close()
+
+    asyncio.run(call())

@@ -156,7 +156,7 @@ impl Replica {
                 membership.close_request(connection);
                 snapshots.disconnected(connection);
             }
-            Event::Receiving(connection) => requests.renew_sessions(connection, base.facts()),
+            Event::Receiving(connection) => requests.receiving(connection, base.facts(), actions),
             Event::Drained(connection) => requests.drained(connection, &base.machine, actions),
             Event::Message(from, message) => self.handle_message(from, message),
             Event::PeerReached(id) => self.peer_reached(id),
@@ -1004,9 +1004,7 @@ impl Replica {
             self.record_process(member);
         }
         self.membership.view_changed(self.base.facts(), &mut self.actions);
-        // Clients connect to these if this replica fails.
-        let members = view.voters_with_objects().map(|member| member.address.clone()).collect();
-        self.requests.send_to_all(&Answer::Members(members), &mut self.actions);
+        self.requests.send_to_all(&requests::members(&view), &mut self.actions);
         self.actions.push(Action::View(view));
         self.check_admin_requests();
     }

@@ -206,7 +206,9 @@ fn oversized_arguments(address: SocketAddr) {
     until("it is answered", || {
         let mut client = Client::open(address);
         let large = call(client.session, Bytes::from(vec![0; bytes]));
-        answer = client.try_send(&large).ok().and_then(|()| client.receive());
+        answer = client.try_send(&large).ok().and_then(|()| {
+            std::iter::from_fn(|| client.receive()).find(|it| !matches!(it, Answer::Members(_)))
+        });
         answer.is_some()
     });
     let refusal = Refusal::TooLarge { bytes: bytes as u64, max: ARGUMENT_BYTES_MAX as u64 };

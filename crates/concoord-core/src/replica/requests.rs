@@ -65,7 +65,7 @@ use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, Sessi
 use concoord_protocol::limits::{DEADLINE_NOTICE, RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Version;
-use concoord_protocol::view::ReplicaId;
+use concoord_protocol::view::{ReplicaId, View};
 
 use self::admission::{class_names, interface, refusal};
 use self::connections::{Connections, OverLimit};
@@ -318,9 +318,20 @@ impl Requests {
         }
     }
 
-    /// Renews the sessions that were last active on this connection.
-    pub(crate) fn renew_sessions(&mut self, connection: ConnectionId, facts: Facts<'_>) {
-        for session in self.activity.on(connection) {
+    /// A large request is still arriving, and the client's keep-alives wait behind it. Its sessions must
+    /// not expire, and it must hear from this replica, or it would start again at another one.
+    pub(crate) fn receiving(
+        &mut self,
+        connection: ConnectionId,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        let sessions = self.activity.on(connection);
+        if !sessions.is_empty() {
+            // Clients of all releases accept this answer at any time, and it confirms no session.
+            actions.answer(connection, members(&facts.machine.state().view));
+        }
+        for session in sessions {
             self.renew_session(session, connection, facts);
         }
     }
@@ -626,4 +637,9 @@ impl Requests {
             }
         }
     }
+}
+
+/// Returns the replicas to which a client connects if this one fails.
+pub(super) fn members(view: &View) -> Answer {
+    Answer::Members(view.voters_with_objects().map(|member| member.address.clone()).collect())
 }

@@ -147,7 +147,6 @@ impl Clients {
         if let Welcome::Client { version, .. } = welcome {
             self.inbox.post(Event::Negotiated(id, version));
         }
-        // A session must not expire while its client sends a large call.
         let inbox = self.inbox.clone();
         reader.report_progress(move || inbox.post(Event::Receiving(id)));
         reader.accept_large_frames(&usage.frames);

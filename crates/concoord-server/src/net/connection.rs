@@ -29,8 +29,9 @@ use tokio::time::{Instant, timeout};
 /// Maximum bytes of one read. All sockets of a thread share one buffer of this size.
 const READ_BYTES: usize = 64 << 10;
 
-/// How often the progress of an incomplete frame is checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the progress of an incomplete frame is checked and reported. A client leaves a replica that is
+/// silent for a second.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum capacity of the buffer of an idle connection, in bytes.
 const IDLE_BYTES: usize = 4 << 10;
@@ -80,7 +81,7 @@ pub struct Reader<R = ReadHalf> {
     connection: Option<Rc<Connection>>,
     /// Number of bytes received so far.
     received: Rc<Cell<u64>>,
-    /// Called every second while a large frame is arriving.
+    /// Called regularly while a large frame is arriving.
     on_progress: Option<Rc<dyn Fn()>>,
     /// For frames of more than [`SMALL_FRAME_BYTES`]. Without it, the reader refuses them.
     budget: Option<FrameBudget>,
@@ -144,7 +145,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(permit)
     }
 
-    /// Calls `on_progress` every second while a large frame is arriving.
+    /// Calls `on_progress` every [`CHECK_INTERVAL`] while a large frame is arriving.
     pub(crate) fn report_progress(&mut self, on_progress: impl Fn() + 'static) {
         self.on_progress = Some(Rc::new(on_progress));
     }
