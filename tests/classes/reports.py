@@ -127,6 +127,18 @@ class Till:
     def order_report(self, name, method="sell_report"):
         concoord.call_later(0, method, name)
 
+    def order_reports(self, names, is_shared):
+        self.ordered = names if is_shared else []
+        concoord.call_later(0, "sell_reports", names, chart=Chart(None))
+
+    @concoord.atomic
+    def sell_reports(self, names, chart):
+        assert vars(chart).pop("how") is None
+        while names:
+            self.sell_report(names.pop())
+        assert not self.ordered
+        act(None if concoord.exists(concoord.get(Report, "paper")) else "raise")
+
     def sell(self, seconds=0):
         act(seconds)
         self.sales += 1

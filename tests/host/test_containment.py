@@ -135,6 +135,18 @@ def test_timer_fails_unless_a_block_has_undone_all_of_it(office):
     office.compare()
 
 
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_undo_of_a_timer_restores_its_arguments(office, is_shared):
+    office.open()
+    office.till.order_reports(["march", "april"], is_shared)
+    office.until(lambda: office.json("timers", "list"))
+    office.restart()
+    office.report("paper").render()
+    office.ask("timers", "retry", "Till")
+    assert office.until(office.till.count) == 2
+    office.compare()
+
+
 def test_block_needs_a_method_and_the_right(office):
     office.open()
     for wrong in "Report.rendr", "Reprt.render", "render", "Lock.acquire":

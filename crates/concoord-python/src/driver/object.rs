@@ -33,6 +33,8 @@ pub(crate) struct Fields {
     pub(crate) entry: u64,
     /// The number of its last timer before that entry.
     pub(crate) last_old_timer: u64,
+    /// The list `[args, kwargs]` of the atomic timer that is running. Its undo restores them for a retry.
+    pub(crate) timer_arguments: Option<Py<PyAny>>,
     /// The keys that point to it in the index of timers, and in those of sessions.
     pub(crate) timer_keys: BTreeSet<Vec<u8>>,
     pub(crate) session_keys: BTreeSet<Vec<u8>>,

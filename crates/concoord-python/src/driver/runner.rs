@@ -208,8 +208,11 @@ impl Runner {
             return Ok(());
         }
         let start = Instant::now();
-        let image =
-            BeforeImage::take(py, &self.objects, object, self.rules()).map_err(|error| {
+        // Only the undo of the whole timer restores its arguments.
+        let arguments = object.fields.lock().timer_arguments.as_ref().map(|it| it.clone_ref(py));
+        let arguments = arguments.filter(|_| self.savepoints.lock().depth() <= 1);
+        let image = BeforeImage::take(py, &self.objects, object, arguments, self.rules()).map_err(
+            |error| {
                 if self.rules().contains_failures {
                     exit_if_out_of_memory(py, &error);
                 }
@@ -221,7 +224,8 @@ impl Runner {
                     object.key.described(py),
                     describe(py, &error)
                 ))
-            })?;
+            },
+        )?;
         self.objects.units.lock().add_undo(&object.key, start.elapsed());
         self.savepoints.lock().add(object.key.clone(), image);
         Ok(())

@@ -1,14 +1,14 @@
 //! Runs the units for which no client waits: timers, and the hooks for sessions.
 //!
 //! From version 3 on, one that raises or is skipped stays with its object as a *failed
-//! timer*, and one that a block stops becomes a later timer.
+//! timer*. One that meets a blocked method is postponed.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::unit::{LOAD, UnitKind};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyString, PyTuple};
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
 use super::classes::Key;
 use super::errors::{ObjectCrashedError, describe, exit_if_out_of_memory, is_from_block};
@@ -17,6 +17,7 @@ use super::method_ends;
 use super::methods::{report_failure, unblocked};
 use super::object::Object;
 use super::objects::set_aside::Unloaded;
+use super::parts::is_scalar;
 use super::python::Timer;
 use super::runner::Runner;
 
@@ -89,6 +90,7 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         &(timer.args.clone(), Some(timer.kwargs.clone())),
         session,
     );
+    add_arguments_to_undo(runner, &object, &timer)?;
     let result = if runner.objects.follow_verdict() {
         Err(ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit"))
     } else {
@@ -98,6 +100,11 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
             unblocked(py, runner, method_ends::run(py, runner, &object, atomicity, call))
         })
     };
+    let arguments = object.fields.lock().timer_arguments.take();
+    if let Some(arguments) = arguments {
+        // The undo replaces those that it can't restore in place.
+        (timer.args, timer.kwargs) = arguments.cast_bound::<PyList>(py)?.to_tuple().extract()?;
+    }
     runner.notes.end(py, &result);
     runner.outbox.lock().end_unit(result.is_ok());
     if result.as_ref().is_err_and(|it| is_from_block(py, it))
@@ -115,6 +122,19 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
     }
     runner.finish_removals(py)?;
     runner.objects.units.lock().end();
+    Ok(())
+}
+
+/// A timer that runs has left its object, so the object's image would lack its arguments.
+fn add_arguments_to_undo(runner: &Runner, object: &Object, timer: &Timer<'_>) -> PyResult<()> {
+    let (py, Timer { method, args, kwargs, .. }) = (timer.args.py(), timer);
+    if runner.rules().contains_failures
+        && args.iter().chain(kwargs.values()).any(|it| !is_scalar(&it))
+        && object.key.class.python.is_wholly_atomic(py, method)?
+    {
+        let arguments = PyList::new(py, [args.as_any(), kwargs.as_any()])?;
+        object.fields.lock().timer_arguments = Some(arguments.into_any().unbind());
+    }
     Ok(())
 }
 

@@ -26,6 +26,8 @@ pub(super) struct BeforeImage {
     form: Form,
     owned: Owned,
     open_items: Option<Box<(Py<PyDict>, Form)>>,
+    /// The arguments of the running timer, unless `form` has them.
+    arguments: Option<Box<Form>>,
 }
 
 enum Form {
@@ -44,6 +46,7 @@ impl BeforeImage {
         py: Python<'_>,
         objects: &Objects,
         object: &Arc<Object>,
+        mut arguments: Option<Py<PyAny>>,
         rules: Rules,
     ) -> PyResult<Self> {
         let Objects { host, layouts, .. } = objects;
@@ -54,7 +57,7 @@ impl BeforeImage {
         let layout = instance.as_ref().map(|it| layouts.of(host, it.bind(py))).transpose()?;
         let form = if rules.undoes_in_place && layout.is_none_or(|layout| layout.is_mutable) {
             let roots = instance.iter().chain(deep_waits).map(|it| it.clone_ref(py));
-            Form::of(py, objects, roots)?
+            Form::of(py, objects, roots.chain(arguments.take()))?
         } else {
             let pickle = || object.key.class.format.pickle_for_undo(py, &instance, deep_waits);
             // As when the object is saved, its hooks must not read items.
@@ -73,6 +76,8 @@ impl BeforeImage {
                     .map(|form| Box::new((open, form)))
             })
             .transpose()?;
+        let arguments =
+            arguments.map(|it| Form::of(py, objects, [it]).map(Box::new)).transpose()?;
         let fields = object.fields.lock();
         let (sessions_seen, owned) = (fields.sessions_seen, fields.owned.clone());
         Ok(Self {
@@ -83,6 +88,7 @@ impl BeforeImage {
             form,
             owned,
             open_items,
+            arguments,
         })
     }
 
@@ -95,7 +101,7 @@ impl BeforeImage {
         objects
             .frames
             .replace_open_items(&object.key, self.open_items.as_ref().map(|it| it.0.clone_ref(py)));
-        if let Some((_, form)) = self.open_items.as_deref() {
+        for form in self.open_items.iter().map(|it| &it.1).chain(self.arguments.as_deref()) {
             self.restore_form(py, host, form)?;
         }
         let copied_waits = self.restore_form(py, host, &self.form)?;
