@@ -73,8 +73,10 @@ async def forward_slowly(reader, writer):
 @pytest.mark.parametrize("size", [MIB, pytest.param(4_000_000, marks=pytest.mark.long)])
 def test_large_call_passes_a_slow_link_with_a_large_buffer(cluster, size):
     cluster.start("concoord.object.counter.Counter")
+    links = []
 
     async def relay(from_client, to_client):
+        links.append(to_client)
         from_replica, to_replica = await asyncio.open_connection(*cluster.bootstrap.split(":"))
         await asyncio.gather(
             forward_slowly(from_client, to_replica), forward_slowly(from_replica, to_client)
@@ -89,3 +91,4 @@ def test_large_call_passes_a_slow_link_with_a_large_buffer(cluster, size):
             await items.close()
 
     asyncio.run(call())
+    assert len(links) == 1
