@@ -77,7 +77,7 @@ pub(crate) fn refuse_empty_cluster(config: &ReplicaConfig) -> Result<(), Failure
         return Ok(());
     };
     let advice = format!(
-        "If all its replicas have lost their data, stop one, and run `concoord snapshot restore \
+        "If all replicas have lost their data, stop one, and run `concoord snapshot restore \
          {location} --pause-jobs --no-serve` with its address and data folder. A new cluster needs \
          another archive"
     );

@@ -318,8 +318,8 @@ impl Requests {
         }
     }
 
-    /// A large request is still arriving, and the client's keep-alives wait behind it. Its sessions must
-    /// not expire, and it must hear from this replica, or it would start again at another one.
+    /// A large request is still arriving, and the client's keep-alives wait behind it. So this renews
+    /// the client's sessions, and answers. After a silence, the client would start again at another replica.
     pub(crate) fn receiving(
         &mut self,
         connection: ConnectionId,

@@ -221,7 +221,7 @@ class CompactedError(KeyspaceError):
 class ObjectCrashedError(RefusedError):
     """The call was skipped: it crashed Python or never ended, or its method is blocked.
 
-    A method gets this error, too, if it calls a blocked one. If it is atomic, that undoes it.
+    A method that calls a blocked one gets this error, too.
     """
 
 
