@@ -139,7 +139,19 @@ class Till:
         assert not self.ordered
         act(None if concoord.exists(concoord.get(Report, "paper")) else "raise")
 
+    def order_lazily(self, names):
+        concoord.call_later(0, "sell_each", (name for name in names))
+
+    @concoord.atomic
+    def sell_each(self, names):
+        self.sales += len(list(names))
+
     def sell(self, seconds=0):
         act(seconds)
         self.sales += 1
         return self.sales
+
+
+class PickledTill(Till):
+    def __getstate__(self):
+        return dict(vars(self))

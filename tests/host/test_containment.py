@@ -8,7 +8,7 @@ import threading
 import time
 
 import pytest
-from reports import Report
+from reports import PickledTill, Report, Till
 from support.processes import children_of
 
 import concoord
@@ -136,15 +136,23 @@ def test_timer_fails_unless_a_block_has_undone_all_of_it(office):
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
-def test_undo_of_a_timer_restores_its_arguments(office, is_shared):
-    office.open()
-    office.till.order_reports(["march", "april"], is_shared)
+@pytest.mark.parametrize("cls", [Till, PickledTill])
+def test_undo_of_a_timer_restores_its_arguments(office, cls, is_shared):
+    office.open("-oreports.PickledTill")
+    till = concoord.proxy_for(cls)(session=office.session)
+    till.order_reports(["march", "april"], is_shared)
     office.until(lambda: office.json("timers", "list"))
     office.restart()
     office.report("paper").render()
-    office.ask("timers", "retry", "Till")
-    assert office.until(office.till.count) == 2
+    office.ask("timers", "retry", "--all")
+    assert office.until(till.count) == 2
     office.compare()
+
+
+def test_timer_runs_with_arguments_that_cannot_be_pickled(office):
+    office.open()
+    office.till.order_lazily(["march", "april"])
+    assert office.until(office.till.count) == 2
 
 
 def test_block_needs_a_method_and_the_right(office):

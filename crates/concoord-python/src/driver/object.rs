@@ -33,11 +33,18 @@ pub(crate) struct Fields {
     pub(crate) entry: u64,
     /// The number of its last timer before that entry.
     pub(crate) last_old_timer: u64,
-    /// The list `[args, kwargs]` of the atomic timer that is running. Its undo restores them for a retry.
-    pub(crate) timer_arguments: Option<Py<PyAny>>,
+    pub(crate) timer_arguments: Option<TimerArguments>,
     /// The keys that point to it in the index of timers, and in those of sessions.
     pub(crate) timer_keys: BTreeSet<Vec<u8>>,
     pub(crate) session_keys: BTreeSet<Vec<u8>>,
+}
+
+/// The arguments of the timer that is running. An undo of the whole timer restores them for a retry.
+pub(crate) struct TimerArguments {
+    /// `[args, kwargs]`. The undo replaces what it can't restore in place.
+    pub(crate) list: Py<PyAny>,
+    /// How many atomic methods surround the whole timer: its own, or none.
+    pub(crate) depth: usize,
 }
 
 impl Object {

@@ -122,8 +122,8 @@ python_class! {
         fn round_trip(name: &str, contents: &Contents) -> (PyBackedBytes, Contents);
         fn find_mappings(name: &str, contents: &Contents) -> BTreeMap<u64, String>;
         fn has_sets(contents: &Contents) -> bool;
-        fn pickle_for_undo(instance: &Option<Py<PyAny>>, waits: Option<&Py<PyAny>>) -> Py<PyAny>;
-        fn undo(name: &str, instance: &Option<Py<PyAny>>, pickled: &Py<PyAny>) -> Py<PyAny>;
+        fn pickle_for_undo(instance: &Option<Py<PyAny>>, others: impl IntoPyObject<'py>) -> Py<PyAny>;
+        fn undo(name: &str, instance: &Option<Py<PyAny>>, pickled: &Py<PyAny>) -> (Option<Py<PyAny>>, Any<'py>);
     }
 }
 

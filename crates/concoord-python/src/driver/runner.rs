@@ -208,24 +208,33 @@ impl Runner {
             return Ok(());
         }
         let start = Instant::now();
-        // Only the undo of the whole timer restores its arguments.
-        let arguments = object.fields.lock().timer_arguments.as_ref().map(|it| it.clone_ref(py));
-        let arguments = arguments.filter(|_| self.savepoints.lock().depth() <= 1);
-        let image = BeforeImage::take(py, &self.objects, object, arguments, self.rules()).map_err(
-            |error| {
-                if self.rules().contains_failures {
-                    exit_if_out_of_memory(py, &error);
-                }
-                if !error.is_instance_of::<PyException>(py) {
-                    return error;
-                }
-                PyTypeError::new_err(format!(
-                    "a transaction or an atomic method can't use {}, which can't be pickled: {}",
-                    object.key.described(py),
-                    describe(py, &error)
-                ))
-            },
-        )?;
+        let arguments = object.fields.lock().timer_arguments.as_ref().and_then(|it| {
+            (self.savepoints.lock().depth() <= it.depth).then(|| it.list.clone_ref(py))
+        });
+        let take =
+            |arguments| BeforeImage::take(py, &self.objects, object, arguments, self.rules());
+        let has_arguments = arguments.is_some();
+        let image = match take(arguments) {
+            // A timer runs even if its arguments can't be pickled.
+            Err(error) if has_arguments && error.is_instance_of::<PyException>(py) => {
+                exit_if_out_of_memory(py, &error);
+                take(None)
+            }
+            image => image,
+        };
+        let image = image.map_err(|error| {
+            if self.rules().contains_failures {
+                exit_if_out_of_memory(py, &error);
+            }
+            if !error.is_instance_of::<PyException>(py) {
+                return error;
+            }
+            PyTypeError::new_err(format!(
+                "a transaction or an atomic method can't use {}, which can't be pickled: {}",
+                object.key.described(py),
+                describe(py, &error)
+            ))
+        })?;
         self.objects.units.lock().add_undo(&object.key, start.elapsed());
         self.savepoints.lock().add(object.key.clone(), image);
         Ok(())

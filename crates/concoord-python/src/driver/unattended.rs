@@ -15,7 +15,7 @@ use super::errors::{ObjectCrashedError, describe, exit_if_out_of_memory, is_from
 use super::frames::Frame;
 use super::method_ends;
 use super::methods::{report_failure, unblocked};
-use super::object::Object;
+use super::object::{Object, TimerArguments};
 use super::objects::set_aside::Unloaded;
 use super::parts::is_scalar;
 use super::python::Timer;
@@ -102,8 +102,8 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
     };
     let arguments = object.fields.lock().timer_arguments.take();
     if let Some(arguments) = arguments {
-        // The undo replaces those that it can't restore in place.
-        (timer.args, timer.kwargs) = arguments.cast_bound::<PyList>(py)?.to_tuple().extract()?;
+        (timer.args, timer.kwargs) =
+            arguments.list.cast_bound::<PyList>(py)?.to_tuple().extract()?;
     }
     runner.notes.end(py, &result);
     runner.outbox.lock().end_unit(result.is_ok());
@@ -130,10 +130,10 @@ fn add_arguments_to_undo(runner: &Runner, object: &Object, timer: &Timer<'_>) ->
     let (py, Timer { method, args, kwargs, .. }) = (timer.args.py(), timer);
     if runner.rules().contains_failures
         && args.iter().chain(kwargs.values()).any(|it| !is_scalar(&it))
-        && object.key.class.python.is_wholly_atomic(py, method)?
     {
-        let arguments = PyList::new(py, [args.as_any(), kwargs.as_any()])?;
-        object.fields.lock().timer_arguments = Some(arguments.into_any().unbind());
+        let list = PyList::new(py, [args.as_any(), kwargs.as_any()])?.into_any().unbind();
+        let depth = object.key.class.python.is_wholly_atomic(py, method)?.into();
+        object.fields.lock().timer_arguments = Some(TimerArguments { list, depth });
     }
     Ok(())
 }

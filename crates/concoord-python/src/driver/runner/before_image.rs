@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyDict, PySlice};
 
 use crate::driver::frames::{Frame, Mode};
 use crate::driver::object::Object;
@@ -26,8 +26,8 @@ pub(super) struct BeforeImage {
     form: Form,
     owned: Owned,
     open_items: Option<Box<(Py<PyDict>, Form)>>,
-    /// The arguments of the running timer, unless `form` has them.
-    arguments: Option<Box<Form>>,
+    /// The arguments of the running timer, as in [`TimerArguments`](crate::driver::object::TimerArguments).
+    arguments: Option<Py<PyAny>>,
 }
 
 enum Form {
@@ -46,7 +46,7 @@ impl BeforeImage {
         py: Python<'_>,
         objects: &Objects,
         object: &Arc<Object>,
-        mut arguments: Option<Py<PyAny>>,
+        arguments: Option<Py<PyAny>>,
         rules: Rules,
     ) -> PyResult<Self> {
         let Objects { host, layouts, .. } = objects;
@@ -56,10 +56,12 @@ impl BeforeImage {
         let deep_waits = waits.as_ref().filter(|_| is_enough == Some(false));
         let layout = instance.as_ref().map(|it| layouts.of(host, it.bind(py))).transpose()?;
         let form = if rules.undoes_in_place && layout.is_none_or(|layout| layout.is_mutable) {
-            let roots = instance.iter().chain(deep_waits).map(|it| it.clone_ref(py));
-            Form::of(py, objects, roots.chain(arguments.take()))?
+            let roots =
+                instance.iter().chain(deep_waits).chain(&arguments).map(|it| it.clone_ref(py));
+            Form::of(py, objects, roots)?
         } else {
-            let pickle = || object.key.class.format.pickle_for_undo(py, &instance, deep_waits);
+            let others = (deep_waits, &arguments);
+            let pickle = || object.key.class.format.pickle_for_undo(py, &instance, others);
             // As when the object is saved, its hooks must not read items.
             let has_mappings = !object.fields.lock().owned.mappings.is_empty();
             Form::Pickled(if has_mappings {
@@ -76,8 +78,6 @@ impl BeforeImage {
                     .map(|form| Box::new((open, form)))
             })
             .transpose()?;
-        let arguments =
-            arguments.map(|it| Form::of(py, objects, [it]).map(Box::new)).transpose()?;
         let fields = object.fields.lock();
         let (sessions_seen, owned) = (fields.sessions_seen, fields.owned.clone());
         Ok(Self {
@@ -101,7 +101,7 @@ impl BeforeImage {
         objects
             .frames
             .replace_open_items(&object.key, self.open_items.as_ref().map(|it| it.0.clone_ref(py)));
-        for form in self.open_items.iter().map(|it| &it.1).chain(self.arguments.as_deref()) {
+        if let Some((_, form)) = self.open_items.as_deref() {
             self.restore_form(py, host, form)?;
         }
         let copied_waits = self.restore_form(py, host, &self.form)?;
@@ -127,8 +127,12 @@ impl BeforeImage {
                 self.waits.as_ref().and_then(|waits| copies.remove(&address(waits)))
             }
             Form::Pickled(pickled) => {
-                let waits = object.key.class.format.undo(py, name, &self.instance, pickled)?;
-                Some(waits).filter(|waits| !waits.is_none(py))
+                let (waits, copied) =
+                    object.key.class.format.undo(py, name, &self.instance, pickled)?;
+                if let Some(arguments) = &self.arguments {
+                    arguments.bind(py).set_item(PySlice::full(py), copied)?;
+                }
+                waits
             }
         })
     }

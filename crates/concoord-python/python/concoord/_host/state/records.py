@@ -88,14 +88,14 @@ class RecordFormat:
             parts = model_state.referents(new.values(), kinds)
         return False
 
-    def pickle_for_undo(self, instance: Any, waits: Any) -> bytes:
-        """Pickle an instance or `None`, together with the state of its waits or `None`."""
+    def pickle_for_undo(self, instance: Any, others: Any) -> bytes:
+        """Pickle an instance or `None`, together with other values that may share its parts."""
         with Apart():
             value = None if instance is None else self._serializer.to_value(instance)
-            return undo.dump_whole(instance, (value, waits))
+            return undo.dump_whole(instance, (value, others))
 
     def undo(self, name: str, instance: Any, pickled: bytes) -> Any:
-        """Load such a pickle into the same instance. Return the state of the waits."""
+        """Load such a pickle into the same instance. Return the copy of the other values."""
         with Apart(), Separate(name):
             return undo.load_whole(instance, pickled)
 

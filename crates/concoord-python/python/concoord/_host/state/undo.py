@@ -53,7 +53,7 @@ def load_opaque(pickled: bytes, kept: KeptParts, name: str) -> Any:
         return Unpickler(io.BytesIO(pickled)).load()
 
 
-def dump_whole(instance: Any, value_and_waits: tuple[Any, Any]) -> bytes:
+def dump_whole(instance: Any, value_and_others: tuple[Any, Any]) -> bytes:
     """Pickle the value of an instance, so that it loads into the instance itself."""
 
     def reduce(value: Any) -> Any:
@@ -63,13 +63,13 @@ def dump_whole(instance: Any, value_and_waits: tuple[Any, Any]) -> bytes:
         return create, arguments, *rest
 
     reducers = {**copyreg.dispatch_table, **pickling.reducers, type(instance): reduce}
-    return pickling.dumps(value_and_waits, dispatch_table=reducers)
+    return pickling.dumps(value_and_others, dispatch_table=reducers)
 
 
 def load_whole(instance: Any, pickled: bytes) -> Any:
-    """Load such a pickle. Return its waits."""
+    """Load such a pickle. Return the other values."""
     _restored[:] = [instance]
-    value, waits = pickle.loads(pickled)  # noqa: S301 - pickled here
+    value, others = pickle.loads(pickled)  # noqa: S301 - pickled here
     if type(value) is tuple:
         _emptied()
         if not is_explicit(type(instance)):
@@ -79,7 +79,7 @@ def load_whole(instance: Any, pickled: bytes) -> Any:
         # The `__reduce__` of the class has created another one.
         _move_state(value, _emptied())
     _restored.clear()
-    return waits
+    return others
 
 
 def _emptied() -> Any:
