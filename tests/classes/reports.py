@@ -144,7 +144,8 @@ class Till:
 
     @concoord.atomic
     def sell_each(self, names):
-        self.sales += len(list(names))
+        for name in names:
+            self.sell_report(name)
 
     def sell(self, seconds=0):
         act(seconds)
@@ -155,3 +156,19 @@ class Till:
 class PickledTill(Till):
     def __getstate__(self):
         return dict(vars(self))
+
+
+class Desk:
+    by_room = concoord.Index("room", unique=True)
+
+    def __init__(self):
+        self.room = None
+
+    def look(self):
+        return self.room
+
+    def move(self, rooms):
+        self.room = rooms.pop()
+
+    def move_later(self, rooms):
+        concoord.call_later(0, "move", rooms)

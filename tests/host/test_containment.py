@@ -8,7 +8,7 @@ import threading
 import time
 
 import pytest
-from reports import PickledTill, Report, Till
+from reports import Desk, PickledTill, Report, Till
 from support.processes import children_of
 
 import concoord
@@ -143,6 +143,8 @@ def test_undo_of_a_timer_restores_its_arguments(office, cls, is_shared):
     till.order_reports(["march", "april"], is_shared)
     office.until(lambda: office.json("timers", "list"))
     office.restart()
+    with pytest.raises(ObjectCrashedError):
+        till.refuse_report("another undo")
     office.report("paper").render()
     office.ask("timers", "retry", "--all")
     assert office.until(till.count) == 2
@@ -153,6 +155,21 @@ def test_timer_runs_with_arguments_that_cannot_be_pickled(office):
     office.open()
     office.till.order_lazily(["march", "april"])
     assert office.until(office.till.count) == 2
+    office.ask("calls", "block", "Report.render")
+    office.till.order_lazily(["may", "june"])
+    office.until(lambda: "can't be retried" in office.log(0))
+    office.compare()
+
+
+def test_undo_for_a_unique_index_restores_the_arguments_of_a_timer(office):
+    office.open("-oreports.Desk")
+    one, two = (concoord.proxy_for(Desk)(session=office.session, name=it) for it in "12")
+    one.move([7])
+    two.move_later([7])
+    office.until(lambda: office.json("timers", "list"))
+    one.move([8])
+    office.ask("timers", "retry", "--all")
+    assert office.until(two.look) == 7
 
 
 def test_block_needs_a_method_and_the_right(office):

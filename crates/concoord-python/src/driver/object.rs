@@ -33,6 +33,7 @@ pub(crate) struct Fields {
     pub(crate) entry: u64,
     /// The number of its last timer before that entry.
     pub(crate) last_old_timer: u64,
+    /// `None` if they are scalars, or can't be pickled.
     pub(crate) timer_arguments: Option<TimerArguments>,
     /// The keys that point to it in the index of timers, and in those of sessions.
     pub(crate) timer_keys: BTreeSet<Vec<u8>>,
@@ -43,7 +44,7 @@ pub(crate) struct Fields {
 pub(crate) struct TimerArguments {
     /// `[args, kwargs]`. The undo replaces what it can't restore in place.
     pub(crate) list: Py<PyAny>,
-    /// How many atomic methods surround the whole timer: its own, or none.
+    /// 1 if the method is wholly atomic, and otherwise 0. The savepoint for indexes doesn't count.
     pub(crate) depth: usize,
 }
 

@@ -202,27 +202,30 @@ impl Runner {
         self.with_savepoint(py, Owner::Method, code, |result| signal.is_in(py, result))
     }
 
+    fn take_image(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<BeforeImage> {
+        // Only the undo of a whole timer restores its arguments.
+        let arguments = object.fields.lock().timer_arguments.as_ref().and_then(|it| {
+            (self.savepoints.lock().depth() <= it.depth).then(|| it.list.clone_ref(py))
+        });
+        let has_arguments = arguments.is_some();
+        match BeforeImage::take(py, &self.objects, object, arguments, self.rules()) {
+            // A timer runs even if its arguments can't be pickled.
+            Err(error) if has_arguments && error.is_instance_of::<PyException>(py) => {
+                exit_if_out_of_memory(py, &error);
+                object.fields.lock().timer_arguments = None;
+                self.take_image(py, object)
+            }
+            image => image,
+        }
+    }
+
     /// Lets the innermost savepoint undo the next changes of an object.
     pub(crate) fn prepare_undo(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<()> {
         if !self.savepoints.lock().needs(&object.key) {
             return Ok(());
         }
         let start = Instant::now();
-        let arguments = object.fields.lock().timer_arguments.as_ref().and_then(|it| {
-            (self.savepoints.lock().depth() <= it.depth).then(|| it.list.clone_ref(py))
-        });
-        let take =
-            |arguments| BeforeImage::take(py, &self.objects, object, arguments, self.rules());
-        let has_arguments = arguments.is_some();
-        let image = match take(arguments) {
-            // A timer runs even if its arguments can't be pickled.
-            Err(error) if has_arguments && error.is_instance_of::<PyException>(py) => {
-                exit_if_out_of_memory(py, &error);
-                take(None)
-            }
-            image => image,
-        };
-        let image = image.map_err(|error| {
+        let image = self.take_image(py, object).map_err(|error| {
             if self.rules().contains_failures {
                 exit_if_out_of_memory(py, &error);
             }

@@ -1,7 +1,7 @@
 //! Runs the units for which no client waits: timers, and the hooks for sessions.
 //!
 //! From version 3 on, one that raises or is skipped stays with its object as a *failed
-//! timer*. One that meets a blocked method is postponed.
+//! timer*. One is postponed if its method is blocked, or if it is wholly atomic and calls a blocked one.
 
 use std::sync::Arc;
 
@@ -90,7 +90,9 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         &(timer.args.clone(), Some(timer.kwargs.clone())),
         session,
     );
-    add_arguments_to_undo(runner, &object, &timer)?;
+    let arguments = arguments_to_undo(runner, key, &timer)?;
+    let are_mutable = arguments.is_some();
+    object.fields.lock().timer_arguments = arguments;
     let result = if runner.objects.follow_verdict() {
         Err(ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit"))
     } else {
@@ -101,6 +103,7 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         })
     };
     let arguments = object.fields.lock().timer_arguments.take();
+    let are_restored = !are_mutable || arguments.is_some();
     if let Some(arguments) = arguments {
         (timer.args, timer.kwargs) =
             arguments.list.cast_bound::<PyList>(py)?.to_tuple().extract()?;
@@ -108,6 +111,7 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
     runner.notes.end(py, &result);
     runner.outbox.lock().end_unit(result.is_ok());
     if result.as_ref().is_err_and(|it| is_from_block(py, it))
+        && are_restored
         && key.class.python.is_wholly_atomic(py, &name)?
     {
         // All of it was undone, so it can run again.
@@ -125,17 +129,22 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
     Ok(())
 }
 
-/// A timer that runs has left its object, so the object's image would lack its arguments.
-fn add_arguments_to_undo(runner: &Runner, object: &Object, timer: &Timer<'_>) -> PyResult<()> {
+/// A running timer is no longer in its object's waits, so the before image would miss its arguments.
+fn arguments_to_undo(
+    runner: &Runner,
+    key: &Key,
+    timer: &Timer<'_>,
+) -> PyResult<Option<TimerArguments>> {
     let (py, Timer { method, args, kwargs, .. }) = (timer.args.py(), timer);
-    if runner.rules().contains_failures
-        && args.iter().chain(kwargs.values()).any(|it| !is_scalar(&it))
+    if !runner.rules().contains_failures
+        || args.iter().chain(kwargs.values()).all(|it| is_scalar(&it))
     {
-        let list = PyList::new(py, [args.as_any(), kwargs.as_any()])?.into_any().unbind();
-        let depth = object.key.class.python.is_wholly_atomic(py, method)?.into();
-        object.fields.lock().timer_arguments = Some(TimerArguments { list, depth });
+        return Ok(None);
     }
-    Ok(())
+    Ok(Some(TimerArguments {
+        list: PyList::new(py, [args.as_any(), kwargs.as_any()])?.into_any().unbind(),
+        depth: usize::from(key.class.python.is_wholly_atomic(py, method)?),
+    }))
 }
 
 /// Gives a call back to its object: as a failed timer if it has an error, or else as a pending one.

@@ -165,7 +165,7 @@ class ObjectWaits:
         if not self._has_immutable_calls:
             self._has_immutable_calls = all(map(_is_immutable, self.parked.values()))
         is_enough = self._has_immutable_calls and not self.owned
-        for timer in self.timers:
+        for timer in *self.timers, *(it for it, _ in self._failed):
             is_enough = (
                 is_enough and not timer.kwargs and UNCHANGING.issuperset(map(type, timer.args))
             )
