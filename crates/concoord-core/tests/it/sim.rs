@@ -1,5 +1,6 @@
 //! Whole clusters under faults. A failed run prints its seed. `SIM_SEED=n` runs that seed alone,
-//! and `SIM_TRACE=1` prints what happens to each node. `SIM_SEEDS=n` sets the number of runs.
+//! and `SIM_TRACE=1` prints what happens to each node. `SIM_SEEDS=n` sets the number of runs, which
+//! begin at `SIM_SEED` if both are set.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,9 +29,9 @@ pub(crate) fn seeds(all: u64) -> Range<u64> {
 /// never did, because a fault that never occurs tests nothing.
 pub(crate) fn for_seeds(name: &str, expected: &[&str], run: impl Fn(u64) -> World + Sync) {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seeds = match number("SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SIM_SEEDS").unwrap_or(SEEDS),
+    let seeds = match (number("SIM_SEED"), number("SIM_SEEDS")) {
+        (Some(first), count) => first..first + count.unwrap_or(1),
+        (None, count) => 0..count.unwrap_or(SEEDS),
     };
     let all = Mutex::new(Counts::new());
     let (next, failed) = (AtomicU64::new(seeds.start), AtomicBool::new(false));

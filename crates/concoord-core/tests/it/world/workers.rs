@@ -41,6 +41,8 @@ pub(super) struct Worker {
     pub(super) is_broken: bool,
     /// The crashes since a process last had nothing to do.
     crashes: u32,
+    /// The step at which a process last crashed by chance.
+    crashed_step: Option<u64>,
     starts_at: Time,
     is_scheduled: bool,
     is_paused: bool,
@@ -58,12 +60,15 @@ impl Worker {
         self.process.is_idle() && !waits
     }
 
-    /// Whether the process has done all that it can, and repeats a step.
+    fn next_step(&self) -> Option<u64> {
+        let ToWorker::Apply { calls, .. } = self.process.requests.front()? else { return None };
+        Some(calls[0].number)
+    }
+
+    /// Whether the process has done all that it can, and the replica has the result of its next step.
     fn repeats_step(&self) -> bool {
-        let Some(ToWorker::Apply { calls, .. }) = self.process.requests.front() else {
-            return false;
-        };
-        self.process.answers.is_empty() && !self.backlog.contains_key(&calls[0].number)
+        self.process.answers.is_empty()
+            && self.next_step().is_some_and(|step| !self.backlog.contains_key(&step))
     }
 }
 
@@ -196,15 +201,18 @@ impl World {
 
     /// No two such crashes hit the same request, since the journal would rightly blame that.
     fn crashes_by_chance(&mut self, node: usize) -> bool {
-        let worker = &self.nodes[node].worker;
+        let worker = &mut self.nodes[node].worker;
         let (percent, what) = match worker.crashes {
             0 if worker.process.is_saving() => (5, "worker crashed during a checkpoint"),
             0 => (1, "worker crashed"),
             1 if worker.repeats_step() => (10, "worker crashed while it repeated steps"),
             _ => return false,
         };
-        let crashes = self.workers_crash && self.random.chance(percent);
+        let step = worker.next_step();
+        let is_repeated = step.is_some() && step == worker.crashed_step;
+        let crashes = self.workers_crash && self.random.chance(percent) && !is_repeated;
         if crashes {
+            worker.crashed_step = step;
             self.record(what);
         }
         crashes
