@@ -21,8 +21,7 @@ pub(crate) mod unit_times;
 mod worker_process;
 mod workers;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -117,8 +116,8 @@ pub(crate) struct World {
     seed: u64,
     pub(crate) now: Time,
     pub(crate) random: Random,
-    queue: BinaryHeap<Reverse<(Time, u64)>>,
-    scheduled: BTreeMap<u64, SimEvent>,
+    /// By time, and then in the order of scheduling. The boxes keep the map from moving large events.
+    queue: BTreeMap<(Time, u64), Box<SimEvent>>,
     count: u64,
     nodes: Vec<Node>,
     streams: BTreeMap<(usize, usize), Stream>,
@@ -231,8 +230,7 @@ impl World {
             seed,
             now: 0,
             random,
-            queue: BinaryHeap::new(),
-            scheduled: BTreeMap::new(),
+            queue: BTreeMap::new(),
             count: 0,
             nodes: Vec::new(),
             streams: BTreeMap::new(),
@@ -303,8 +301,7 @@ impl World {
 
     fn schedule(&mut self, time: Time, event: SimEvent) {
         self.count += 1;
-        self.queue.push(Reverse((time, self.count)));
-        self.scheduled.insert(self.count, event);
+        self.queue.insert((time, self.count), Box::new(event));
     }
 
     /// Sends a request to a node on a connection of the test's own.
@@ -336,17 +333,16 @@ impl World {
     /// Runs until `done` returns true, but not longer than `limit`.
     pub(crate) fn run_until(&mut self, limit: Time, mut done: impl FnMut(&Self) -> bool) {
         let end = self.now + limit;
-        while let Some(Reverse((time, number))) = self.queue.peek().copied() {
+        while let Some((&(time, _), _)) = self.queue.first_key_value() {
             if done(self) {
                 return;
             }
             if time > end {
                 break;
             }
-            self.queue.pop();
             self.now = time;
-            let event = self.scheduled.remove(&number).unwrap();
-            self.run_event(event);
+            let (_, event) = self.queue.pop_first().unwrap();
+            self.run_event(*event);
         }
         self.now = self.now.max(end);
     }
