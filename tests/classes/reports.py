@@ -27,6 +27,13 @@ def act(how):
         select.select([], [], [], how)  # concoord: ignore
 
 
+class JamError(Exception):
+    """It can be pickled, but not loaded."""
+
+    def __init__(self, tray, page):
+        super().__init__(f"{tray}, {page}")
+
+
 class Chart:
     def __init__(self, how):
         self.how = how
@@ -138,6 +145,23 @@ class Till:
             self.sell_report(names.pop())
         assert not self.ordered
         act(None if concoord.exists(concoord.get(Report, "paper")) else "raise")
+
+    def order_with(self, what, method):
+        part = {"error": JamError(1, 2), "chart": Chart("crash"), "function": lambda: 0}[what]
+        concoord.call_later(0, method, [part, "more"])
+
+    def fail(self, _parts):
+        act("raise")
+
+    @concoord.atomic
+    def pop_and_fail(self, parts):
+        del parts[0]
+        act("raise")
+
+    @concoord.atomic
+    def pass_on_chain(self, length):
+        chain = functools.reduce(lambda rest, _: [rest], range(length), [])
+        concoord.get(Till, "branch").fail(chain)
 
     def order_lazily(self, names):
         concoord.call_later(0, "sell_each", (name for name in names))

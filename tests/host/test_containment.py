@@ -58,6 +58,17 @@ def test_call_that_exhausts_the_memory_is_skipped(office):
     with pytest.raises(ObjectCrashedError):
         office.report().render("allocate")
     assert office.report().render() == 1
+
+
+@pytest.mark.long
+def test_refused_stack_for_a_deep_value_counts_as_exhausted_memory(office):
+    office.open()
+    for replica in office.replicas:
+        for pid in replica.pid, *children_of(replica.pid):
+            resource.prlimit(pid, resource.RLIMIT_DATA, (1 << 30, 1 << 30))
+    with pytest.raises(ObjectCrashedError):
+        office.till.pass_on_chain(2_000_000)
+    assert "for the memory limit" in office.log(0)
     office.compare()
 
 
@@ -158,6 +169,19 @@ def test_timer_runs_with_arguments_that_cannot_be_pickled(office):
     office.ask("calls", "block", "Report.render")
     office.till.order_lazily(["may", "june"])
     office.until(lambda: "can't be retried" in office.log(0))
+    office.compare()
+
+
+@pytest.mark.long_after(2)
+@pytest.mark.parametrize("method", ["pop_and_fail", "fail"])
+@pytest.mark.parametrize("argument", ["error", "chart", "function"])
+def test_failed_timer_is_only_logged_if_its_arguments_cannot_be_saved(office, argument, method):
+    office.open()
+    office.till.order_with(argument, method)
+    office.until(lambda: "its arguments can't be saved" in office.log(0))
+    assert not office.json("timers", "list")
+    with pytest.raises(ObjectCrashedError, match="another undo"):
+        office.till.refuse_report("another undo")
     office.compare()
 
 

@@ -16,6 +16,7 @@ import_exception!(concoord.exception, QuotaError);
 import_exception!(concoord.exception, RefusedError);
 import_exception!(concoord.exception, ObjectCrashedError);
 import_exception!(concoord.exception, TooLargeError);
+import_exception!(concoord._host.state.pickling, NoStackError);
 
 const BLOCKED_METHOD: &str = "blocked_method";
 
@@ -55,9 +56,10 @@ pub(crate) fn exit_if_out_of_memory(py: Python<'_>, error: &PyErr) {
     // The allocator of Python gives no message. Numpy has a class of its own.
     let is_of_allocator =
         |text: &str| text == "MemoryError" || text.contains(": Unable to allocate");
-    if error.is_instance_of::<PyMemoryError>(py)
-        && is_of_allocator(&describe(py, error))
-        && !is_from_raise(py, error).unwrap_or(false)
+    if error.is_instance_of::<NoStackError>(py)
+        || error.is_instance_of::<PyMemoryError>(py)
+            && is_of_allocator(&describe(py, error))
+            && !is_from_raise(py, error).unwrap_or(false)
     {
         error.display(py);
         std::process::exit(1);

@@ -33,7 +33,7 @@ pub(crate) struct Fields {
     pub(crate) entry: u64,
     /// The number of its last timer before that entry.
     pub(crate) last_old_timer: u64,
-    /// `None` if they are scalars, or can't be pickled.
+    /// The arguments of the running timer, unless they are scalars or can't be pickled.
     pub(crate) timer_arguments: Option<TimerArguments>,
     /// The keys that point to it in the index of timers, and in those of sessions.
     pub(crate) timer_keys: BTreeSet<Vec<u8>>,

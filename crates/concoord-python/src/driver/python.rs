@@ -72,6 +72,8 @@ python_class! {
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
         fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;
         fn load_opaque(pickled: &Py<PyAny>, kept: &Any<'py>, name: &str) -> Vec<Py<PyAny>>;
+        fn dump_and_load(value: impl IntoPyObject<'py>, name: &str);
+        fn report_dropped(method: &str, reason: &str);
         fn fail_undo(error: &Any<'py>);
         fn dump_header(fields: impl IntoPyObject<'py>) -> PyBackedBytes;
         fn load_header(pickled: &[u8]) -> Any<'py>;

@@ -1,7 +1,7 @@
 //! Runs the units for which no client waits: timers, and the hooks for sessions.
 //!
 //! From version 3 on, one that raises or is skipped stays with its object as a *failed
-//! timer*. One is postponed if its method is blocked, or if it is wholly atomic and calls a blocked one.
+//! timer*. One is postponed if its method is blocked, or if it calls a blocked one and is wholly undone.
 
 use std::sync::Arc;
 
@@ -120,7 +120,12 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         if runner.rules().contains_failures {
             exit_if_out_of_memory(py, &error);
             timer.due = runner.context.lock().time_ms;
-            keep(runner, &object, timer, Some(describe(py, &error)))?;
+            let error = describe(py, &error);
+            if !are_mutable || are_restored && can_be_saved(runner, kind, key, &timer) {
+                keep(runner, &object, timer, Some(error))?;
+            } else {
+                runner.host().report_dropped(py, method, "its arguments can't be saved")?;
+            }
         }
         report_failure(runner, key, &name, &error)?;
     }
@@ -145,6 +150,19 @@ fn arguments_to_undo(
         list: PyList::new(py, [args.as_any(), kwargs.as_any()])?.into_any().unbind(),
         depth: usize::from(key.class.python.is_wholly_atomic(py, method)?),
     }))
+}
+
+/// Whether a checkpoint could save the arguments. That runs code of their classes, which may crash or
+/// hang. So it is a unit of its own: the log may already have skipped that of the timer.
+fn can_be_saved(runner: &Runner, kind: UnitKind, key: &Key, timer: &Timer<'_>) -> bool {
+    let (py, Timer { method, args, kwargs, .. }) = (timer.args.py(), timer);
+    runner.objects.units.lock().end();
+    runner.objects.units.lock().begin_next(kind, key, method.to_str().unwrap_or_default());
+    if runner.objects.follow_verdict() {
+        return false;
+    }
+    let result = runner.host().dump_and_load(py, (args, kwargs), &key.name);
+    result.inspect_err(|error| exit_if_out_of_memory(py, error)).is_ok()
 }
 
 /// Gives a call back to its object: as a failed timer if it has an error, or else as a pending one.

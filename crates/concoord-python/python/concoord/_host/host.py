@@ -16,7 +16,7 @@ from concoord._host.runtime import copies, determinism, scope, searches, sorted_
 from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import inspection, layouts, mappings, records, undo
 from concoord._host.state.serializer import describe
-from concoord._host.waits import Client, Command, ObjectWaits, PlainCommand, call_id
+from concoord._host.waits import Client, Command, ObjectWaits, PlainCommand, call_id, report_dropped
 from concoord._index import Search
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
@@ -44,6 +44,7 @@ class Host:
     begin_reads = staticmethod(determinism.begin_read)
     end_request = staticmethod(determinism.end)
     new_waits = ObjectWaits
+    report_dropped = staticmethod(report_dropped)
 
     copy = staticmethod(copies.copy)
     detached = staticmethod(copies.detached)
@@ -54,6 +55,7 @@ class Host:
     refill = staticmethod(layouts.refill)
     dump_opaque = staticmethod(undo.dump_opaque)
     load_opaque = staticmethod(undo.load_opaque)
+    dump_and_load = staticmethod(undo.dump_and_load)
     dump_header = staticmethod(records.dump_header)
     load_header = staticmethod(records.load_header)
 

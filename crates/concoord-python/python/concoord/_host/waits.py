@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from concoord._host import rules
 from concoord._host.runtime import determinism
-from concoord._host.runtime.copies import IMMUTABLE, pickle_of
+from concoord._host.runtime.copies import IMMUTABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -274,14 +274,10 @@ class ObjectWaits:
         self.last_number = max(self.last_number, timer.number)
         if error is None:
             self.add_timer(timer)
-        # Arguments that can't be pickled would make each checkpoint fail.
-        elif len(self._failed) < FAILED_MAX and pickle_of(timer) is not None:
+        elif len(self._failed) < FAILED_MAX:
             self._failed.append((timer, error[:ERROR_LENGTH_MAX]))
         else:
-            sys.stderr.write(
-                f"ERROR: the following failure of {timer.method} can't be retried: its object has "
-                f"{FAILED_MAX} failed timers, or its arguments can't be pickled\n"
-            )
+            report_dropped(timer.method, f"its object has {FAILED_MAX} failed timers")
 
     def failed_timers(self) -> list[tuple[int, str, int, str]]:
         """Return the number, the method, the time and the error of each."""
@@ -384,6 +380,11 @@ def now_ms() -> int | None:
 def call_id(command: Command) -> tuple[int, int]:
     """Return the session and the number of a call."""
     return command.client.session, command.clientcommandnumber
+
+
+def report_dropped(method: str, reason: str) -> None:
+    """Log why a failed timer is not kept."""
+    sys.stderr.write(f"ERROR: the following failure of {method} can't be retried: {reason}\n")
 
 
 def _leave_queue(parked: Parked) -> None:

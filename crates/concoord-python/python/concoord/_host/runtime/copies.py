@@ -63,13 +63,13 @@ def copy_parts(error: BaseException) -> list[tuple[Any, bytes | None, Any]]:
     parts = (part for each in _with_nested(error) for part in _parts_of(each))
     mutable = (it for it in parts if type(it) not in IMMUTABLE)
     return [
-        (it, pickle_of(it), detached(it)) for it in mutable if not isinstance(it, BaseException)
+        (it, _pickle_of(it), detached(it)) for it in mutable if not isinstance(it, BaseException)
     ]
 
 
 def replace_parts(error: BaseException, parts: list[tuple[Any, bytes | None, Any]]) -> None:
     """Replace each of these parts by its copy, if it has changed since."""
-    copies = {id(part): copied for part, pickled, copied in parts if pickle_of(part) != pickled}
+    copies = {id(part): copied for part, pickled, copied in parts if _pickle_of(part) != pickled}
     for each in _with_nested(error) if copies else ():
         _ARGS.__set__(each, [copies.get(id(it), it) for it in _ARGS.__get__(each)])
         vars(each).update({name: copies.get(id(it), it) for name, it in vars(each).items()})
@@ -104,7 +104,7 @@ def _filled_slots(error: Any) -> dict[Any, Any]:
     return filled
 
 
-def pickle_of(value: Any) -> bytes | None:
+def _pickle_of(value: Any) -> bytes | None:
     """Return the pickle of a value, if it has one."""
     try:
         with unguarded():

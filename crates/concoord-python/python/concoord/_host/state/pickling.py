@@ -26,6 +26,8 @@ STACK_BYTES = (64 << 20, 256 << 20, 1 << 30)
 FRAME_BYTES = 1024
 """More than one level of Python's recursion limit takes on the stack."""
 
+DEPTH_ADVICE = "keep a long chain of objects in a list or a dict"
+
 HAS_FIXED_C_RECURSION_LIMIT = (3, 12) <= sys.version_info < (3, 14)
 
 reducers: dict[type, Callable[[Any], Any]] = {}
@@ -41,17 +43,14 @@ def dumps(value: Any, **hooks: Hook) -> bytes:
     except RecursionError:
         pass
     create = _interpreted_pickler if HAS_FIXED_C_RECURSION_LIMIT else _compiled_pickler
-    reason = "too deeply"
     for size in STACK_BYTES:
         try:
             return _with_stack(size, lambda: _dumps(create, value, hooks))
+        except NoStackError:
+            raise
         except RecursionError:
             continue
-        except _NoStackError:
-            reason = "too deeply for the memory limit of the process"
-            break
-    message = f"its objects are nested {reason}: keep a long chain of objects in a list or a dict"
-    raise RecursionError(message)
+    raise RecursionError(f"its objects are nested too deeply: {DEPTH_ADVICE}")
 
 
 def _dumps(create: Callable[..., pickle.Pickler], value: Any, hooks: dict[str, Hook]) -> bytes:
@@ -63,8 +62,8 @@ def _dumps(create: Callable[..., pickle.Pickler], value: Any, hooks: dict[str, H
     return file.getvalue()
 
 
-class _NoStackError(Exception):
-    """The system has refused a thread with such a stack."""
+class NoStackError(RecursionError):
+    """The system has refused a thread with a large stack. Another replica may get one."""
 
 
 class _Pickler(pickle.Pickler):
@@ -102,7 +101,8 @@ def _with_stack(size: int, function: Callable[[], bytes]) -> bytes:
         thread.start()
         thread.join()
     except RuntimeError as error:
-        raise _NoStackError from error
+        problem = "its objects are nested too deeply for the memory limit of the process"
+        raise NoStackError(f"{problem}: {DEPTH_ADVICE}") from error
     finally:
         sys.setrecursionlimit(limit_before)
         threading.stack_size(size_before)
