@@ -34,6 +34,17 @@ class JamError(Exception):
         super().__init__(f"{tray}, {page}")
 
 
+class Receipt:
+    """It loads only as a part of its till."""
+
+    def __init__(self, till):
+        self.number, self.till = 1, till
+        till.receipts = {self: "open"}
+
+    def __hash__(self):
+        return self.number
+
+
 class Chart:
     def __init__(self, how):
         self.how = how
@@ -149,6 +160,9 @@ class Till:
     def order_with(self, what, method):
         part = {"error": JamError(1, 2), "chart": Chart("crash"), "function": lambda: 0}[what]
         concoord.call_later(0, method, [part, "more"])
+
+    def order_receipt(self):
+        concoord.call_later(0, "fail", Receipt(self))
 
     def fail(self, _parts):
         act("raise")

@@ -58,6 +58,7 @@ def test_call_that_exhausts_the_memory_is_skipped(office):
     with pytest.raises(ObjectCrashedError):
         office.report().render("allocate")
     assert office.report().render() == 1
+    office.compare()
 
 
 @pytest.mark.long
@@ -175,13 +176,20 @@ def test_timer_runs_with_arguments_that_cannot_be_pickled(office):
 @pytest.mark.long_after(2)
 @pytest.mark.parametrize("method", ["pop_and_fail", "fail"])
 @pytest.mark.parametrize("argument", ["error", "chart", "function"])
-def test_failed_timer_is_only_logged_if_its_arguments_cannot_be_saved(office, argument, method):
+def test_failed_timer_is_discarded_if_its_arguments_cannot_be_saved(office, argument, method):
     office.open()
     office.till.order_with(argument, method)
     office.until(lambda: "its arguments can't be saved" in office.log(0))
     assert not office.json("timers", "list")
     with pytest.raises(ObjectCrashedError, match="another undo"):
         office.till.refuse_report("another undo")
+    office.compare()
+
+
+def test_failed_timer_is_kept_if_its_arguments_load_only_with_the_object(office):
+    office.open()
+    office.till.order_receipt()
+    office.until(lambda: office.json("timers", "list"))
     office.compare()
 
 

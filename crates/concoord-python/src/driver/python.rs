@@ -72,7 +72,6 @@ python_class! {
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
         fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;
         fn load_opaque(pickled: &Py<PyAny>, kept: &Any<'py>, name: &str) -> Vec<Py<PyAny>>;
-        fn dump_and_load(value: impl IntoPyObject<'py>, name: &str);
         fn report_dropped(method: &str, reason: &str);
         fn fail_undo(error: &Any<'py>);
         fn dump_header(fields: impl IntoPyObject<'py>) -> PyBackedBytes;
@@ -122,6 +121,7 @@ python_class! {
         fn load(name: &str, pickled: &[u8]) -> Contents;
         fn dump(contents: &Contents) -> PyBackedBytes;
         fn round_trip(name: &str, contents: &Contents) -> (PyBackedBytes, Contents);
+        fn check_part(name: &str, instance: &Any<'py>, part: impl IntoPyObject<'py>);
         fn find_mappings(name: &str, contents: &Contents) -> BTreeMap<u64, String>;
         fn has_sets(contents: &Contents) -> bool;
         fn pickle_for_undo(instance: &Option<Py<PyAny>>, others: impl IntoPyObject<'py>) -> Py<PyAny>;

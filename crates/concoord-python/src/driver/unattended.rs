@@ -18,7 +18,7 @@ use super::methods::{report_failure, unblocked};
 use super::object::{Object, TimerArguments};
 use super::objects::set_aside::Unloaded;
 use super::parts::is_scalar;
-use super::python::Timer;
+use super::python::{Any, Timer};
 use super::runner::Runner;
 
 /// A timer of a blocked method is tried again after this time.
@@ -110,6 +110,7 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
     }
     runner.notes.end(py, &result);
     runner.outbox.lock().end_unit(result.is_ok());
+    let mut failed = None;
     if result.as_ref().is_err_and(|it| is_from_block(py, it))
         && are_restored
         && key.class.python.is_wholly_atomic(py, &name)?
@@ -120,16 +121,25 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
         if runner.rules().contains_failures {
             exit_if_out_of_memory(py, &error);
             timer.due = runner.context.lock().time_ms;
-            let error = describe(py, &error);
-            if !are_mutable || are_restored && can_be_saved(runner, kind, key, &timer) {
-                keep(runner, &object, timer, Some(error))?;
-            } else {
-                runner.host().report_dropped(py, method, "its arguments can't be saved")?;
-            }
+            failed = Some((timer, describe(py, &error)));
         }
         report_failure(runner, key, &name, &error)?;
     }
     runner.finish_removals(py)?;
+    runner.objects.units.lock().end();
+
+    // The check of the arguments runs their code, which may crash even if the timer was skipped. So it is
+    // a unit, too. It has its place in any case, so that a skip does not move those of later units.
+    if are_mutable {
+        runner.objects.units.lock().begin_unmeasured(kind, key, method);
+    }
+    if let (Some((timer, error)), Some(instance)) = (failed, object.instance(py)) {
+        if !are_mutable || are_restored && can_be_saved(runner, key, &instance, &timer) {
+            keep(runner, &object, timer, Some(error))?;
+        } else {
+            runner.host().report_dropped(py, method, "its arguments can't be saved")?;
+        }
+    }
     runner.objects.units.lock().end();
     Ok(())
 }
@@ -152,16 +162,13 @@ fn arguments_to_undo(
     }))
 }
 
-/// Whether a checkpoint could save the arguments. That runs code of their classes, which may crash or
-/// hang. So it is a unit of its own: the log may already have skipped that of the timer.
-fn can_be_saved(runner: &Runner, kind: UnitKind, key: &Key, timer: &Timer<'_>) -> bool {
-    let (py, Timer { method, args, kwargs, .. }) = (timer.args.py(), timer);
-    runner.objects.units.lock().end();
-    runner.objects.units.lock().begin_next(kind, key, method.to_str().unwrap_or_default());
+/// Whether a checkpoint could save the arguments of a timer.
+fn can_be_saved<'py>(runner: &Runner, key: &Key, instance: &Any<'py>, timer: &Timer<'py>) -> bool {
     if runner.objects.follow_verdict() {
         return false;
     }
-    let result = runner.host().dump_and_load(py, (args, kwargs), &key.name);
+    let (py, arguments) = (instance.py(), (&timer.args, &timer.kwargs));
+    let result = key.class.format.check_part(py, &key.name, instance, arguments);
     result.inspect_err(|error| exit_if_out_of_memory(py, error)).is_ok()
 }
 

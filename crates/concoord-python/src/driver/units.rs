@@ -92,9 +92,14 @@ impl Units {
 
     /// Begins a timer, a hook, or the saving of an object.
     pub(crate) fn begin_next(&mut self, kind: UnitKind, key: &Key, method: &str) {
+        self.begin_unmeasured(kind, key, method);
+        self.start = Some(Instant::now());
+    }
+
+    /// Begins such a unit, which does not count as a run of the method.
+    pub(crate) fn begin_unmeasured(&mut self, kind: UnitKind, key: &Key, method: &str) {
         self.places += 1;
         self.set(Place::Nth(self.places), kind, key.names(), method);
-        self.start = Some(Instant::now());
         self.restart_limit();
     }
 

@@ -55,7 +55,6 @@ class Host:
     refill = staticmethod(layouts.refill)
     dump_opaque = staticmethod(undo.dump_opaque)
     load_opaque = staticmethod(undo.load_opaque)
-    dump_and_load = staticmethod(undo.dump_and_load)
     dump_header = staticmethod(records.dump_header)
     load_header = staticmethod(records.load_header)
 

@@ -384,7 +384,7 @@ def call_id(command: Command) -> tuple[int, int]:
 
 def report_dropped(method: str, reason: str) -> None:
     """Log why a failed timer is not kept."""
-    sys.stderr.write(f"ERROR: the following failure of {method} can't be retried: {reason}\n")
+    sys.stderr.write(f"ERROR: this failure of {method} can't be retried: {reason}\n")
 
 
 def _leave_queue(parked: Parked) -> None:

@@ -68,6 +68,18 @@ class RecordFormat:
             raise OverflowError("it has more than 4 GiB")
         return pickled, self.load(name, pickled)
 
+    def check_part(self, name: str, instance: Any, part: Any) -> None:
+        """Raise an error if the record of an instance could not contain this value."""
+        with Apart(), Separate(name):
+            try:
+                pickle.loads(pickling.dumps(part))  # noqa: S301 - pickled here
+            except (MemoryError, pickling.NoStackError):
+                raise
+            except Exception:
+                # A cycle through the key of a dict may load only if the pickle begins elsewhere.
+                whole = self._serializer.to_value(instance), part
+                pickle.loads(pickling.dumps(whole))  # noqa: S301 - pickled here
+
     def find_mappings(self, name: str, contents: Contents) -> dict[int, str]:
         """Return the number and the attribute of each `SortedDict` that an object still has."""
         numbers = contents[3]["mappings"]

@@ -53,12 +53,6 @@ def load_opaque(pickled: bytes, kept: KeptParts, name: str) -> Any:
         return Unpickler(io.BytesIO(pickled)).load()
 
 
-def dump_and_load(value: Any, name: str) -> None:
-    """Raise what an undo or a checkpoint would raise for this part of the object `name`."""
-    with Apart(), Separate(name):
-        pickle.loads(pickling.dumps(value))  # noqa: S301 - pickled here
-
-
 def dump_whole(instance: Any, value_and_others: tuple[Any, Any]) -> bytes:
     """Pickle the value of an instance, so that it loads into the instance itself."""
 
