@@ -46,6 +46,9 @@ def test_patroni_keeps_its_primary_when_a_replica_dies_and_fails_over_when_that_
         wait_for("replication", lambda: len(connection.execute(rows).fetchall()) == 3)
         primary.kill()
         wait_for("the failover", lambda: standby.answers("primary"), interval_s=0.3)
+        # Patroni says so once it has the lock, while PostgreSQL may still be a standby.
+        writable = "select not pg_is_in_recovery()"
+        wait_for("the promotion", lambda: connection.execute(writable).fetchone()[0])
         connection.execute("insert into deaths values (null)")
         assert len(connection.execute(rows).fetchall()) == 4
 
