@@ -39,6 +39,13 @@ struct LastSeen {
     views: (Option<View>, Option<View>),
 }
 
+impl Checks {
+    /// Returns the recovery epoch that an incarnation of a node has last reported.
+    pub(super) fn recovery_epoch_of(&self, process: (usize, u64)) -> Option<u64> {
+        Some(self.nodes.get(&process)?.views.0.as_ref()?.recovery_epoch)
+    }
+}
+
 impl World {
     /// Counts an event.
     pub(crate) fn record(&mut self, what: &'static str) {

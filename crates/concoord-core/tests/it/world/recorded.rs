@@ -34,7 +34,11 @@ impl World {
     /// Checks that a batch has exactly the records that other replicas have in its range.
     pub(super) fn check_batch(&mut self, node: usize, cluster: ClusterId, batch: &Batch) {
         let (range, process) = (batch.from..batch.until, (node, self.nodes[node].incarnation));
+        self.trace(node, || {
+            format!("history of {range:?}: {} records", split(&batch.records).count())
+        });
         let known = self.histories.entry(cluster).or_default();
+        let replica = self.nodes[node].replica.as_ref();
         let mut events = Vec::new();
         let (mut own, mut last) = (0, None);
         for bytes in split(&batch.records) {
@@ -50,7 +54,13 @@ impl World {
                 events.push(if is_replay { "record replayed" } else { "record compared" });
                 continue;
             }
-            let is_covered = known.ranges.values().flatten().any(|it| it.contains(&position));
+            // A replica that continues alone may lack empty entries at the end of the others' log.
+            let is_newest = known.records.range(position..).next().is_none();
+            let epoch = || Some(replica?.status_without_digest().view?.recovery_epoch);
+            let is_covered = known.ranges.iter().any(|(other, ranges)| {
+                ranges.iter().any(|it| it.contains(&position))
+                    && !(is_newest && self.checks.recovery_epoch_of(*other) < epoch())
+            });
             assert!(!is_covered, "histories differ: only node {node} has {record:?}");
             known.records.insert(position, batch.records.slice_ref(bytes));
             // The calls of a transaction share its number.
