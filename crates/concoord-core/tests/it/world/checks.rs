@@ -40,9 +40,10 @@ struct LastSeen {
 }
 
 impl Checks {
-    /// Returns the recovery epoch that an incarnation of a node has last reported.
-    pub(super) fn recovery_epoch_of(&self, process: (usize, u64)) -> Option<u64> {
-        Some(self.nodes.get(&process)?.views.0.as_ref()?.recovery_epoch)
+    /// Whether an incarnation of a node has last reported a lower recovery epoch than that view has.
+    pub(super) fn has_earlier_epoch(&self, process: (usize, u64), view: &View) -> bool {
+        let last = self.nodes.get(&process).and_then(|seen| seen.views.0.as_ref());
+        last.is_some_and(|last| last.recovery_epoch < view.recovery_epoch)
     }
 }
 

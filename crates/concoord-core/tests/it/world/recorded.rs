@@ -56,10 +56,11 @@ impl World {
             }
             // A replica that continues alone may lack empty entries at the end of the others' log.
             let is_newest = known.records.range(position..).next().is_none();
-            let epoch = || Some(replica?.status_without_digest().view?.recovery_epoch);
+            let view = || replica?.status_without_digest().view;
             let is_covered = known.ranges.iter().any(|(other, ranges)| {
                 ranges.iter().any(|it| it.contains(&position))
-                    && !(is_newest && self.checks.recovery_epoch_of(*other) < epoch())
+                    && !(is_newest
+                        && view().is_some_and(|it| self.checks.has_earlier_epoch(*other, &it)))
             });
             assert!(!is_covered, "histories differ: only node {node} has {record:?}");
             known.records.insert(position, batch.records.slice_ref(bytes));
