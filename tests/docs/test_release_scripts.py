@@ -3,6 +3,7 @@
 import json
 import runpy
 import subprocess
+import threading
 import time
 
 import pytest
@@ -49,8 +50,13 @@ def test_publishing_skips_what_exists_and_waits_at_the_limit(monkeypatch):
         error = errors.pop(0)
         return subprocess.CompletedProcess(command, 101 if error else 0, "", error)
 
+    def sleep(seconds):
+        # Clients of other tests may still have threads.
+        if threading.current_thread() is threading.main_thread():
+            steps.append(seconds)
+
     monkeypatch.setattr(subprocess, "run", run)
-    monkeypatch.setattr(time, "sleep", steps.append)
+    monkeypatch.setattr(time, "sleep", sleep)
     with pytest.raises(SystemExit, match="denied"):
         runpy.run_path(str(ROOT / "scripts/lib/publish_crates.py"), run_name="__main__")
     assert steps == ["a", "b", 600, "b", "c"]
