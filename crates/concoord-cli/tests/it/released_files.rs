@@ -41,7 +41,8 @@ fn data_folders_and_backups_of_all_versions_are_served() {
                     .args(arguments.split('\t'))
                     .output()
                     .unwrap();
-                assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), expected, "{output:?}");
+                let text = String::from_utf8_lossy(&output.stdout);
+                assert_eq!(lasting_parts(&text), lasting_parts(expected), "{output:?}");
             }
             if version == 1 {
                 continue;
@@ -56,4 +57,9 @@ fn data_folders_and_backups_of_all_versions_are_served() {
             }
         }
     }
+}
+
+/// Splits a result at its commas, and omits a size that falls when a timer deletes compacted revisions.
+fn lasting_parts(result: &str) -> Vec<&str> {
+    result.trim().split(',').filter(|it| !it.starts_with(r#""history_bytes":"#)).collect()
 }
