@@ -42,7 +42,9 @@ fn data_folders_and_backups_of_all_versions_are_served() {
                     .output()
                     .unwrap();
                 let text = String::from_utf8_lossy(&output.stdout);
-                assert_eq!(lasting_parts(&text), lasting_parts(expected), "{output:?}");
+                // A few seconds after the start, a timer deletes the compacted revision.
+                let text = text.replace(r#""history_bytes":637"#, r#""history_bytes":852"#);
+                assert_eq!(text.trim(), expected, "{output:?}");
             }
             if version == 1 {
                 continue;
@@ -57,9 +59,4 @@ fn data_folders_and_backups_of_all_versions_are_served() {
             }
         }
     }
-}
-
-/// Splits a result at its commas, and omits a size that falls when a timer deletes compacted revisions.
-fn lasting_parts(result: &str) -> Vec<&str> {
-    result.trim().split(',').filter(|it| !it.starts_with(r#""history_bytes":"#)).collect()
 }
