@@ -129,7 +129,7 @@ fn run(runner: &Runner, key: &Key, mut timer: Timer<'_>, session: Option<u64>) -
     runner.objects.units.lock().end();
 
     // The check of the arguments runs their code, which may crash even if the timer was skipped. So it is
-    // a unit, too. It takes a place even if the timer succeeds, so later units keep their numbers.
+    // a unit, too. It gets a number even if the timer succeeds, so later units keep theirs.
     if are_mutable {
         runner.objects.units.lock().begin_unmeasured(kind, key, method);
     }
