@@ -84,7 +84,7 @@ pub struct Storage {
     store: Store,
     threads: Option<Threads>,
     events: UnboundedReceiver<StorageEvent>,
-    /// The threads use it, too. It is unlocked when all of them have ended.
+    /// The threads, the history and the store with its views share it. The last of them unlocks it.
     folder: Arc<DataFolder>,
 }
 
@@ -184,6 +184,11 @@ impl Storage {
         Arc::clone(&self.folder.reserve)
     }
 
+    /// Returns a value that keeps the folder locked.
+    pub(crate) fn lock_guard(&self) -> impl Send + use<> {
+        Arc::clone(&self.folder)
+    }
+
     /// The path of the folder.
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
@@ -229,6 +234,13 @@ impl Storage {
         self.threads = Some(threads);
         self.events = events;
         Ok(())
+    }
+
+    /// Waits until all users of the folder have ended, and another replica can open it.
+    pub(crate) async fn close(self) {
+        let mut unlocked = self.folder.unlocked.subscribe();
+        drop(self);
+        drop(unlocked.changed().await);
     }
 
     fn send(&self, message: ToLogWriter) {

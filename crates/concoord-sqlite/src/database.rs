@@ -16,7 +16,7 @@ use crate::checksums::Checksums;
 use crate::error::{Error, Failure, Result, damaged, failed};
 use crate::file::{self, Kind};
 use crate::mark::{self, Mark};
-use crate::{lock, page_gaps, records, vfs};
+use crate::{Guard, lock, page_gaps, records, vfs};
 
 const APPLICATION_ID: i32 = i32::from_be_bytes(*b"CnCd");
 
@@ -49,6 +49,8 @@ pub(crate) struct Database {
     pub(crate) mark: Mutex<Mark>,
     /// For the mark. It is closed last, since that releases SQLite's lock of the file.
     pub(crate) file: File,
+    /// The last field, so that it outlives the files.
+    pub(crate) guard: Option<Guard>,
 }
 
 impl Database {
@@ -154,6 +156,7 @@ impl Database {
             wal_emptied: Instant::now().into(),
             mark: Mutex::new(mark),
             file,
+            guard: None,
         })
     }
 

@@ -36,6 +36,9 @@ use self::file::Kind;
 use self::view::View;
 use self::writer::Writer;
 
+/// A value that lives until the file is closed.
+type Guard = Arc<dyn Send + Sync>;
+
 /// The backend of a replica with a data folder. The file is closed when this and all views are
 /// dropped. Don't open or remove it before that.
 pub struct Sqlite {
@@ -46,6 +49,7 @@ pub struct Sqlite {
     /// There was no database. Views then need not wait for its creation.
     was_absent: AtomicBool,
     failure: Arc<Failure>,
+    guard: Option<Guard>,
 }
 
 impl Sqlite {
@@ -58,7 +62,15 @@ impl Sqlite {
             opening: Mutex::default(),
             was_absent: AtomicBool::new(false),
             failure: Arc::default(),
+            guard: None,
         }
+    }
+
+    /// Keeps `guard`, such as the lock of the folder, until the file is closed. SQLite's own lock
+    /// excludes only other processes.
+    #[must_use]
+    pub fn guarded_by(self, guard: Guard) -> Self {
+        Self { guard: Some(guard), ..self }
     }
 
     /// Returns whether a file of the store adds this to the name of the main file.
@@ -74,7 +86,7 @@ impl Sqlite {
             let _opening = lock(&self.opening);
             if !is_known() {
                 match self.failure.note(Database::open(&self.path, &self.failure))? {
-                    Some(database) => _ = self.database.get_or_init(|| Arc::new(database)),
+                    Some(database) => _ = self.keep(database),
                     None => self.was_absent.store(true, Ordering::SeqCst),
                 }
             }
@@ -89,7 +101,12 @@ impl Sqlite {
             return Ok(database);
         }
         let database = self.failure.note(Database::create(&self.path, &self.failure))?;
-        Ok(self.database.get_or_init(|| Arc::new(database)))
+        Ok(self.keep(database))
+    }
+
+    fn keep(&self, mut database: Database) -> &Database {
+        database.guard.clone_from(&self.guard);
+        self.database.get_or_init(|| Arc::new(database))
     }
 }
 

@@ -55,11 +55,12 @@ pub(crate) struct History {
 
 impl History {
     /// Starts the threads. Without a folder, the history is in memory. A `limit` of 0
-    /// deletes it, and gives `None`.
+    /// deletes it, and gives `None`. `lock_guard` is dropped after the last write.
     pub(crate) fn start(
         folder: Option<PathBuf>,
         limit: Option<u64>,
         keep: Option<Duration>,
+        lock_guard: impl Send + 'static,
     ) -> io::Result<Option<Self>> {
         let limit = match limit {
             Some(0) => {
@@ -75,8 +76,10 @@ impl History {
         let (scans, to_scan): (_, Receiver<Scan>) = channel();
         let shared = Arc::clone(&figures);
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
-        thread("history")
-            .spawn(move || Appender::open(folder, limit, keep, shared).run(&requests, &scans))?;
+        thread("history").spawn(move || {
+            Appender::open(folder, limit, keep, shared).run(&requests, &scans);
+            drop(lock_guard);
+        })?;
         thread("history-reader").spawn(move || to_scan.into_iter().for_each(Scan::answer))?;
         let until = watch::Sender::new(Position::default());
         Ok(Some(Self {

@@ -2,12 +2,12 @@
 //! asks, in the background, and for a small share of the time.
 
 use std::cmp::Reverse;
-use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::message::OBJECT_KEY;
 use concoord_store::StoreError;
+use tokio::sync::oneshot::{Receiver, channel};
 
 use super::record_service::WorkerTables;
 
@@ -32,7 +32,7 @@ impl LargestObjects {
     /// Returns the last result, and begins a new search if that is outdated.
     pub(crate) fn get(&mut self) -> Option<Sizes> {
         let Some(tables) = self.tables.clone() else { return Some(Vec::new()) };
-        if let Some(found) = self.search.as_ref().and_then(|search| search.try_recv().ok()) {
+        if let Some(found) = self.search.as_mut().and_then(|search| search.try_recv().ok()) {
             (self.found, self.search) = (Some(found), None);
         }
         if self.search.is_none() && self.found.as_ref().is_none_or(|(_, end)| *end < Instant::now())
@@ -41,7 +41,7 @@ impl LargestObjects {
             let thread =
                 std::thread::Builder::new().name("largest-objects".into()).spawn(move || {
                     // The check of the store reports damaged records.
-                    let sizes = search(&tables).unwrap_or_default();
+                    let sizes = search(&tables, || found_tx.is_closed()).unwrap_or_default();
                     drop(
                         found_tx
                             .send((sizes, start + PAUSE_MIN.max(start.elapsed() * PAUSE_FACTOR))),
@@ -53,11 +53,14 @@ impl LargestObjects {
     }
 }
 
-fn search(tables: &WorkerTables) -> Result<Sizes, StoreError> {
+/// Ends early if `is_abandoned`, since the open store keeps the data folder locked.
+fn search(tables: &WorkerTables, is_abandoned: impl Fn() -> bool) -> Result<Sizes, StoreError> {
     let (store, mut largest) = (tables.store().store, Sizes::new());
     for (class, table) in tables.all() {
         let mut start = Vec::new();
-        while let page @ [.., (last, _)] = &*store.reader()?.page(&table, OBJECT_KEY, &start)? {
+        while !is_abandoned()
+            && let page @ [.., (last, _)] = &*store.reader()?.page(&table, OBJECT_KEY, &start)?
+        {
             largest.extend(page.iter().map(|(key, record)| {
                 let name = String::from_utf8_lossy(&key.slice(OBJECT_KEY.len()..)).into();
                 (ObjectName { class: class.clone(), name }, record.value.len() as u64)

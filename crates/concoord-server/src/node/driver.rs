@@ -56,6 +56,9 @@ const NEW_EVENTS_MIN: usize = 2;
 /// How long a replica that is stopped may take to leave the view.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long [`run`] waits for the files to be closed. The end of the process closes them, too.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Creates the runtime for [`run`]. It has one thread, so no other task on it may block.
 ///
 /// # Errors
@@ -80,7 +83,30 @@ pub async fn run(
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
-    let mut config: ReplicaConfig = config.into();
+    run_and_close(listener, config.into(), serving, shutdown, CLOSE_TIMEOUT).await
+}
+
+/// Like [`run`]. At the end, it waits up to `close_timeout` until the data folder is free.
+pub(super) async fn run_and_close(
+    listener: TcpListener,
+    config: ReplicaConfig,
+    serving: impl FnOnce(),
+    shutdown: impl Future<Output = ()>,
+    close_timeout: Duration,
+) -> Result<String, RunError> {
+    let mut disk = Disk::default();
+    let reason = run_incarnations(listener, config, serving, shutdown, &mut disk).await;
+    disk.close(close_timeout).await;
+    reason
+}
+
+async fn run_incarnations(
+    listener: TcpListener,
+    mut config: ReplicaConfig,
+    serving: impl FnOnce(),
+    shutdown: impl Future<Output = ()>,
+    disk: &mut Disk,
+) -> Result<String, RunError> {
     config.check()?;
     if let Some(backup) = &config.restore {
         let added = local_code::add_classes_of(backup, &mut config.object);
@@ -94,13 +120,12 @@ pub async fn run(
     let mut bootstrap = config.bootstrap.clone();
     // Only the first incarnation restores the backup. Later ones join an existing cluster.
     let mut restore = config.restore.take();
-    let mut disk = Disk::default();
     loop {
         let mut driver = tokio::select! {
-            driver = Driver::start(&endpoint, &config, &mut disk, bootstrap, restore.take()) => driver?,
+            driver = Driver::start(&endpoint, &config, disk, bootstrap, restore.take()) => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
-        let end = driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await;
+        let end = driver.drive(disk, &mut serving, shutdown.as_mut()).await;
         driver.with_history(History::stop);
         match end {
             End::Stop(reason) => {

@@ -13,13 +13,16 @@ use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
 
 use crate::node::config::ReplicaConfig;
-use crate::node::driver::{run, runtime};
+use crate::node::driver::{run_and_close, runtime};
 use crate::node::node_config::NodeConfig;
 use crate::node::node_error::NodeError;
 use crate::node::run_error::RunError;
 
 /// How long a replica that does not serve may take to say why.
 const REASON_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How long a node that ends waits for its disk. The program may open the folder again at once.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A replica inside this program.
 ///
@@ -149,7 +152,8 @@ impl Node {
     /// Stops the node, and blocks until its address and its data folder are free.
     ///
     /// A leader first hands over to another replica. A node in memory leaves its cluster; one with a
-    /// data folder remains a member. The node waits one second at most for the other replicas.
+    /// data folder remains a member. The node waits one second at most for the other replicas,
+    /// and 30 seconds for a disk that hangs.
     ///
     /// # Errors
     /// Why the node has ended, if it had failed before.
@@ -186,7 +190,8 @@ fn serve(
     let task = runtime.spawn_local(async move {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let serving = || drop(phase.send_replace(Phase::Serving));
-        let reason = run(listener, config, serving, stop.notified()).await?;
+        let reason =
+            run_and_close(listener, config, serving, stop.notified(), CLOSE_TIMEOUT).await?;
         tracing::info!("{reason}");
         Ok(())
     });

@@ -10,6 +10,7 @@ use concoord_core::format::wal;
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use concoord_sqlite::Sqlite;
+use tokio::sync::watch;
 
 use super::file_io::{Kind, delete, sync_folder, write_whole};
 use super::identity_file::{FORMAT, FolderOwner, IDENTITY, Identity};
@@ -86,12 +87,14 @@ pub enum Aside {
     Replaced,
 }
 
-/// An open data folder. It is locked, so that no other process can open it.
+/// An open data folder. It is locked, so that no other replica can open it.
 #[derive(Debug)]
 pub(super) struct DataFolder {
     path: PathBuf,
     lock: File,
     pub(super) reserve: Arc<Reserve>,
+    /// Sends nothing. Its receivers see it close once the folder is unlocked.
+    pub(super) unlocked: watch::Sender<()>,
 }
 
 impl Drop for DataFolder {
@@ -126,7 +129,8 @@ impl DataFolder {
         fs::set_permissions(path, Permissions::from_mode(0o700))
             .map_err(|error| StorageError::not_private(path, error))?;
         let lock = Self::lock(path)?;
-        Ok(Self { path: path.into(), lock, reserve: Reserve::new(path).into() })
+        let (reserve, unlocked) = (Reserve::new(path).into(), watch::Sender::new(()));
+        Ok(Self { path: path.into(), lock, reserve, unlocked })
     }
 
     fn lock(folder: &Path) -> Result<File, StorageError> {

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
+use std::sync::Arc;
 
 use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::format::snapshot_file::{self, SnapshotError};
@@ -64,8 +65,12 @@ pub(super) fn recover(
 }
 
 /// Opens the store of that identity. It has no file before its first write.
-pub(super) fn open_store(folder: &DataFolder, identity: &Identity) -> Result<Store, StorageError> {
-    Store::open(Sqlite::new(folder.store(identity))).map_err(|error| unusable(folder, &error))
+pub(super) fn open_store(
+    folder: &Arc<DataFolder>,
+    identity: &Identity,
+) -> Result<Store, StorageError> {
+    let backend = Sqlite::new(folder.store(identity)).guarded_by(Arc::<DataFolder>::clone(folder));
+    Store::open(backend).map_err(|error| unusable(folder, &error))
 }
 
 fn unusable(folder: &DataFolder, error: &StoreError) -> StorageError {

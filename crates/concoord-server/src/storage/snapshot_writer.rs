@@ -69,7 +69,7 @@ impl SnapshotWriter {
                 ToSnapshotWriter::DeleteBefore(index) => self.delete_before(index),
             }
         }
-        // Other threads may still have the store when the folder is unlocked.
+        // Other threads may still have the store when its files are discarded.
         self.store.close();
     }
 

@@ -14,7 +14,7 @@ use super::scanner::Selection;
 const LIMIT: u64 = 1 << 20;
 
 fn start(folder: Option<&Path>) -> History {
-    History::start(folder.map(|it| it.join("history")), Some(LIMIT), None).unwrap().unwrap()
+    History::start(folder.map(|it| it.join("history")), Some(LIMIT), None, ()).unwrap().unwrap()
 }
 
 fn position(index: u64) -> Position {

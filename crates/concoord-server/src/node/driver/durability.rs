@@ -2,6 +2,7 @@
 
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use concoord_core::format::durable::Recovered;
 use concoord_core::replica::Replica;
@@ -60,8 +61,16 @@ impl Disk {
 
     pub(super) fn start_history(&self, config: &ReplicaConfig) -> io::Result<Option<Rc<History>>> {
         let limit = if config.object.witness { Some(0) } else { config.history_bytes };
-        Ok(History::start(self.0.as_ref().map(Storage::history), limit, config.history_keep)?
-            .map(Rc::new))
+        let (folder, lock_guard) =
+            self.0.as_ref().map(|it| (it.history(), it.lock_guard())).unzip();
+        Ok(History::start(folder, limit, config.history_keep, lock_guard)?.map(Rc::new))
+    }
+
+    pub(super) async fn close(self, timeout: Duration) {
+        let Some(storage) = self.0 else { return };
+        if tokio::time::timeout(timeout, storage.close()).await.is_err() {
+            tracing::warn!("the data folder stays locked until its files are closed");
+        }
     }
 
     pub(super) fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {

@@ -1,5 +1,8 @@
 //! Data folders with a store, and backups with tables.
 
+use std::pin::pin;
+
+use concoord::transport::block_on;
 use concoord_core::format::snapshot_file;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::version::Version;
@@ -57,6 +60,21 @@ fn checkpoint_replaces_the_snapshot_file_at_the_next_start() {
     let (folder, _) = with_store();
     check(folder.path());
     assert!(!folder.path().join("snapshot-0").exists());
+}
+
+/// Closing the store writes to its files, so a second replica in this process would see damage.
+#[test]
+fn folder_stays_locked_until_the_last_view_of_its_store_ends() {
+    let (folder, storage) = with_store();
+    let head = storage.store().head().unwrap();
+    let mut closed = pin!(storage.close());
+    assert_eq!(block_on(Duration::from_millis(10), closed.as_mut()), None);
+    assert!(refusal(folder.path()).contains("is in use"));
+
+    drop(head);
+    assert_eq!(block_on(TIMEOUT, closed), Some(()));
+    assert!(is_unlocked(folder.path()));
+    check(folder.path());
 }
 
 #[test]
