@@ -42,7 +42,7 @@ fn data_folders_and_backups_of_all_versions_are_served() {
                     .output()
                     .unwrap();
                 let text = String::from_utf8_lossy(&output.stdout);
-                // A few seconds after the start, a timer deletes the compacted revision.
+                // The size soon falls from 852 to 637, when a timer deletes the compacted revision.
                 let text = text.replace(r#""history_bytes":637"#, r#""history_bytes":852"#);
                 assert_eq!(text.trim(), expected, "{output:?}");
             }
