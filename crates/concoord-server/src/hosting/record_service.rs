@@ -1,6 +1,7 @@
 //! Lets a worker read the store. Each process has a socket for that, and a thread that answers.
 
 use std::io::{self, BufReader, Read, Write};
+use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,6 +38,16 @@ impl Reads {
     fn waited(self) -> Duration {
         self.waited
             + self.open_since.map_or(Duration::ZERO, |it| it.elapsed().saturating_sub(CACHED_READ))
+    }
+}
+
+/// Shuts down the socket of a process when dropped. Otherwise a forked child of that process would keep
+/// the thread alive, and with it the store and the lock of the data folder.
+pub(crate) struct SocketGuard(UnixStream);
+
+impl Drop for SocketGuard {
+    fn drop(&mut self) {
+        drop(self.0.shutdown(Shutdown::Both));
     }
 }
 
@@ -83,15 +94,17 @@ impl WorkerTables {
         self.0.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a thread for a new process. Returns the socket for that.
-    pub(crate) fn serve(&self) -> io::Result<OwnedFd> {
+    /// Starts a thread for a new process. Returns the socket for that, and a guard that ends the thread.
+    pub(crate) fn serve(&self) -> io::Result<(OwnedFd, SocketGuard)> {
         let (ours, theirs) = UnixStream::pair()?;
-        let this = self.clone();
-        // It ends when the process closes its socket.
-        std::thread::Builder::new()
-            .name("records".into())
-            .spawn(move || this.answer(PolledSocket(ours)))?;
-        Ok(theirs.into())
+        let (this, guard) = (self.clone(), SocketGuard(ours.try_clone()?));
+        // The process must also notice if the thread ends first.
+        let thread_guard = SocketGuard(ours.try_clone()?);
+        std::thread::Builder::new().name("records".into()).spawn(move || {
+            let _guard = thread_guard;
+            this.answer(PolledSocket(ours))
+        })?;
+        Ok((theirs.into(), guard))
     }
 
     fn answer(&self, socket: PolledSocket) -> io::Result<()> {
@@ -112,5 +125,21 @@ impl WorkerTables {
             *reads = Reads { open_since: None, waited: reads.waited() };
             sent?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_test::until;
+
+    use super::*;
+
+    #[test]
+    fn guard_releases_the_store_although_the_socket_stays_open() {
+        let tables = WorkerTables::new(SharedStore::detached(), Tables::new());
+        let (_socket, guard) = tables.serve().unwrap();
+        assert_eq!(Arc::strong_count(&tables.0), 2);
+        drop(guard);
+        until("the thread has ended", || Arc::strong_count(&tables.0) == 1);
     }
 }

@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use super::output::{Tail, log};
 use super::state_pipes::{self, StatePipes};
 use crate::hosting::python_process;
-use crate::hosting::record_service::WorkerTables;
+use crate::hosting::record_service::{SocketGuard, WorkerTables};
 use crate::net::connection::{ReadError, Reader};
 use crate::node::config::WorkerSpec;
 use crate::storage::SharedStore;
@@ -65,6 +65,8 @@ pub(super) struct Process {
     pub(super) warnings: Vec<String>,
     /// Tasks that copy standard output and standard error to the log.
     logs: [Task; 2],
+    /// After `child`, so that the process is killed before its reads fail.
+    records: Option<SocketGuard>,
 }
 
 impl Process {
@@ -350,7 +352,9 @@ async fn ask(
 ) -> Result<FromWorker, ReadError> {
     let mut frame = BytesMut::new();
     write_frame(&request, &mut frame);
-    state_pipes::send(&mut process.writer, &mut frame, tables.serve()?).await?;
+    let (socket, guard) = tables.serve()?;
+    process.records = Some(guard);
+    state_pipes::send(&mut process.writer, &mut frame, socket).await?;
     next(&mut process.reader).await
 }
 
@@ -398,6 +402,7 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
         tail,
         warnings: Vec::new(),
         logs,
+        records: None,
     })
 }
 
