@@ -50,7 +50,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
 pub use self::data_folder::{Aside, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};
-pub(crate) use self::data_folder::{delete_history, was_rebuilt};
+pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt};
 use self::discard::delete_discarded;
 pub(crate) use self::file_io::free_bytes;
 pub use self::identity_file::FolderOwner;
@@ -84,7 +84,7 @@ pub struct Storage {
     store: Store,
     threads: Option<Threads>,
     events: UnboundedReceiver<StorageEvent>,
-    /// The threads, the history and the store with its views share it. The last of them unlocks it.
+    /// Shared with the threads, the history and the store. Dropping the last reference unlocks it.
     folder: Arc<DataFolder>,
 }
 
@@ -236,11 +236,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Waits until all users of the folder have ended, and another replica can open it.
-    pub(crate) async fn close(self) {
-        let mut unlocked = self.folder.unlocked.subscribe();
-        drop(self);
-        drop(unlocked.changed().await);
+    pub(crate) fn unlocked(&self) -> Unlocked {
+        Unlocked(self.folder.unlocked.subscribe())
     }
 
     fn send(&self, message: ToLogWriter) {

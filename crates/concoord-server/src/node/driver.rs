@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::time::MissedTickBehavior;
 
-use self::durability::Disk;
+pub(super) use self::durability::Disk;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
 use crate::archiver::Archiver;
@@ -56,8 +56,10 @@ const NEW_EVENTS_MIN: usize = 2;
 /// How long a replica that is stopped may take to leave the view.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long [`run`] waits for the files to be closed. The end of the process closes them, too.
+/// How long [`run`] waits for its files to close. Short, so that a hanging disk delays no exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) const STILL_LOCKED: &str = "the data folder stays locked until its files are closed";
 
 /// Creates the runtime for [`run`]. It has one thread, so no other task on it may block.
 ///
@@ -72,6 +74,9 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 /// After `shutdown` the replica has one second to leave the view. `serving` is called once, when
 /// the replica starts to serve calls. Returns the reason for the end as a sentence for operators.
 ///
+/// At the end it waits up to one second for its files to close. Until they have, the data folder stays
+/// locked. To restart a replica within one process, prefer a [`Node`](crate::Node), which waits longer.
+///
 /// # Errors
 /// If the replica can't start or can't continue.
 ///
@@ -83,29 +88,20 @@ pub async fn run(
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
-    run_and_close(listener, config.into(), serving, shutdown, CLOSE_TIMEOUT).await
-}
-
-/// Like [`run`]. At the end, it waits up to `close_timeout` until the data folder is free.
-pub(super) async fn run_and_close(
-    listener: TcpListener,
-    config: ReplicaConfig,
-    serving: impl FnOnce(),
-    shutdown: impl Future<Output = ()>,
-    close_timeout: Duration,
-) -> Result<String, RunError> {
-    let mut disk = Disk::default();
-    let reason = run_incarnations(listener, config, serving, shutdown, &mut disk).await;
-    disk.close(close_timeout).await;
+    let (disk, unlocked) = Disk::new();
+    let reason = run_incarnations(listener, config.into(), serving, shutdown, disk).await;
+    if tokio::time::timeout(CLOSE_TIMEOUT, unlocked).await.is_err() {
+        tracing::warn!("{STILL_LOCKED}");
+    }
     reason
 }
 
-async fn run_incarnations(
+pub(super) async fn run_incarnations(
     listener: TcpListener,
     mut config: ReplicaConfig,
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
-    disk: &mut Disk,
+    mut disk: Disk,
 ) -> Result<String, RunError> {
     config.check()?;
     if let Some(backup) = &config.restore {
@@ -122,10 +118,10 @@ async fn run_incarnations(
     let mut restore = config.restore.take();
     loop {
         let mut driver = tokio::select! {
-            driver = Driver::start(&endpoint, &config, disk, bootstrap, restore.take()) => driver?,
+            driver = Driver::start(&endpoint, &config, &mut disk, bootstrap, restore.take()) => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
-        let end = driver.drive(disk, &mut serving, shutdown.as_mut()).await;
+        let end = driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await;
         driver.with_history(History::stop);
         match end {
             End::Stop(reason) => {

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
 
 use crate::node::config::ReplicaConfig;
-use crate::node::driver::{run_and_close, runtime};
+use crate::node::driver::{Disk, STILL_LOCKED, run_incarnations, runtime};
 use crate::node::node_config::NodeConfig;
 use crate::node::node_error::NodeError;
 use crate::node::run_error::RunError;
@@ -21,7 +21,7 @@ use crate::node::run_error::RunError;
 /// How long a replica that does not serve may take to say why.
 const REASON_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How long a node that ends waits for its disk. The program may open the folder again at once.
+/// How long a node waits for its files to close. Long, because the program may reopen them next.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A replica inside this program.
@@ -64,7 +64,8 @@ impl Node {
         let stop = Arc::new(Notify::new());
         let stop_request = Arc::clone(&stop);
         let thread = thread::Builder::new().name("concoord-node".into()).spawn(move || {
-            let serving = || serve(listener, config, phase_tx.clone(), stop_request);
+            let (disk, unlocked) = Disk::new();
+            let serving = || serve(listener, config, disk, phase_tx.clone(), stop_request);
             let result = match catch_unwind(AssertUnwindSafe(serving)) {
                 Ok(result) => result.map_err(|error| NodeError::of(&error)),
                 Err(panic) => Err(NodeError::Panicked(message_of(&*panic))),
@@ -72,7 +73,9 @@ impl Node {
             if let Err(error) = &result {
                 tracing::error!("{error}");
             }
-            phase_tx.send_replace(Phase::Ended(result));
+            let closed = block_on(CLOSE_TIMEOUT, unlocked)
+                .ok_or_else(|| NodeError::Storage(STILL_LOCKED.into()));
+            phase_tx.send_replace(Phase::Ended(result.and(closed)));
         });
         Ok(Self { address, bootstrap, phase, stop, thread: Some(thread.map_err(failed)?) })
     }
@@ -153,10 +156,11 @@ impl Node {
     ///
     /// A leader first hands over to another replica. A node in memory leaves its cluster; one with a
     /// data folder remains a member. The node waits one second at most for the other replicas,
-    /// and 30 seconds for a disk that hangs.
+    /// and 30 seconds for its files to close.
     ///
     /// # Errors
-    /// Why the node has ended, if it had failed before.
+    /// Why the node has ended, if it had failed before. Otherwise [`NodeError::Storage`], if the folder
+    /// is still locked.
     pub fn stop(&self) -> Result<(), NodeError> {
         self.stop.notify_one();
         self.wait()
@@ -182,6 +186,7 @@ impl Drop for Node {
 fn serve(
     listener: TcpListener,
     config: ReplicaConfig,
+    disk: Disk,
     phase: watch::Sender<Phase>,
     stop: Arc<Notify>,
 ) -> Result<(), RunError> {
@@ -190,8 +195,7 @@ fn serve(
     let task = runtime.spawn_local(async move {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let serving = || drop(phase.send_replace(Phase::Serving));
-        let reason =
-            run_and_close(listener, config, serving, stop.notified(), CLOSE_TIMEOUT).await?;
+        let reason = run_incarnations(listener, config, serving, stop.notified(), disk).await?;
         tracing::info!("{reason}");
         Ok(())
     });

@@ -105,6 +105,15 @@ impl Drop for DataFolder {
     }
 }
 
+/// Tells when all users of a folder have ended, so that another replica can open it.
+pub(crate) struct Unlocked(pub(super) watch::Receiver<()>);
+
+impl Unlocked {
+    pub(crate) async fn wait(mut self) {
+        drop(self.0.changed().await);
+    }
+}
+
 /// The files in the folder.
 #[derive(Debug, Default)]
 pub(super) struct Content {

@@ -1,6 +1,7 @@
 //! Classes that the program registers.
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use concoord_protocol::classes::{ClassChanges, ClassList, UpgradeRequest};
@@ -143,9 +144,10 @@ fn wrong_arguments_raise_exceptions_that_name_the_parameter() {
 #[test]
 fn panic_of_an_object_ends_the_node_and_not_the_program() {
     let site = Site::new();
-    let node = serving(site.alone(0).class(Stock::default));
+    let node = serving(site.durable(0, site.alone(0).class(Stock::default)));
     assert_eq!(client(&node).call("panic", &Arguments::default()), Err(Error::SessionExpired));
     assert_eq!(node.wait(), Err(NodeError::Panicked("out of order".into())));
+    File::open(site.folder.path().join("0/lock")).unwrap().try_lock().unwrap();
 }
 
 #[test]

@@ -2,37 +2,50 @@
 
 use std::io;
 use std::rc::Rc;
-use std::time::Duration;
 
 use concoord_core::format::durable::Recovered;
 use concoord_core::replica::Replica;
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::Store;
+use tokio::sync::oneshot;
 
 use crate::history::History;
 use crate::hosting::monitor::Monitor;
 use crate::node::config::ReplicaConfig;
 use crate::node::inbox::Inbox;
 use crate::node::run_error::RunError;
-use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, StoreThread};
+use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, StoreThread, Unlocked};
 
 /// The data folder of a durable replica. It outlives the incarnations of the replica.
-#[derive(Default)]
-pub(super) struct Disk(pub(super) Option<Storage>);
+pub(crate) struct Disk {
+    pub(super) storage: Option<Storage>,
+    opened: Option<oneshot::Sender<Unlocked>>,
+}
 
 impl Disk {
+    /// Also returns a future that completes when the replica has ended, and its folder is unlocked.
+    pub(crate) fn new() -> (Self, impl Future<Output = ()>) {
+        let (opened, unlocked) = oneshot::channel();
+        (Self { storage: None, opened: Some(opened) }, async {
+            if let Ok(unlocked) = unlocked.await {
+                unlocked.wait().await;
+            }
+        })
+    }
+
     /// Opens the data folder at the first start. Returns the persisted state, if there is any.
     pub(super) fn open(&mut self, config: &ReplicaConfig) -> Result<Option<Recovered>, RunError> {
         let Some(folder) = &config.data_dir else { return Ok(None) };
-        if self.0.is_some() {
+        let Some(opened) = self.opened.take() else {
             // An earlier incarnation opened the folder and has discarded its state.
             return Ok(None);
-        }
+        };
         let owner =
             FolderOwner { class: config.object.class.clone(), witness: config.object.witness };
         let (storage, recovered) = Storage::open(folder, owner)?;
-        self.0 = Some(storage);
+        drop(opened.send(storage.unlocked()));
+        self.storage = Some(storage);
         Ok(recovered)
     }
 
@@ -43,7 +56,7 @@ impl Disk {
         margin: Option<u64>,
         inbox: &Inbox,
     ) -> io::Result<StoreThread> {
-        let Some(storage) = &self.0 else {
+        let Some(storage) = &self.storage else {
             return StoreThread::start(
                 Store::in_memory(),
                 (None, None),
@@ -62,24 +75,17 @@ impl Disk {
     pub(super) fn start_history(&self, config: &ReplicaConfig) -> io::Result<Option<Rc<History>>> {
         let limit = if config.object.witness { Some(0) } else { config.history_bytes };
         let (folder, lock_guard) =
-            self.0.as_ref().map(|it| (it.history(), it.lock_guard())).unzip();
+            self.storage.as_ref().map(|it| (it.history(), it.lock_guard())).unzip();
         Ok(History::start(folder, limit, config.history_keep, lock_guard)?.map(Rc::new))
     }
 
-    pub(super) async fn close(self, timeout: Duration) {
-        let Some(storage) = self.0 else { return };
-        if tokio::time::timeout(timeout, storage.close()).await.is_err() {
-            tracing::warn!("the data folder stays locked until its files are closed");
-        }
-    }
-
     pub(super) fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
-        self.0.as_mut().map_or(Ok(()), |storage| storage.discard(rejoin))
+        self.storage.as_mut().map_or(Ok(()), |storage| storage.discard(rejoin))
     }
 
     /// Returns the id of the replica. Without a data folder, each incarnation has a new one.
     pub(super) fn replica_id(&self) -> io::Result<ReplicaId> {
-        match &self.0 {
+        match &self.storage {
             Some(storage) => Ok(storage.replica()),
             None => Ok(ReplicaId(random()?)),
         }
@@ -87,14 +93,14 @@ impl Disk {
 
     /// Returns where the state of the replica is stored: a folder, or `memory`.
     pub(super) fn location(&self) -> String {
-        let Some(storage) = &self.0 else { return "memory".into() };
+        let Some(storage) = &self.storage else { return "memory".into() };
         let path = storage.path();
         std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string()
     }
 
     /// Logs what was found in the data folder, if there is one.
     pub(super) fn describe(&self, replica: &Replica) {
-        if self.0.is_none() {
+        if self.storage.is_none() {
             return;
         }
         let location = self.location();
@@ -108,7 +114,7 @@ impl Disk {
     }
 
     pub(super) fn monitor(&self) -> io::Result<Monitor> {
-        let Some(storage) = &self.0 else { return Monitor::in_memory() };
+        let Some(storage) = &self.storage else { return Monitor::in_memory() };
         let path = storage.crash_record();
         Monitor::open(&path, storage.replica()).or_else(|error| {
             let path = path.display();
@@ -118,12 +124,12 @@ impl Disk {
     }
 
     pub(super) fn storage(&self) -> &Storage {
-        self.0.as_ref().expect("only a durable replica asks for this")
+        self.storage.as_ref().expect("only a durable replica asks for this")
     }
 
     /// Returns the next storage event. Without a data folder, it never returns.
     pub(super) async fn next(&mut self) -> StorageEvent {
-        match &mut self.0 {
+        match &mut self.storage {
             Some(storage) => storage.next().await,
             None => std::future::pending().await,
         }

@@ -55,7 +55,7 @@ impl Driver {
         let (hosting, worker) = local_code::load(&config.object, has_cluster, &inbox).await?;
         let local_code = Arc::clone(&hosting.code);
         let aside = make_room(config, backup.as_ref())?;
-        let is_first = disk.0.is_none();
+        let is_first = disk.storage.is_none();
         let recovered = disk.open(config)?;
         if recovered.is_some() && backup.is_some() {
             return Err(RunError::Stopped(FOLDER_IN_USE.into()));
@@ -63,7 +63,7 @@ impl Driver {
         let history = disk.start_history(config)?;
         let store = disk.start_store(history.as_deref(), config.disk_margin, &inbox)?;
         let restore = restore(backup, aside, config, &local_code, &store).await?;
-        if let (Some(storage), None) = (&disk.0, &recovered) {
+        if let (Some(storage), None) = (&disk.storage, &recovered) {
             // If this replica has discarded its state, it must join its cluster again, not create another.
             bootstrap.extend_from_slice(storage.rejoin());
         }
@@ -135,7 +135,7 @@ fn start_archiver(
 /// Returns this replica as a member, without its process.
 fn own_member(endpoint: &Endpoint, config: &ReplicaConfig, disk: &Disk) -> io::Result<Member> {
     Ok(Member {
-        durable: disk.0.is_some(),
+        durable: disk.storage.is_some(),
         learner: config.learner,
         witness: config.object.witness,
         domain: endpoint.dns.domain.clone(),

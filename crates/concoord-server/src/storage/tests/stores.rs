@@ -67,7 +67,8 @@ fn checkpoint_replaces_the_snapshot_file_at_the_next_start() {
 fn folder_stays_locked_until_the_last_view_of_its_store_ends() {
     let (folder, storage) = with_store();
     let head = storage.store().head().unwrap();
-    let mut closed = pin!(storage.close());
+    let mut closed = pin!(storage.unlocked().wait());
+    drop(storage);
     assert_eq!(block_on(Duration::from_millis(10), closed.as_mut()), None);
     assert!(refusal(folder.path()).contains("is in use"));
 
