@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -23,15 +22,6 @@ while not seen:
 time.sleep(0.5)  # a second signal would arrive at once
 print("interrupts:", len(seen), flush=True)
 """
-
-
-def runs(process: int) -> bool:
-    """Return whether a process has not ended. A zombie has ended."""
-    try:
-        status = Path(f"/proc/{process}/stat").read_text()
-    except FileNotFoundError:
-        return False
-    return status.rpartition(")")[2].split()[0] != "Z"
 
 
 def test_ctrl_c_reaches_the_command_once(cluster: Cluster) -> None:

@@ -15,6 +15,7 @@ import faulty
 import pytest
 import tencounter
 import waiting
+from support.processes import children_of, runs
 from support.waiting import until
 
 import concoord
@@ -297,3 +298,15 @@ def test_error_names_each_unreachable_replica(cluster: Cluster) -> None:
             for address in cluster.addresses:
                 assert f"{address}: connection refused" in str(raised.value)
         assert time.monotonic() - start < 5
+
+
+def test_children_of_a_crashed_worker_end_with_it(cluster: Cluster, tmp_path: Path) -> None:
+    fork = "import os, time\nif not os.fork():\n    time.sleep(120)\n    os._exit(0)\n"
+    (tmp_path / "tens.py").write_text(fork + TENS)
+    cluster.start("tens.TenCounter", folder=tmp_path)
+    [worker] = children_of(cluster.replicas[0].pid)
+    forked = children_of(worker)
+    assert forked
+    os.kill(worker, signal.SIGKILL)
+    until(lambda: not any(map(runs, forked)))
+    cluster.stop(0)

@@ -59,3 +59,12 @@ def status_mib(pid: int, *fields: str) -> float:
     """Return the sum of sizes in the status of one process, such as its peak memory `VmHWM`."""
     status = Path(f"/proc/{pid}/status").read_text()
     return sum(map(int, re.findall(rf"(?:{'|'.join(fields)}):\s+(\d+)", status))) / 1024
+
+
+def runs(process: int) -> bool:
+    """Return whether a process has not ended. A zombie has ended."""
+    try:
+        status = Path(f"/proc/{process}/stat").read_text()
+    except FileNotFoundError:
+        return False
+    return status.rpartition(")")[2].split()[0] != "Z"

@@ -56,6 +56,8 @@ pub(super) async fn next(reader: &mut Reader<OwnedReadHalf>) -> Result<FromWorke
 /// The process of a worker, with the replica's end of the socket.
 pub(super) struct Process {
     pub(super) child: Child,
+    /// Its process group, until that is killed. `child` forgets its id when it has ended.
+    group: Option<Pid>,
     pub(super) reader: Reader<OwnedReadHalf>,
     pub(super) writer: OwnedWriteHalf,
     pub(super) states: RefCell<StatePipes>,
@@ -65,7 +67,7 @@ pub(super) struct Process {
     pub(super) warnings: Vec<String>,
     /// Tasks that copy standard output and standard error to the log.
     logs: [Task; 2],
-    /// After `child`, so that the process is killed before its reads fail.
+    /// Ends the thread that answers its reads of the store.
     records: Option<SocketGuard>,
 }
 
@@ -259,17 +261,13 @@ impl Process {
 
     /// Makes a worker that hangs write its Python stack to the log, and end.
     pub(super) async fn end_with_stack(&mut self) {
-        if self.pid().is_some_and(|pid| kill_process(pid, Signal::USR1).is_ok()) {
+        if pid(&self.child).is_some_and(|pid| kill_process(pid, Signal::USR1).is_ok()) {
             self.end_with_output().await;
         }
     }
 
-    fn pid(&self) -> Option<Pid> {
-        Pid::from_raw(i32::try_from(self.child.id()?).ok()?)
-    }
-
-    fn kill_group(&self) {
-        if let Some(pid) = self.pid()
+    fn kill_group(&mut self) {
+        if let Some(pid) = self.group.take()
             && let Err(error) = kill_process_group(pid, Signal::KILL)
         {
             tracing::debug!("the process group of the worker can't be killed: {error}");
@@ -294,6 +292,10 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill_group();
     }
+}
+
+fn pid(child: &Child) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
 pub(super) fn describe(ended: io::Result<std::process::ExitStatus>) -> String {
@@ -395,6 +397,7 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
     let stderr = child.stderr.take().expect("it is piped");
     let logs = [Task::spawn(log(stdout, None)), Task::spawn(log(stderr, Some(Rc::clone(&tail))))];
     Ok(Process {
+        group: pid(&child),
         child,
         reader: Reader::new(reader),
         writer,
