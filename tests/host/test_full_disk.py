@@ -178,8 +178,8 @@ def test_replica_catches_up_although_two_states_do_not_fit(depot):
     depot.open(512)
     parcels = fill_with_uploads(depot, "", 4)
     depot.replicas[2].send_signal(signal.SIGSTOP)
-    # Fill the connection to the paused replica with refused calls. Otherwise it would get the
-    # removals when it resumes, and free its disk.
+    # Fill the connection to the paused replica with refused calls. Otherwise the replica would
+    # get the removals when it resumes, and free its disk.
     for _ in range(20):
         assert not succeeds(depot.parcel("refused").pack, bytes(2 * MIB))
     assert all(map(concoord.remove, parcels))

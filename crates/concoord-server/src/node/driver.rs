@@ -56,10 +56,11 @@ const NEW_EVENTS_MIN: usize = 2;
 /// How long a replica that is stopped may take to leave the view.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long [`run`] waits for its files to close. Short, so that a hanging disk delays no exit.
+/// How long [`run`] waits for its files to close. Short, so that a hanging disk can't block the exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) const STILL_LOCKED: &str = "the data folder stays locked until its files are closed";
+pub(super) const STILL_LOCKED: &str =
+    "the data folder stays locked until its files are closed: check the disk";
 
 /// Creates the runtime for [`run`]. It has one thread, so no other task on it may block.
 ///

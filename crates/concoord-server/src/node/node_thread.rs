@@ -44,7 +44,7 @@ pub struct Node {
 enum Phase {
     Starting,
     Serving,
-    /// The replica has closed its sockets and its data folder.
+    /// The replica has closed its sockets and, unless the disk hangs, its data folder.
     Ended(Result<(), NodeError>),
 }
 
@@ -73,9 +73,10 @@ impl Node {
             if let Err(error) = &result {
                 tracing::error!("{error}");
             }
-            let closed = block_on(CLOSE_TIMEOUT, unlocked)
-                .ok_or_else(|| NodeError::Storage(STILL_LOCKED.into()));
-            phase_tx.send_replace(Phase::Ended(result.and(closed)));
+            if block_on(CLOSE_TIMEOUT, unlocked).is_none() {
+                tracing::error!("{STILL_LOCKED}");
+            }
+            phase_tx.send_replace(Phase::Ended(result));
         });
         Ok(Self { address, bootstrap, phase, stop, thread: Some(thread.map_err(failed)?) })
     }
@@ -155,12 +156,12 @@ impl Node {
     /// Stops the node, and blocks until its address and its data folder are free.
     ///
     /// A leader first hands over to another replica. A node in memory leaves its cluster; one with a
-    /// data folder remains a member. The node waits one second at most for the other replicas,
-    /// and 30 seconds for its files to close.
+    /// data folder remains a member. The node waits one second at most for the other replicas.
+    ///
+    /// If the disk hangs, this may block, or log an error after 30 seconds and leave the folder locked.
     ///
     /// # Errors
-    /// Why the node has ended, if it had failed before. Otherwise [`NodeError::Storage`], if the folder
-    /// is still locked.
+    /// Why the node has ended, if it had failed before.
     pub fn stop(&self) -> Result<(), NodeError> {
         self.stop.notify_one();
         self.wait()

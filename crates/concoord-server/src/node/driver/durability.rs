@@ -20,14 +20,14 @@ use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, StoreThre
 /// The data folder of a durable replica. It outlives the incarnations of the replica.
 pub(crate) struct Disk {
     pub(super) storage: Option<Storage>,
-    opened: Option<oneshot::Sender<Unlocked>>,
+    unlocked_tx: Option<oneshot::Sender<Unlocked>>,
 }
 
 impl Disk {
     /// Also returns a future that completes when the replica has ended, and its folder is unlocked.
     pub(crate) fn new() -> (Self, impl Future<Output = ()>) {
-        let (opened, unlocked) = oneshot::channel();
-        (Self { storage: None, opened: Some(opened) }, async {
+        let (unlocked_tx, unlocked) = oneshot::channel();
+        (Self { storage: None, unlocked_tx: Some(unlocked_tx) }, async {
             if let Ok(unlocked) = unlocked.await {
                 unlocked.wait().await;
             }
@@ -37,14 +37,14 @@ impl Disk {
     /// Opens the data folder at the first start. Returns the persisted state, if there is any.
     pub(super) fn open(&mut self, config: &ReplicaConfig) -> Result<Option<Recovered>, RunError> {
         let Some(folder) = &config.data_dir else { return Ok(None) };
-        let Some(opened) = self.opened.take() else {
+        let Some(unlocked_tx) = self.unlocked_tx.take() else {
             // An earlier incarnation opened the folder and has discarded its state.
             return Ok(None);
         };
         let owner =
             FolderOwner { class: config.object.class.clone(), witness: config.object.witness };
         let (storage, recovered) = Storage::open(folder, owner)?;
-        drop(opened.send(storage.unlocked()));
+        drop(unlocked_tx.send(storage.unlocked()));
         self.storage = Some(storage);
         Ok(recovered)
     }
