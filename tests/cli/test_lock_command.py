@@ -9,6 +9,8 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING
 
+from support.processes import runs
+
 if TYPE_CHECKING:
     from support.cluster import Cluster
 

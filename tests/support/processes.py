@@ -65,6 +65,6 @@ def runs(process: int) -> bool:
     """Return whether a process has not ended. A zombie has ended."""
     try:
         status = Path(f"/proc/{process}/stat").read_text()
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return False
     return status.rpartition(")")[2].split()[0] != "Z"
