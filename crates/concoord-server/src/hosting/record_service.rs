@@ -94,11 +94,12 @@ impl WorkerTables {
         self.0.reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a thread for a new process. Returns its end of the socket, and a guard that ends the thread.
+    /// Starts a thread for a new process. Returns the process's end of the socket, and a guard that
+    /// ends the thread.
     pub(crate) fn serve(&self) -> io::Result<(OwnedFd, SocketGuard)> {
         let (ours, theirs) = UnixStream::pair()?;
         let (this, guard) = (self.clone(), SocketGuard(ours.try_clone()?));
-        // `guard` keeps the socket open, so shut it down if the thread ends first.
+        // If the thread ends first, the process must notice, but `guard` would keep the socket open.
         let thread_guard = SocketGuard(ours.try_clone()?);
         std::thread::Builder::new().name("records".into()).spawn(move || {
             let _guard = thread_guard;
