@@ -1,7 +1,7 @@
 //! Space that a replica keeps for itself, in case other files fill its disk.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -92,7 +92,7 @@ impl Reserve {
         let wanted = most.min(held()? + free.saturating_sub(SLACK_BYTES));
         if wanted > held()? {
             // Another program may be quicker. The next refill tries again.
-            drop(preallocate(file, wanted));
+            drop(allocate(file, wanted));
         }
         held()
     }
@@ -100,4 +100,11 @@ impl Reserve {
     fn lock(&self) -> MutexGuard<'_, Option<File>> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Grows the file to `bytes`. Where the system can't preallocate, this writes zeros.
+fn allocate(mut file: &File, bytes: u64) -> io::Result<()> {
+    preallocate(file, bytes)?;
+    let missing = bytes.saturating_sub(file.seek(SeekFrom::End(0))?);
+    io::copy(&mut io::repeat(0).take(missing), &mut file).map(drop)
 }
