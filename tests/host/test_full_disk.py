@@ -178,10 +178,9 @@ def test_replica_catches_up_although_two_states_do_not_fit(depot):
     depot.open(512)
     parcels = fill_with_uploads(depot, "", 4)
     depot.replicas[2].send_signal(signal.SIGSTOP)
-    # Fill the connection to the paused replica with refused calls. Otherwise the replica would
-    # get the removals when it resumes, and free its disk.
-    for _ in range(20):
-        assert not succeeds(depot.parcel("refused").pack, bytes(2 * MIB))
+    # The leader keeps up to 256 appends in flight. Use them up with refused calls, or the replica
+    # would get removals when it resumes, and free its disk.
+    assert not any(depot.takes_data() for _ in range(300))
     assert all(map(concoord.remove, parcels))
     depot.until(depot.takes_data)
     for parcel in parcels:
