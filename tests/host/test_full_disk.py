@@ -178,8 +178,8 @@ def test_replica_catches_up_although_two_states_do_not_fit(depot):
     depot.open(512)
     parcels = fill_with_uploads(depot, "", 4)
     depot.replicas[2].send_signal(signal.SIGSTOP)
-    # The leader keeps up to 256 appends in flight. Use them up with refused calls, or the replica
-    # would get removals when it resumes, and free its disk.
+    # The leader sends the paused replica at most 256 appends. Use them up with refused calls, or
+    # the replica would get removals when it resumes, and free its disk.
     assert not any(depot.takes_data() for _ in range(300))
     assert all(map(concoord.remove, parcels))
     depot.until(depot.takes_data)

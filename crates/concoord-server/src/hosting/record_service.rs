@@ -99,7 +99,7 @@ impl WorkerTables {
     pub(crate) fn serve(&self) -> io::Result<(OwnedFd, SocketGuard)> {
         let (ours, theirs) = UnixStream::pair()?;
         let (this, guard) = (self.clone(), SocketGuard(ours.try_clone()?));
-        // If the thread ends first, the process must notice, but `guard` would keep the socket open.
+        // Shuts the socket down if the thread ends first; `guard` would keep it open.
         let thread_guard = SocketGuard(ours.try_clone()?);
         std::thread::Builder::new().name("records".into()).spawn(move || {
             let _guard = thread_guard;

@@ -158,8 +158,8 @@ impl Node {
     /// A leader first hands over to another replica. A node in memory leaves its cluster; one with a
     /// data folder remains a member. The node waits one second at most for the other replicas.
     ///
-    /// If the disk hangs, this may never return. If only closing the files hangs, it logs an error
-    /// after 30 seconds, and returns with the folder still locked.
+    /// If the disk hangs, this may never return. If it hangs while the files are being closed, this
+    /// logs an error after 30 seconds, and returns with the folder still locked.
     ///
     /// # Errors
     /// Why the node has ended, if it had failed before.

@@ -102,7 +102,8 @@ impl Reserve {
     }
 }
 
-/// Grows the file to `bytes`. Where the system can't preallocate, this writes zeros.
+/// Grows the file to `bytes`. Where the system can't preallocate, this writes zeros, which
+/// makes each loan slower and gives other programs more time to take the space.
 fn allocate(mut file: &File, bytes: u64) -> io::Result<()> {
     preallocate(file, bytes)?;
     let missing = bytes.saturating_sub(file.seek(SeekFrom::End(0))?);

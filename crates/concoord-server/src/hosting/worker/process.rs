@@ -56,7 +56,7 @@ pub(super) async fn next(reader: &mut Reader<OwnedReadHalf>) -> Result<FromWorke
 /// The process of a worker, with the replica's end of the socket.
 pub(super) struct Process {
     pub(super) child: Child,
-    /// The process group; `None` once it is killed. `child.id()` is gone after the worker is reaped.
+    /// The process group, until it is killed. Kept because a reaped `child` has no id.
     group: Option<Pid>,
     pub(super) reader: Reader<OwnedReadHalf>,
     pub(super) writer: OwnedWriteHalf,
