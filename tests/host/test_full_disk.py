@@ -118,12 +118,13 @@ def test_writers_are_refused_before_the_disks_are_full(depot, size):
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_container_that_has_filled_the_disks_can_be_cleared(depot):
+@pytest.mark.parametrize(("count", "size"), [(100, 2100), (1, 200_000)])
+def test_container_that_has_filled_the_disks_can_be_cleared(depot, count, size):
     depot.open(512)
     items = Map(session=depot.session)
 
     def write(batch):
-        items.update({f"{batch}.{it}": bytes(2100) for it in range(100)})
+        items.update({f"{batch}.{it}": bytes(size) for it in range(count)})
 
     with writers_beyond_the_limit(write):
         depot.check_locks()

@@ -175,6 +175,10 @@ impl Database {
         }
     }
 
+    pub(crate) fn has_long_wal(&self) -> Result<bool> {
+        Ok(bytes(&self.path, Kind::Wal)? > WAL_BYTES_MAX)
+    }
+
     /// Empties the WAL if it is long or old. Returns no error: the next transaction gets one that lasts.
     pub(crate) fn limit_wal(&self, writer: &Connection) {
         let limit = if lock(&self.wal_emptied).elapsed() > WAL_AGE_MAX { 0 } else { WAL_BYTES_MAX };
@@ -244,7 +248,7 @@ fn connect(path: &Path, cache_kib: u32, checksums: &Arc<Checksums>) -> Result<Co
         "PRAGMA fullfsync = ON;
         PRAGMA synchronous = FULL;
         PRAGMA temp_store = MEMORY;
-         PRAGMA secure_delete = ON;
+        PRAGMA secure_delete = ON;
         PRAGMA cache_size = -{cache_kib};"
     ))?;
     Ok(connection)

@@ -232,3 +232,36 @@ fn nothing_is_written_or_read_after_a_failed_sync() {
         assert!([done, done + 1].contains(&version(&open(&folder)).unwrap()));
     }
 }
+
+#[test]
+fn full_disk_and_crash_while_rows_are_hidden_or_purged_leave_one_commit() {
+    let folder = folder();
+    let sqlite = open(&folder);
+    let mut transaction = sqlite.begin().unwrap();
+    for key in 0..KEYS {
+        let value = vec![key; if key < 2 { 9 << 20 } else { 1 }].into();
+        let record = Record { version: 1, checksum: 0, value };
+        transaction.set(TableId(1), &vec![key].into(), Some(record)).unwrap();
+    }
+    transaction.commit().unwrap();
+    let fail_until_done = |before, change: &dyn Fn() -> Result<(), StoreError>| {
+        for attempt in 0.. {
+            fail(|call| call == Call::Write, 1 << (2 * attempt), ffi::SQLITE_FULL);
+            let result = change();
+            HOOK.take();
+            let Err(error) = result else { return assert!(attempt > 1) };
+            assert!(matches!(error, StoreError::Full(_)), "{error}");
+            let crashed = copy(folder.path());
+            assert_eq!([version(&sqlite), version(&open(&crashed))], [Ok(before), Ok(before)]);
+        }
+    };
+    fail_until_done(1, &|| write(&sqlite, 2));
+    fail_until_done(2, &|| sqlite.purge().map(drop));
+
+    let crashed = copy(folder.path());
+    let sqlite = open(&crashed);
+    assert!(sqlite.purge().unwrap());
+    while sqlite.purge().unwrap() {}
+    assert_eq!(version(&sqlite), Ok(2));
+    assert!(sqlite.view().unwrap().disk_bytes().unwrap() < 1 << 20);
+}

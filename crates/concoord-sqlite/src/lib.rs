@@ -19,6 +19,7 @@ mod file;
 mod mark;
 mod page_gaps;
 mod records;
+mod trash;
 mod vfs;
 mod view;
 mod writer;
@@ -122,6 +123,21 @@ impl Backend for Sqlite {
     fn begin(&self) -> Result<Box<dyn Transaction + '_>, StoreError> {
         self.failure.allows_writes()?;
         Ok(Box::new(Writer::begin(self.created()?)?))
+    }
+
+    fn purge(&self) -> Result<bool, StoreError> {
+        self.failure.allows_writes()?;
+        let Some(database) = self.existing()? else { return Ok(false) };
+        if self.failure.note(trash::first(&lock(&database.writer)))?.is_none() {
+            return Ok(false);
+        }
+        let mut writer = Box::new(Writer::begin(database)?);
+        // A view keeps the WAL, which would only grow.
+        if self.failure.note(database.has_long_wal())? {
+            return Ok(false);
+        }
+        writer.purge()?;
+        writer.commit().map(|()| true)
     }
 }
 

@@ -10,6 +10,7 @@ use concoord_store::backend::{Record, TableId};
 use rusqlite::{Connection, Row, params};
 
 use crate::error::Result;
+use crate::trash::{self, Budget};
 
 pub(crate) const SCHEMA: &str = "
     CREATE TABLE records (
@@ -84,12 +85,22 @@ pub(crate) fn set(
     table: TableId,
     key: &[u8],
     new: Option<&Record>,
+    budget: &mut Budget,
 ) -> Result<Option<Record>> {
-    let (id, old) = get(to, table, key)?.unzip();
-    if old.as_ref().is_some_and(|old| old.value.len() > PART_BYTES) {
+    let (mut id, old) = get(to, table, key)?.unzip();
+    let [old_bytes, new_bytes] = [old.as_ref(), new].map(|it| it.map_or(0, |it| it.value.len()));
+    if budget.must_hide(old_bytes, new_bytes)
+        && let Some((row, old)) = id.zip(old.as_ref())
+    {
+        trash::hide(to, row, table, old.version)?;
+        // From here on, the key has no row.
+        id = None;
+    } else if old_bytes > PART_BYTES {
         to.prepare_cached("DELETE FROM parts WHERE record = ?")?.execute([id])?;
     }
     if let Some(new) = new {
+        // An update reuses the pages of the old value.
+        budget.make_room(to, new_bytes.saturating_sub(id.map_or(0, |_| old_bytes)))?;
         put(to, id, table, key, new)?;
     } else if id.is_some() {
         to.prepare_cached("DELETE FROM records WHERE id = ?")?.execute([id])?;

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use crate::database::Database;
 use crate::error::{Error, Result};
+use crate::trash::{self, Budget};
 use crate::{lock, records};
 
 pub(crate) struct Writer<'a> {
@@ -16,6 +17,7 @@ pub(crate) struct Writer<'a> {
     connection: MutexGuard<'a, Connection>,
     /// SQLite may end the transaction at an error. Each later write would then commit by itself.
     error: Option<StoreError>,
+    budget: Budget,
 }
 
 impl<'a> Writer<'a> {
@@ -23,10 +25,14 @@ impl<'a> Writer<'a> {
         let connection = lock(&database.writer);
         // The views that kept the WAL after the last commit have probably ended.
         database.limit_wal(&connection);
-        let mut writer = Self { database, connection, error: None };
+        let mut writer = Self { database, connection, error: None, budget: Budget::default() };
         writer.write(|to| database.save_checksums(to))?;
         writer.write(|to| Ok(to.prepare_cached("BEGIN IMMEDIATE")?.execute([])?))?;
         Ok(writer)
+    }
+
+    pub(crate) fn purge(&mut self) -> Result<(), StoreError> {
+        self.write(|to| Budget::default().make_room(to, trash::BATCH_BYTES))
     }
 
     fn write<T>(&mut self, write: impl FnOnce(&Connection) -> Result<T>) -> Result<T, StoreError> {
@@ -46,7 +52,10 @@ impl Transaction for Writer<'_> {
         key: &Bytes,
         record: Option<Record>,
     ) -> Result<Option<Record>, StoreError> {
-        self.write(|to| records::set(to, table, key, record.as_ref()))
+        let mut budget = self.budget;
+        let old = self.write(|to| records::set(to, table, key, record.as_ref(), &mut budget))?;
+        self.budget = budget;
+        Ok(old)
     }
 
     fn commit(mut self: Box<Self>) -> Result<(), StoreError> {
@@ -61,7 +70,7 @@ impl Transaction for Writer<'_> {
 
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
-        let Self { database, connection, error } = self;
+        let Self { database, connection, error, .. } = self;
         if !connection.is_autocommit() {
             drop(database.failure.note(connection.execute_batch("ROLLBACK").map_err(Error::from)));
         }

@@ -56,6 +56,14 @@ pub trait Backend: Send + Sync {
     /// # Errors
     /// If the data can't be written.
     fn begin(&self) -> Result<Box<dyn Transaction + '_>, StoreError>;
+
+    /// Frees some space that deleted records still take. Returns whether it has freed any.
+    ///
+    /// # Errors
+    /// If the data can't be written.
+    fn purge(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
 }
 
 /// Writes that take effect together. After an error, or if it is dropped, none of them does.

@@ -233,7 +233,7 @@ impl Store {
         Ok(Summaries(stored.into_iter().map(|(name, (_, summary))| (name, summary)).collect()))
     }
 
-    /// Lets the backend free the space that views and deleted records have kept. Each write does so, too.
+    /// Lets the backend empty its WAL, which may hold deleted records. Each write does so, too.
     pub fn release_space(&self) -> Result<(), StoreError> {
         let writer = lock(&self.0.writer);
         if writer.is_closed || writer.tables.is_empty() {
@@ -248,11 +248,18 @@ impl Store {
         lock(&self.0.writer).is_closed = true;
     }
 
-    /// Deletes some records of a table that nobody uses. Returns whether there was such a table.
+    /// Purges some deleted records, or deletes some of a table that nobody uses. Returns whether
+    /// there was anything to do.
     pub fn delete_unused(&self) -> Result<bool, StoreError> {
         let mut writer = lock(&self.0.writer);
+        if writer.is_closed {
+            return Ok(false);
+        }
+        if self.0.backend.purge()? {
+            return Ok(true);
+        }
         let unused = writer.tables.iter().find(|(_, table)| table.strong_count() == 0);
-        let Some((&id, _)) = unused.filter(|_| !writer.is_closed) else { return Ok(false) };
+        let Some((&id, _)) = unused else { return Ok(false) };
         let keys = self.reader()?.keys_by_id(id, &[], &[], DELETED_MAX)?;
         if keys.is_empty() {
             writer.tables.remove(&id);

@@ -209,7 +209,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes a part of an unused table. Returns whether it could: that needs some space, too.
+    /// Frees some unused records. Returns whether it could: that needs some space, too.
     fn delete_unused(&self) -> Result<bool, StoreError> {
         match self.write(Store::delete_unused) {
             Err(StoreError::Full(_)) => Ok(false),

@@ -208,3 +208,52 @@ fn deleted_records_leave_no_bytes_in_the_file() {
         verify(&folder.store()).unwrap();
     });
 }
+
+#[test]
+fn large_deletion_writes_little_and_is_purged_across_restarts() {
+    seeds(2, |random| {
+        let folder = Folder::new();
+        let store = folder.store();
+        fill(&store, 0..1, 1).unwrap();
+        let mut checkpoint = next_checkpoint(&store).unwrap();
+        for number in 0..100 {
+            let length = if number == 99 { 3 << 20 } else { random.usize(..100_000) };
+            let version = random.u64(..) >> random.u32(..64);
+            checkpoint.changes.of("t").put(
+                format!("secret{number}"),
+                version,
+                "secret".repeat(length),
+            );
+        }
+        checkpoint.changes.of("t").put("shrinks", 1, "secret".repeat(1 << 20));
+        store.commit(&checkpoint).unwrap();
+
+        // A reader keeps the WAL.
+        let reader = store.reader().unwrap();
+        let mut checkpoint = next_checkpoint(&store).unwrap();
+        checkpoint.changes.of("t").clear("secret");
+        checkpoint.changes.of("t").put("shrinks", 2, "public");
+        store.commit(&checkpoint).unwrap();
+        let bytes = |name| fs::metadata(folder.path(name)).unwrap().len();
+        assert!(bytes("store-wal") < 10 << 20);
+        while store.delete_unused().unwrap() {}
+        assert!(bytes("store-wal") < 26 << 20);
+        drop((reader, store));
+
+        // These need more pages than are free so far.
+        let before = bytes("store");
+        fill(&folder.store(), 100..125, 1 << 20).unwrap();
+        assert_eq!(bytes("store"), before);
+
+        let mut batches = 0;
+        while folder.store().delete_unused().unwrap() {
+            batches += 1;
+            fill(&folder.store(), batches..batches + 1, 1 << 20).unwrap();
+            verify(&folder.store()).unwrap();
+        }
+        assert!(batches >= 2);
+        let file = fs::read(folder.path("store")).unwrap();
+        let file = String::from_utf8_lossy(&file);
+        assert_eq!(["public", "secret"].map(|it| file.contains(it)), [true, false]);
+    });
+}

@@ -70,6 +70,10 @@ impl Backend for Shared {
     fn begin(&self) -> Result<Box<dyn Transaction + '_>, StoreError> {
         self.backend.begin()
     }
+
+    fn purge(&self) -> Result<bool, StoreError> {
+        self.backend.purge()
+    }
 }
 
 /// A folder for one store.
