@@ -97,7 +97,10 @@ fn open(folder: impl AsRef<Path>) -> Sqlite {
 }
 
 fn copy(from: &Path) -> TempDir {
-    let to = folder();
+    copy_into(from, folder())
+}
+
+fn copy_into(from: &Path, to: TempDir) -> TempDir {
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), to.path().join(file.file_name())).unwrap();
     }
@@ -235,7 +238,9 @@ fn nothing_is_written_or_read_after_a_failed_sync() {
 
 #[test]
 fn full_disk_and_crash_while_rows_are_hidden_or_purged_leave_one_commit() {
-    let folder = folder();
+    // These files may be too large for /dev/shm.
+    let on_disk = || tempfile::tempdir().unwrap();
+    let folder = on_disk();
     let sqlite = open(&folder);
     let mut transaction = sqlite.begin().unwrap();
     for key in 0..KEYS {
@@ -251,14 +256,14 @@ fn full_disk_and_crash_while_rows_are_hidden_or_purged_leave_one_commit() {
             HOOK.take();
             let Err(error) = result else { return assert!(attempt > 1) };
             assert!(matches!(error, StoreError::Full(_)), "{error}");
-            let crashed = copy(folder.path());
+            let crashed = copy_into(folder.path(), on_disk());
             assert_eq!([version(&sqlite), version(&open(&crashed))], [Ok(before), Ok(before)]);
         }
     };
     fail_until_done(1, &|| write(&sqlite, 2));
     fail_until_done(2, &|| sqlite.purge().map(drop));
 
-    let crashed = copy(folder.path());
+    let crashed = copy_into(folder.path(), on_disk());
     let sqlite = open(&crashed);
     assert!(sqlite.purge().unwrap());
     while sqlite.purge().unwrap() {}

@@ -132,7 +132,7 @@ impl Backend for Sqlite {
             return Ok(false);
         }
         let mut writer = Box::new(Writer::begin(database)?);
-        // A view keeps the WAL, which would only grow.
+        // If `begin` could not empty the WAL, a purge would only lengthen it.
         if self.failure.note(database.has_long_wal())? {
             return Ok(false);
         }

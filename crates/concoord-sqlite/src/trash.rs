@@ -11,8 +11,8 @@ use rusqlite::{Connection, OptionalExtension};
 use crate::error::Result;
 use crate::file::PAGE_BYTES;
 
-/// A transaction deletes this many bytes of large values at once, and hides the rest. It is also the
-/// size of a purge in the background.
+/// The bytes of large values that a transaction deletes before it hides the rest, and that one purge
+/// in the background frees.
 pub(crate) const BATCH_BYTES: usize = 8 << 20;
 
 /// A shorter value lies in the page of its row, which each change writes anyway.
@@ -40,8 +40,8 @@ impl Budget {
         self.deleted > BATCH_BYTES
     }
 
-    /// Purges hidden values until their pages can take `bytes` more, or none is left. Each write
-    /// begins with this, so the file does not grow because of the trash.
+    /// Purges hidden values until `bytes` are freed, or none is left. Each write begins with this, so
+    /// that constant writes can't fill the trash faster than it is purged.
     pub(crate) fn make_room(&mut self, to: &Connection, bytes: usize) -> Result<()> {
         while self.room < bytes && !self.is_trash_empty {
             match first(to)? {

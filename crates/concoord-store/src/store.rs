@@ -249,7 +249,7 @@ impl Store {
     }
 
     /// Purges some deleted records, or deletes some of a table that nobody uses. Returns whether
-    /// there was anything to do.
+    /// it did anything.
     pub fn delete_unused(&self) -> Result<bool, StoreError> {
         let mut writer = lock(&self.0.writer);
         if writer.is_closed {

@@ -212,7 +212,7 @@ fn deleted_records_leave_no_bytes_in_the_file() {
 #[test]
 fn large_deletion_writes_little_and_is_purged_across_restarts() {
     seeds(2, |random| {
-        let folder = Folder::new();
+        let folder = Folder::on_disk();
         let store = folder.store();
         fill(&store, 0..1, 1).unwrap();
         let mut checkpoint = next_checkpoint(&store).unwrap();
