@@ -51,11 +51,14 @@ class Depot(Cluster):
     def takes_data(self):
         return succeeds(Map(session=self.session, name="probe").put, 1, 1)
 
-    def check_locks(self):
+    def count_ready(self):
+        return sum(bool(member.get("ready")) for member in self.status()["members"])
+
+    def check_locks(self, ready=3):
         for _ in range(20):
             with Lock(session=self.session):
                 pass
-        assert all(member["ready"] for member in self.status()["members"])
+        assert self.count_ready() >= ready
 
 
 def succeeds(call, *args):
@@ -149,12 +152,12 @@ def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib)
     depot.check_locks()
 
 
-def fill_with_uploads(depot, prefix, threads):
+def fill_with_uploads(depot, prefix, threads, ready=3):
     def upload(number):
         depot.parcel(f"{prefix}{number}").pack(bytes(500_000))
 
     with writers_beyond_the_limit(upload, threads) as written:
-        depot.check_locks()
+        depot.check_locks(ready)
     return [depot.parcel(f"{prefix}{number}") for number in written]
 
 
@@ -167,7 +170,10 @@ def test_burst_into_free_pages_fits_into_the_reserve(depot):
         depot.fill_disk(n)
     assert all(map(concoord.remove, parcels))
     depot.until(depot.takes_data)
-    parcels = fill_with_uploads(depot, "new", 200)
+    # The 100 MB under way exceed the log that a leader keeps, so one follower may have to rejoin.
+    parcels = fill_with_uploads(depot, "new", 200, ready=2)
+    depot.until(lambda: depot.count_ready() == 3)
+    depot.compare()
     assert len(parcels) > 100
     assert all(map(concoord.remove, parcels))
     depot.until(depot.takes_data)
@@ -188,7 +194,7 @@ def test_replica_catches_up_although_two_states_do_not_fit(depot):
         succeeds(parcel.pack, bytes(499_999))
     depot.replicas[2].send_signal(signal.SIGCONT)
     depot.until(lambda: "restarts as a new member" in depot.log(2))
-    depot.until(lambda: [it.get("ready") for it in depot.status()["members"]] == [True] * 3)
+    depot.until(lambda: depot.count_ready() == 3)
     depot.compare()
     depot.kill(0)
     assert parcels[0].look() == bytes(499_999)
