@@ -90,6 +90,29 @@ def test_cluster_moves_here_and_back_and_converts_its_state(rollout, cluster):
     rollout.check_results()
 
 
+@pytest.mark.parametrize("release", ["2.1"])
+def test_old_release_opens_a_store_with_hidden_rows(rollout, cluster):
+    def has_hidden_rows():
+        return any(table is None for table, *_ in records_in(cluster.folder / "0"))
+
+    rollout.replace(0, "new")
+    with contextlib.closing(concoord.Session(cluster.bootstrap)) as session:
+        large = concoord.proxy.Map(session=session, name="large")
+        for key in range(80):
+            large.put(key, bytes(1 << 20))
+        # A backup that nobody reads pauses the purge. Without a temporary folder, it must wait.
+        save = "env", "TMPDIR=missing", *rollout.programs["new"], "snapshot", "save", "-"
+        assert cluster.spawn("save", *save, "-b", cluster.addresses[0], text=False).stdout.read(1)
+        large.clear()
+    cluster.output("snapshot", "save", "cleared", "-b", cluster.addresses[0])
+    cluster.kill(0)
+    assert has_hidden_rows()
+    with rollout.step("back"):
+        rollout.serve(0, "old")
+    cluster.stop(0)
+    assert has_hidden_rows(), "the store was rebuilt"
+
+
 def move_here_and_back(rollout: Rollout) -> None:
     """Replica 2 keeps the old release, so the cluster keeps its version."""
     with rollout.step("start"):
