@@ -21,7 +21,7 @@ HOSTED = [
     "-oconcoord.object.ratelimiter.RateLimiter",
 ]
 
-VERSION = 3
+VERSION = 4
 """The cluster version to which this build raises older clusters."""
 
 DAY = 24 * 60 * 60

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-VERSION = 3
+VERSION = 4
 """The cluster version, unless a test names another one."""
 ADDR_NO_RANDOMIZE = 0x0040000  # <sys/personality.h>
 

@@ -49,13 +49,15 @@ impl Version {
     pub const V2: Self = Self(2);
     /// The version of release 2.2.
     pub const V3: Self = Self(3);
+    /// The version of release 2.3.
+    pub const V4: Self = Self(4);
     /// The latest version whose formats are final. Tests keep its messages and files.
     pub const RELEASED: Self = Self::V3;
 }
 
 impl Versions {
     /// The versions of this program.
-    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V3 };
+    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V4 };
 
     /// Returns the highest version in both ranges, if there is one.
     #[must_use]

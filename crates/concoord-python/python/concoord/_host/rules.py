@@ -59,9 +59,13 @@ class Rules:
     checks_timers: bool = True
     """An upgrade checks the arguments of timers."""
 
+    # From version 4 on. Each field here is false in `VERSION_3`.
+
 
 LATEST = Rules()
-VERSION_2 = Rules(
+VERSION_3 = dataclasses.replace(LATEST)
+VERSION_2 = dataclasses.replace(
+    VERSION_3,
     undoes_in_place=False,
     copies_hidden_args=False,
     keeps_sentinels=False,
@@ -90,5 +94,5 @@ is_worker = False
 def follow(version: int) -> Rules:
     """Follow the rules of a cluster version from now on, and return them."""
     global current
-    current = {1: VERSION_1, 2: VERSION_2}.get(version, LATEST)
+    current = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}.get(version, LATEST)
     return current
