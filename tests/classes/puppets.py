@@ -132,11 +132,24 @@ class Puppet:
     def unsendable(self, program):
         return collections.OrderedDict(enumerate(perform(self, program)))
 
+    def inner(self, program):
+        """Only other objects call this."""
+        return perform(self, program)
+
+    @concoord.readonly
+    def summary(self):
+        return do_look(self, None)
+
     def lazy(self, program):  # concoord: ignore
         yield program
 
     def _later(self, method, program):
         self.last = repr(getattr(self, method)(program))[:300]
+
+    @concoord.atomic
+    def _later_atomic(self, program):
+        self.last = repr(perform(self, program))[:300]
+        program.reverse()  # shows whether an undo restores it
 
     def _hook(self, name, *arguments):
         self.items.append(f"{name}{arguments}")
@@ -144,6 +157,10 @@ class Puppet:
 
     def __concoord_guards__(self, token):
         return self.token % 3 != token
+
+    @staticmethod
+    def __concoord_migrate_item__(attribute, _key, value):
+        value.append(attribute)
 
     def __concoord_migrate__(self):
         self.luck = random.random(), time.time(), concoord.log_time()
@@ -173,6 +190,21 @@ class Formatted(Puppet):
         vars(self).update(attributes)
 
 
+if hasattr(concoord, "Index"):  # release 2.1 lacks it
+
+    class Indexed(Hooked):
+        by_code = concoord.Index("code", unique=True)
+        by_place = concoord.Index("room", "sizes.height")
+
+        def __init__(self, program=()):
+            self.code, self.room, self.sizes = None, "hall", {"height": 1}
+            self.shelf = concoord.SortedDict({0: [0]})
+            super().__init__(program)
+
+    class Explicit(Puppet):
+        __concoord_explicit__ = True
+
+
 class Small:
     """Many of these make the worker do its work in parts."""
 
@@ -199,7 +231,8 @@ def perform(self, program, command=None):
 
 def do_look(self, _):
     marks = self.marks[0] is MISSING, self.marks[1] is OPEN
-    return repr((self.items, self.tags, self.values, marks, getattr(self, "last", None)))[-2000:]
+    shown = repr((self.items, self.tags, self.values, marks, getattr(self, "last", None)))
+    return shown[-2000:] + repr([getattr(self, it, None) for it in ("code", "room", "sizes")])
 
 
 def do_ask(_self, _, function):
@@ -330,3 +363,67 @@ def do_manage(_self, _, function, cls, name):
 
 def do_job(_self, _, name):
     return concoord.start_job("queue", "task", 1, id=name)
+
+
+# These need cluster version 3.
+
+
+def do_later_atomic(self, _, seconds, program):
+    self.timers.append(concoord.call_later(seconds, "_later_atomic", program))
+
+
+def do_create(_self, _, cls, name, program):
+    return concoord.create(concoord.get(globals()[cls], name), program)
+
+
+def do_label(self, _, code, room, height):
+    self.code, self.room, self.sizes = code, room, {"height": height}
+
+
+def do_find(_self, _, index, values, options):
+    """Return a page, and the one after it."""
+    index = getattr(Indexed, index)
+    rows = concoord.find(index, *values, **options)
+    if rows:
+        rows += concoord.find(index, *values, **options, after=rows[-1].cursor)
+    return [(row.name, row.key, row.result, row.cursor) for row in rows]
+
+
+def do_count(_self, _, index, values):
+    return concoord.count(getattr(Indexed, index), *values)
+
+
+def shelf_of(self):
+    if not hasattr(self, "shelf"):
+        self.shelf = concoord.SortedDict()
+    return self.shelf
+
+
+def do_put(self, _, key, kind, number):
+    shelf_of(self)[key] = [number, VALUES[kind](number) if kind else None]
+
+
+def do_put_unpicklable(self, _, key):
+    shelf_of(self)[key] = [(it for it in ())]
+
+
+def do_extend(self, _, key, number):
+    shelf_of(self).get(key, []).append(number)
+
+
+def do_pop(self, _, key):
+    return repr(shelf_of(self).pop(key, None))
+
+
+def do_clear(self, _):
+    shelf_of(self).clear()
+
+
+def do_swap(self, _):
+    """Keep the mapping under another attribute, and drop the one that was there."""
+    self.old_shelf, self.shelf = shelf_of(self), concoord.SortedDict({1: [1]})
+
+
+def do_page(self, _, options):
+    shelves = [getattr(self, it) for it in ("shelf", "old_shelf") if hasattr(self, it)]
+    return repr([(len(it), list(it.items(**options))) for it in shelves])

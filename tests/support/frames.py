@@ -113,8 +113,27 @@ QUERIES = {
     "query state": lambda _: varint(4) + b"\0\0" + _returned(False) + b"\0",
     "query waits": lambda _: varint(5) + _returned({"parked": 1}) + _returned(False) + b"\0",
     "query held": lambda _: varint(6) + b"\0",
+    "query failed timers": lambda _: varint(7) + b"\0",
+    "query later failed timers": lambda info: varint(7) + b"\1" + text(info.of) + text(info.name),
 }
 """The encodings of a `Query`, by the names that tests use as methods."""
+
+
+class Block(NamedTuple):
+    """A blocked method."""
+
+    of: str
+    method: str
+    name: str | None
+    """The object; `None` for all of the class."""
+
+
+def _blocks(blocks: list[Block]) -> bytes:
+    out = varint(len(blocks))
+    for block in blocks:
+        out += text(block.of) + text(block.method)
+        out += b"\0" if block.name is None else b"\1" + text(block.name)
+    return out
 
 
 def _context(info: CallInfo) -> bytes:
@@ -134,6 +153,7 @@ def _step(method: str, info: CallInfo, given) -> bytes:
         "__concoordlost__": varint(4) + varint(info.session),
         "__concoordcancel__": varint(5) + call,
         "__concoordwake__": varint(6),
+        "turn of 1": varint(13) + varint(1),
         "turn of 100": varint(13) + varint(100),
         "__concoordskipped__": varint(7),
         "skipped wake": varint(11) + b"\0",
@@ -141,6 +161,8 @@ def _step(method: str, info: CallInfo, given) -> bytes:
     }
     kind = varint({"__concoordcreate__": 1, "delete object": 8}.get(method, 0))
     call += varint(info.thread) + name + text(method)
+    if method == "set blocks":
+        return varint(14) + _blocks(given[0])
     if method == "transaction":
         parts = [_step(part, info, rest) for part, *rest, info in given[0]]
         return varint(12) + call + bytes(3) + varint(len(parts)) + b"".join(parts)
@@ -243,10 +265,22 @@ def stored(number: int) -> bytes:
     return frame(varint(10) + varint(number))
 
 
-def skip(number: int, places: list[int]) -> bytes:
-    """Skip the timers, hooks or loads at these places of a step."""
-    units = b"".join(b"\0" + varint(place) + b"\0" for place in places)
-    return frame(varint(14) + varint(number) + varint(len(places)) + units)
+class Skip(NamedTuple):
+    """A unit that the log skips."""
+
+    place: int | None
+    """The number of a timer, hook or load in its step; `None` for the step itself."""
+    blocks: list[Block]
+    """All blocks from there on."""
+
+
+def skip(number: int, skips: list[Skip]) -> bytes:
+    """Skip units of the step with this number."""
+    out = varint(14) + varint(number) + varint(len(skips))
+    for each in skips:
+        out += b"\1" if each.place is None else b"\0" + varint(each.place)
+        out += _blocks(each.blocks)
+    return frame(out)
 
 
 def export_page(
@@ -279,7 +313,7 @@ def migrate_page(page: bytes, version: int = VERSION, upgrade: int = 1) -> Resto
     return made
 
 
-NO_SUCH_METHOD, FENCED, CANCELLED = 4, 6, 7
+NO_SUCH_METHOD, FENCED, CANCELLED, OBJECT_CRASHED = 4, 6, 7, 10
 """The numbers of these variants of `Refusal`."""
 
 
@@ -374,7 +408,7 @@ class Reader:
         if kind == 1:
             return Raised(decode(self.bytes()))
         kind = self.varint()
-        if kind == CANCELLED:
+        if kind in {CANCELLED, OBJECT_CRASHED}:
             return Refused(kind, b"")
         if kind == FENCED:
             return Fenced(self.text(), self.varint())
@@ -538,6 +572,8 @@ class WorkerProcess:
         self.exit_code = 0
         self.notes: list[tuple[int, Noted]] | None = None
         """The notes of all steps so far. Only if this is a list, the worker takes any."""
+        self.steps_with_skips: list[int] = []
+        """The numbers of the steps that have reported a skipped unit."""
         self.of = name
         self.wake_at: int | None = None
         if name is not None:
@@ -636,8 +672,13 @@ class WorkerProcess:
         while not done or done[-1][0] < self.number or isinstance(done[-1][1], Woken | Emitted):
             kind, part, self.wake_at = self.answer()
             assert kind == "done"
-            for progress in (it for it in part if it[1] is not SKIPPED_UNIT):
-                (self.notes if isinstance(progress[1], Noted) else done).append(progress)
+            for number, progress in part:
+                if progress is SKIPPED_UNIT:
+                    self.steps_with_skips.append(number)
+                elif isinstance(progress, Noted):
+                    self.notes.append((number, progress))
+                else:
+                    done.append((number, progress))
         return [outcome for _, outcome in done]
 
     def call(self, method: str, *args, **kwargs):

@@ -5,24 +5,41 @@ how entries are divided, further reads, when the store has a checkpoint, and res
 """
 
 import contextlib
+import enum
+import io
 import pickle
 import subprocess
 import sys
 from random import Random
+from typing import NamedTuple
 
 from concoord._concoord import JSON_MARK, encode
 from concoord._host.legacy import shared_waits  # noqa: F401 - blocks name its class
 from support import frames
-from support.frames import CallInfo, WorkerProcess
+from support.frames import Block, CallInfo, Skip, WorkerProcess
 from support.paths import ROOT
 
 PUPPETS = "Puppet", "Hooked", "Formatted"
 SMALL, JOBS = "puppets.Small", "concoord.object.jobs.Jobs"
 CLASSES = *(f"puppets.{it}" for it in PUPPETS), SMALL, JOBS
+INDEXED, EXPLICIT = "puppets.Indexed", "puppets.Explicit"
+"""These need cluster version 3."""
 KINDS = "line", "model", "moment", "points", "deque", "groups", "packed", "wrapped"
 MISUSES = "date", "exception", "model", "sentinel", "size"
 POLICY = {"max_attempts": 2, "backoff": 0.1, "max_backoff": 1, "time_limit": 1, "concurrency": 2}
 ENTRIES = 40
+
+QUERIES = "query describe", "query names", "query state", "query waits", "query held"
+LIST_FAILED, LIST_LATER_FAILED = "query failed timers", "query later failed timers"
+RETRY, DISCARD = "__concoordretrytimers__", "__concoorddeletetimers__"
+FIND, RESTORE, SET_BLOCKS = "__concoordfind__", "__concoordrestore__", "set blocks"
+
+CALLS = "run", "run_atomic", "wait", "read"
+TIMERS = "_later", "_later_atomic"
+HOOKS = "__concoord_lost__", "__concoord_cancelled__", "__concoord_removing__"
+BLOCKABLE = *CALLS, *TIMERS, *HOOKS, "inner", "summary", "__load__"
+POSTPONED_MS = 30_000
+"""After this time, the timer of a blocked method is tried again."""
 
 WORKER = """
 from concoord import _traceback
@@ -37,17 +54,33 @@ def choose(rng, *weighted):
     return rng.choices(weighted[1::2], weighted[::2])[0]()
 
 
+class FailedTimers(NamedTuple):
+    """Those of one object."""
+
+    of: str
+    name: str
+    numbers: list[int]
+
+
 class Author:
     """Writes random steps, and the programs of `classes/puppets.py`."""
 
     def __init__(self, seed, version):
         self.rng, self.version = Random(seed), version
+        self.has_blocks = Random(f"blocks {seed}").random() < 0.5
+        self.blocks, self.failed_timers = [], []
         self.crowds = 1.5 if seed % 25 == 0 else 0
         self.sessions, self.sequence = [1, 2, 3], 0
         self.parked, self.taken = [(1, 1)], [("none", 0)]
 
+    @property
+    def from_3(self):
+        """The factor for the weight of what needs cluster version 3."""
+        return int(self.version > 2)
+
     def target(self):
-        return self.rng.choice(("Puppet", *PUPPETS)), self.rng.choice(["", "a", "é"])
+        classes = ["Puppet", *PUPPETS] + ["Indexed", "Indexed", "Explicit"] * self.from_3
+        return self.rng.choice(classes), self.rng.choice(["", "a", "é"])
 
     def invocation(self, depth, *more):
         atomic = ["run_atomic"] * (3 if self.version > 1 else 0)
@@ -68,7 +101,48 @@ class Author:
             *(1, lambda: ("catch", [("ask", rng.choice(asked))])),
             *(1, lambda: ("other", *self.target(), rng.choice(["read", "read", "run"]), inner())),
             *(1, lambda: ("manage", rng.choice(["exists", "exists", "remove"]), *self.target())),
+            *(2 * self.from_3, lambda: ("page", self.span(4))),
+            *(1.5 * self.from_3, lambda: ("catch", [("find", *self.search())])),
+            *(0.5 * self.from_3, lambda: ("catch", [("count", *self.search()[:2])])),
         )
+
+    def span(self, end):
+        """Return the options for a part of the keys, which are numbers below `end`."""
+        rng = self.rng
+        options = {
+            "start": rng.randrange(end // 2),
+            "stop": rng.randrange(end // 2, end + 1),
+            "reverse": True,
+            "limit": rng.randint(1, 2),
+        }
+        return {name: value for name, value in options.items() if rng.random() < 0.3}
+
+    def search(self):
+        index, values = self.rng.choice([("by_code", ()), ("by_place", ("hall",))])
+        return index, values, self.span(4) | {"call": self.rng.choice([None, "summary"])}
+
+    def label(self):
+        code = self.rng.choice([None, 1, 1.0, 2, 2, 3, 3, []])
+        room = self.rng.choice(["hall", "hall", "attic"])
+        return "label", code, room, self.rng.choice([None, 0, 0.5, 2, 3])
+
+    def item_change(self):
+        rng, key, number = self.rng, self.rng.randrange(5), self.rng.randrange(99)
+        return choose(
+            rng,
+            *(8, lambda: ("put", key, rng.choice([None, rng.choice(KINDS)]), number)),
+            *(4, lambda: ("extend", key, number)),
+            *(2, lambda: ("pop", key)),
+            *(2, lambda: (rng.choice(["clear", "swap"]),)),
+            *(0.3, lambda: ("put_unpicklable", key)),
+        )
+
+    def inner_call(self, depth):
+        return "other", *self.target(), "inner", self.invocation(depth)[1]
+
+    def atomic_timer(self, delay, depth):
+        """Its inner call may be blocked, and then it is postponed."""
+        return "later_atomic", delay, [self.changing(depth), self.inner_call(depth)]
 
     def changing(self, depth):
         rng, number = self.rng, self.rng.randrange(99)
@@ -95,8 +169,14 @@ class Author:
             *(6, lambda: ("other", *self.target(), *self.any_invocation(depth + 1))),
             *(0.5, lambda: ("misuse", rng.choice(MISUSES))),
             *(0.5, lambda: ("job", str(number % 6))),
+            *(6 * self.from_3, self.label),
+            *(9 * self.from_3, self.item_change),
+            *(2 * self.from_3, lambda: self.inner_call(depth + 1)),
+            *(self.from_3 * (depth < 2), lambda: self.atomic_timer(delay, depth + 1)),
+            *(self.from_3, lambda: ("later", delay, "run", undone)),
+            *(self.from_3, lambda: ("create", *self.target(), inner()[1])),
         )
-        may_fail = instruction[0] in {"own", "other", "manage", "job"}
+        may_fail = instruction[0] in {"own", "other", "manage", "job", "create"}
         return ("catch", [instruction]) if may_fail and rng.random() < 0.7 else instruction
 
     def info(self, **fields):
@@ -107,7 +187,7 @@ class Author:
     def call(self):
         rng, info, keywords = self.rng, self.info(), {}
         method, program = self.any_invocation(0)
-        if rng.random() < 0.08:
+        if rng.random() < (0.4 if info.of == EXPLICIT else 0.08):
             method = rng.choice(["__concoordinit__", "__concoordcreate__"])
             program += rng.choice([[], [], [("later", 0.05, "run", []), ("fail", False)]])
         if self.version > 1:
@@ -150,15 +230,46 @@ class Author:
         return method, CallInfo(self.sessions.pop(self.rng.randrange(3)))
 
     def query(self):
-        return self.rng.choice(
-            list(frames.QUERIES) if self.version > 1 else ["query state"]
-        ), self.info()
+        known = QUERIES if self.version > 1 else ["query state"]
+        return self.rng.choice(known), self.info()
+
+    def list_failed_timers(self):
+        return self.rng.choice([LIST_FAILED, LIST_LATER_FAILED]), self.info()
+
+    def end_failed_timers(self):
+        failed = self.rng.choice(self.failed_timers)
+        numbers = [it for it in failed.numbers if self.rng.random() < 0.8]
+        info = self.info(of=failed.of, name=failed.name)
+        return self.rng.choice([RETRY, DISCARD]), numbers, info
+
+    def change_blocks(self):
+        """End some blocks, and begin others. Return all."""
+        rng = self.rng
+        self.blocks = [it for it in self.blocks if rng.random() < 0.6]
+        for _ in range(rng.randrange(8) * self.has_blocks):
+            cls, name = self.target()
+            blocked = Block(f"puppets.{cls}", rng.choice(BLOCKABLE), rng.choice([None, None, name]))
+            self.blocks.append(blocked)
+        return self.blocks
+
+    def set_blocks(self):
+        return SET_BLOCKS, self.change_blocks(), CallInfo()
+
+    def skips(self, step):
+        """Return the units of a step that the log skips."""
+        places = [it for it in (1, 2, 3) if self.rng.random() < 0.1]
+        if step[0].startswith(("skipped", "__concoordskipped__")):
+            places.append(None)
+        return [
+            Skip(place, self.change_blocks() if self.rng.random() < 0.2 else self.blocks)
+            for place in places
+        ]
 
     def step(self):
         rng, new = self.rng, self.version > 1
         idle = "__concoordwake__", "__concoordwake__", "__concoordskipped__", "skipped wake"
         if self.version > 2:
-            idle = "turn of 100", *idle[1:]
+            idle = "turn of 100", "turn of 1", *idle[1:]
         return choose(
             rng,
             *(60, self.call),
@@ -171,6 +282,10 @@ class Author:
             *(12 * new, self.job_call),
             *(2 * new, self.query),
             *(self.crowds * new, self.crowd),
+            *(4 * self.from_3 * self.has_blocks, self.set_blocks),
+            *(4 * self.from_3, self.list_failed_timers),
+            *(5 * bool(self.failed_timers), self.end_failed_timers),
+            *(self.from_3, lambda: (RESTORE, self.info())),
         )
 
     def entry(self):
@@ -178,16 +293,30 @@ class Author:
 
     def read(self):
         read = lambda: ("read", ([self.reading(0), ("look",)],), self.info())  # noqa: E731
-        return choose(self.rng, 2, read, 1, self.query)
+        new = self.from_3
+        return choose(self.rng, 2, read, 1, self.query, 2 * new, self.find, new, self.read_items)
+
+    def read_items(self):
+        return "read", ([("page", {})],), self.info()
+
+    def find(self):
+        index, values, options = self.search()
+        options |= {"index_name": index, "values": values, "counts": self.rng.random() < 0.2}
+        return FIND, (), options, self.info(of=INDEXED, name="")
 
     def learn(self, steps, answers):
-        """Remember the parked calls and the running jobs, for later steps."""
+        """Remember the parked calls, the running jobs and the failed timers, for later steps."""
         outcomes = [it for it in answers if not isinstance(it, frames.Woken | frames.Emitted)]
         for (method, *_, info), outcome in zip(steps, outcomes, strict=True):
             if isinstance(outcome, frames.Parked):
                 self.parked.append(info[:2])
             elif method == "take" and isinstance(outcome, list):
                 self.taken += [(job["id"], job["token"]) for job in outcome]
+            elif method in {LIST_FAILED, LIST_LATER_FAILED} and outcome:
+                self.failed_timers = [
+                    FailedTimers(of, name, [number for number, *_ in timers])
+                    for of, name, timers in outcome
+                ]
 
 
 def with_jobs_of_2_1(folder):
@@ -199,34 +328,86 @@ def with_jobs_of_2_1(folder):
 
 
 class Workers(contextlib.ExitStack):
-    """The workers of one replica. Scenarios reuse their processes, which are slow to start."""
+    """The workers of one replica. Scenarios reuse their processes, which are slow to start.
 
-    def __init__(self, python=sys.executable, cached_objects=1000, prelude=""):
-        """`prelude` is code that each worker runs first."""
+    Args:
+        python: has the release of the workers.
+        cached_objects: the size of their cache.
+        prelude: code that each worker runs first.
+        is_of_2_1: whether they speak the protocol of that release.
+        versions: for a cluster version of a scenario, the one that the workers get instead.
+        rewrite: gets each step, read and `Skip`, and returns the one that the workers get instead.
+    """
+
+    def __init__(
+        self,
+        python=sys.executable,
+        *,
+        cached_objects=1000,
+        prelude="",
+        is_of_2_1=False,
+        versions=None,
+        rewrite=lambda request: request,
+    ):
         super().__init__()
         self._python, self._cached_objects, self._prelude = python, cached_objects, prelude
+        self._is_of_2_1 = is_of_2_1
+        self._versions = versions or {}
+        self.rewrite = rewrite
         self._idle = {}
 
-    def start(self, version, *, is_edited=False):
+    def version_for(self, version):
+        return self._versions.get(version, version)
+
+    def start(self, first, last, *, is_edited=False):
+        """Start a worker at the version `first`, with all classes that it needs until `last`."""
+
         def start(_command, env, **options):
             code = f"{self._prelude}\n{WORKER}"
             env |= {"PUPPETS_EDITED": "1"} if is_edited else {}
             command, quiet = [self._python, "-c", code], {"stderr": options["stdout"]}
             return frames.start_as_a_replica_does(command, env, **options, **quiet)
 
-        cache = self._cached_objects
-        worker = WorkerProcess(*CLASSES, version=version, cached_objects=cache, start=start)
-        worker.is_of_2_1 = self._python != sys.executable
+        classes = (*CLASSES, INDEXED, EXPLICIT) if last > 2 else CLASSES
+        version, cache = self.version_for(first), self._cached_objects
+        worker = WorkerProcess(*classes, version=version, cached_objects=cache, start=start)
+        assert worker.loaded[0] == "loaded", worker.loaded
+        worker.is_of_2_1 = self._is_of_2_1
         return worker
 
     def reuse(self, version, *, is_edited=False):
         """Return a worker in its first state."""
         if (version, is_edited) not in self._idle:
-            worker = self.enter_context(self.start(version, is_edited=is_edited))
+            worker = self.enter_context(self.start(version, version, is_edited=is_edited))
             self._idle[version, is_edited] = worker, worker.snapshot()
         worker, state = self._idle[version, is_edited]
         assert worker.ask(frames.restore(state)) == ("restored", None)
         return worker
+
+
+class Aspect(enum.Enum):
+    """What an observation shows."""
+
+    RESULTS = "the outcomes of calls and reads, the reported skips, and the time of the next timer"
+    EVENTS = "the events, and their places between the outcomes"
+    HISTORY = "the notes for the history"
+    RECORDS = "what a checkpoint stores"
+
+
+class Observation(NamedTuple):
+    aspect: Aspect
+    subject: object
+    """The request, or the key of a record."""
+    value: object
+
+
+class Entry(NamedTuple):
+    steps: list[tuple]
+    skips: list[list[Skip]]
+    """Those of each step. Versions 1 and 2 have none."""
+    index: int
+    time_ms: int
+    clock_ms: int
 
 
 class Scenario:
@@ -236,6 +417,8 @@ class Scenario:
         self.workers, self.seed, self.local = workers, seed, Random(f"{seed} {local_seed}")
         self.transcript, self.unstored, self.journal = [], [], []
         self.index = self.clock_ms = self.time_ms = 0
+        self.backup = {}
+        """The tables of the last checkpoint."""
 
     def run(self, first, last):
         """Halfway, raise the cluster version from `first` to `last`. If they are equal, migrate."""
@@ -244,9 +427,10 @@ class Scenario:
             if first == last:
                 self.worker = self.workers.reuse(first)
             else:
-                self.worker = stack.enter_context(self.workers.start(first))
+                self.worker = stack.enter_context(self.workers.start(first, last))
             self.run_entries()
-            self.worker.version = self.author.version = last
+            self.author.version = last
+            self.worker.version = self.workers.version_for(last)
             state = self.checkpoint(is_stored=True)
             if first == last:
                 self.migrate(state)
@@ -254,23 +438,19 @@ class Scenario:
             self.checkpoint(is_stored=True)
         return self.transcript
 
+    def observe(self, aspect, subject, value):
+        self.transcript.append(Observation(aspect, subject, value))
+
     def run_entries(self):
         author, rng = self.author, self.author.rng
         for _ in range(ENTRIES // 2):
             # Only several skips in a row make the worker drop something.
-            skips = [[("skipped wake", CallInfo())]] * (7 if rng.random() < 0.03 else 0)
-            for steps in [*skips, author.entry()]:
-                self.index, passed = self.index + 1, rng.choice([0, 10, 100, 400])
-                self.clock_ms += passed
-                self.time_ms += passed + rng.choice([0, 0, 0, 900])
-                entry = steps, self.index, 1_700_000_000_000 + self.time_ms, self.clock_ms
-                answers, notes = self.apply(*entry)
-                author.learn(steps, answers)
-                self.journal.append(entry)
-                self.transcript.append((steps, shown(answers), notes, self.worker.wake_at))
-            if rng.random() < 0.3:
+            skipped = [[("skipped wake", CallInfo())]] * (7 if rng.random() < 0.03 else 0)
+            for steps in [*skipped, author.entry()]:
+                self.run_entry(steps)
+            if rng.random() < (0.6 if author.version > 2 else 0.3):
                 read = author.read()
-                self.transcript.append((read, shown(self.read(read))))
+                self.observe(Aspect.RESULTS, read, shown(self.read(read)))
             if self.local.random() < 0.3:
                 self.read(Author(self.local.random(), author.version).read())
             if rng.random() < 0.15:
@@ -278,25 +458,59 @@ class Scenario:
             if author.version > 1 and self.worker.store.tables and self.local.random() < 0.05:
                 self.restart()
 
-    def apply(self, steps, index, time_ms, clock_ms):
-        worker, cut = self.worker, self.local.randrange(len(steps))
-        worker.number, worker.notes = 10 * index, [] if worker.version > 1 else None
-        if worker.version > 2:
-            rng = Random(f"{self.seed} {index}")
-            for number in range(worker.number + 1, worker.number + 1 + len(steps)):
-                worker.send(frames.skip(number, [it for it in (1, 2, 3) if rng.random() < 0.1]))
+    def run_entry(self, steps):
+        author, rng, worker = self.author, self.author.rng, self.worker
+        passed = rng.choice([0, 10, 100, 400])
+        if author.version > 2 and rng.random() < 0.05:
+            passed += POSTPONED_MS
+        self.index += 1
+        self.clock_ms += passed
+        self.time_ms += passed + rng.choice([0, 0, 0, 900])
+        skips = [author.skips(step) for step in steps] if author.version > 2 else []
+        sent = [self.with_backup(step) if step[0] == RESTORE else step for step in steps]
+        entry = Entry(sent, skips, self.index, 1_700_000_000_000 + self.time_ms, self.clock_ms)
+        answers = self.apply(entry)
+        author.learn(steps, answers)
+        self.journal.append(entry)
+
+        results = [it for it in answers if not isinstance(it, frames.Emitted)]
+        events = [(at, it) for at, it in enumerate(answers) if isinstance(it, frames.Emitted)]
+        subject = steps, skips
+        self.observe(Aspect.RESULTS, subject, shown(results))
+        self.observe(Aspect.RESULTS, subject, (worker.steps_with_skips, worker.wake_at))
+        self.observe(Aspect.EVENTS, subject, shown(events))
+        self.observe(Aspect.HISTORY, subject, worker.notes)
+
+    def with_backup(self, step):
+        """Give a step that restores an object the records of its last checkpoint."""
+        info = step[-1]
+        table = self.backup.get(info.of, {})
+        _, record = table.get(b"o" + info.name.encode(), (0, b"no pickle"))
+        items = sorted((key, value) for key, (_, value) in table.items() if key[:1] == b"m")
+        return RESTORE, ("digest", record, items), info
+
+    def apply(self, entry):
+        worker, rewrite = self.worker, self.workers.rewrite
+        worker.number = 10 * entry.index
+        worker.notes = [] if worker.version > 1 else None
+        worker.steps_with_skips = []
+        for number, skips in enumerate(entry.skips, worker.number + 1):
+            worker.send(frames.skip(number, list(map(rewrite, skips))))
+        steps = list(map(rewrite, entry.steps))
+        cut = self.local.randrange(len(steps))
         parts = filter(None, [steps[:cut], steps[cut:]])
-        times = {"index": index, "time_ms": time_ms, "clock_ms": clock_ms}
-        return [answer for part in parts for answer in worker.apply(*part, **times)], worker.notes
+        times = {"index": entry.index, "time_ms": entry.time_ms, "clock_ms": entry.clock_ms}
+        return [answer for part in parts for answer in worker.apply(*part, **times)]
 
     def read(self, call):
-        return self.worker.ask(frames.read([(0, call)], version=self.worker.version))
+        calls = [(0, self.workers.rewrite(call))]
+        return self.worker.ask(frames.read(calls, version=self.worker.version))
 
     def checkpoint(self, *, is_stored):
         self.journal = []
         if self.worker.version == 1:
             state = self.worker.normalize()
-            self.transcript.append(("block", Record(state)))
+            self.observe(Aspect.RECORDS, "block", Record(state))
             return state
         if self.worker.version > 2:
             # Unlike a replica, scenarios reuse numbers: this one may have been a skipped step's.
@@ -307,11 +521,11 @@ class Scenario:
         for changes, _ in self.unstored:
             store.write(changes)
         for name, table in sorted(store.tables.items()):
-            self.transcript += [
-                (name, key, it[0], Record(it[1])) for key, it in sorted(table.items())
-            ]
+            for key, (version, record) in sorted(table.items()):
+                self.observe(Aspect.RECORDS, (name, key), (version, Record(record)))
         if is_stored:
             self.store()
+        self.backup = store.tables
         return store.tables
 
     def store(self):
@@ -326,34 +540,64 @@ class Scenario:
         # The process is the same one, and must not take the first step for a part of its last one.
         self.read(("query state", CallInfo(of=SMALL)))
         for entry in self.journal:
-            self.apply(*entry)
+            self.apply(entry)
 
     def migrate(self, state):
-        old, new = self.worker, self.workers.reuse(self.worker.version, is_edited=True)
+        old, new = self.worker, self.workers.reuse(self.author.version, is_edited=True)
         self.worker = new
         if old.version == 1:
-            self.transcript.append(("migration", shown(new.ask(frames.migrate(state, 1)))))
+            self.observe(Aspect.RESULTS, "migration", shown(new.ask(frames.migrate(state, 1))))
             return
         new.ask(frames.restore({}))
-        for cls, table in sorted(state.items()):
-            names = sorted(key[1:].decode() for key in table if key[:1] == b"o")
-            page = old.ask(frames.export_objects(7, old, cls, names))[2]
+        for request in _exports(old, state):
+            page = old.ask(request)[2]
             assert new.ask(frames.migrate_page(page, old.version)) == ("restored", None)
         new.number = old.number
         self.checkpoint(is_stored=True)
         self.restart()
 
 
+def _exports(worker, tables):
+    """Yield the requests for all pages of a migration."""
+    for cls, table in sorted(tables.items()):
+        names = sorted(key[1:].decode() for key in table if key[:1] == b"o")
+        yield frames.export_objects(7, worker, cls, names)
+        if items := sorted(key for key in table if key[:1] == b"m"):
+            yield frames.export_page(7, cls, items, worker.version)
+    if worker.version > 2:
+        for cls in sorted(tables):
+            yield frames.export_page(7, cls, [], worker.version, is_last=True)
+
+
 class Record(bytes):
-    """Equals another record that loads as the same."""
+    """Equals another record that names the same classes, and loads as the same."""
 
     def __eq__(self, other):
         return bytes(self) == bytes(other) or repr(self) == repr(other)
 
     def __repr__(self):
-        return repr(shown(pickle.loads(self)) if self[:1] == b"\x80" else bytes(self))
+        if self[:1] != b"\x80":
+            return repr(bytes(self))
+        loader = _Loader(io.BytesIO(self))
+        return repr((shown(loader.load()), sorted(loader.names)))
 
     __hash__ = None
+
+
+class _Loader(pickle.Unpickler):
+    """Notes the names in a pickle, all of which another release must find."""
+
+    def __init__(self, file):
+        super().__init__(file)
+        self.names = set()
+
+    def find_class(self, module, name):
+        self.names.add(f"{module}.{name}")
+        return _Mapping if name == "SortedDict" else super().find_class(module, name)
+
+
+class _Mapping:
+    """Stands for a `SortedDict`, whose items only a worker can read."""
 
 
 def shown(value, seen=None):
@@ -375,12 +619,13 @@ def shown(value, seen=None):
     return type(value).__name__, *(shown(part, seen) for part in parts)
 
 
-def first_difference(one, other, seeds, first, last=None):
-    """Return where the transcripts of two `Workers` differ, or `None`."""
+def first_difference(one, other, seeds, first, last=None, aspects=tuple(Aspect)):
+    """Return where the transcripts of two `Workers` differ in these aspects, or `None`."""
     for seed in seeds:
         scenarios = Scenario(one, seed, 0), Scenario(other, seed, 1)
         transcripts = [scenario.run(first, last or first) for scenario in scenarios]
-        for ours, theirs in zip(*([*it, "end"] for it in transcripts), strict=False):
+        compared = [[it for it in each if it.aspect in aspects] for each in transcripts]
+        for ours, theirs in zip(*([*it, "end"] for it in compared), strict=False):
             if ours != theirs:
                 return f"seed {seed}:\n{ours}\n{theirs}"
     return None

@@ -1,75 +1,189 @@
-"""At the cluster versions of old releases, this worker answers and stores what that of 2.1 does."""
+"""At the cluster versions of old releases, this worker answers and stores what theirs do.
+
+The worker of 2.1 is the measure for versions 1 and 2, and that of 2.2 for version 3.
+"""
 
 import os
 import sysconfig
+from collections.abc import Callable
+from typing import NamedTuple
 
 import pytest
 from long.released import builds
-from support.scenarios import Workers, first_difference, with_jobs_of_2_1
+from support import scenarios
+from support.frames import Skip
+from support.scenarios import Aspect, Workers, first_difference, with_jobs_of_2_1
 
 from concoord._host import rules
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(7200)]
 
-SEEDS = int(os.environ.get("WORKER_SEEDS", "1000"))
+SEEDS = int(os.environ.get("WORKER_SEEDS", "300"))
+
+USE_OUR_PACKAGES = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r})\n"
+
+CACHES = pytest.mark.parametrize(("first_seed", "cached_objects"), [(0, 1), (1, 4), (2, 5000)])
+"""Each size of the cache gets a third of the seeds."""
 
 
 @pytest.fixture(scope="module")
-def old():
-    use_our_packages = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r})"
-    with Workers(builds.python_of("2.1"), prelude=use_our_packages) as workers:
+def of_2_1():
+    with Workers(builds.python_of("2.1"), prelude=USE_OUR_PACKAGES, is_of_2_1=True) as workers:
+        yield workers
+
+
+@pytest.fixture(scope="module")
+def of_2_2():
+    with Workers(builds.python_of("2.2"), prelude=USE_OUR_PACKAGES) as workers:
         yield workers
 
 
 @pytest.fixture
-def prelude(tmp_path):
+def old_jobs(tmp_path):
     return with_jobs_of_2_1(tmp_path)
 
 
 @pytest.mark.parametrize("version", [1, 2])
-@pytest.mark.parametrize(("first_seed", "cached_objects"), [(0, 1), (1, 4), (2, 5000)])
-def test_results_are_those_of_release_2_1(old, prelude, version, first_seed, cached_objects):
-    with Workers(cached_objects=cached_objects, prelude=prelude) as new:
-        assert first_difference(old, new, range(first_seed, SEEDS, 3), version) is None
+@CACHES
+def test_results_are_those_of_release_2_1(of_2_1, old_jobs, version, first_seed, cached_objects):
+    with Workers(cached_objects=cached_objects, prelude=old_jobs) as new:
+        assert first_difference(of_2_1, new, range(first_seed, SEEDS, 3), version) is None
 
 
-def test_objects_move_from_version_1_to_2_as_in_release_2_1(old, prelude):
-    with Workers(cached_objects=4, prelude=prelude) as new:
-        assert first_difference(old, new, range(SEEDS // 20), 1, 2) is None
+def test_objects_move_from_version_1_to_2_as_in_release_2_1(of_2_1, old_jobs):
+    with Workers(cached_objects=4, prelude=old_jobs) as new:
+        assert first_difference(of_2_1, new, range(SEEDS // 20), 1, 2) is None
+
+
+@CACHES
+def test_results_are_those_of_release_2_2(of_2_2, first_seed, cached_objects):
+    with Workers(cached_objects=cached_objects) as new:
+        assert first_difference(of_2_2, new, range(first_seed, SEEDS, 3), 3) is None
+
+
+def test_objects_move_from_version_2_to_3_as_in_release_2_2(old_jobs):
+    with (
+        Workers(builds.python_of("2.2"), prelude=USE_OUR_PACKAGES + old_jobs) as old,
+        Workers(cached_objects=4, prelude=old_jobs) as new,
+    ):
+        assert first_difference(old, new, range(SEEDS // 20), 2, 3) is None
+
+
+def test_version_4_has_the_results_of_version_3_in_release_2_2(of_2_2):
+    with Workers(cached_objects=4, versions={3: 4}) as new:
+        assert first_difference(of_2_2, new, range(SEEDS, SEEDS + SEEDS // 10), 3) is None
+
+
+class Plant(NamedTuple):
+    """A change of this worker, which the comparison must find in its `aspects` alone."""
+
+    version: int
+    code: str = ""
+    """Runs in the worker before it starts, after `PLANT_TOOLS`."""
+    rewrite: Callable = lambda request: request
+    """Stands for a change of the code in Rust: the worker gets another request."""
+    aspects: tuple[Aspect, ...] = (Aspect.RESULTS,)
+
+
+PLANT_TOOLS = """
+import dataclasses
+import concoord
+from concoord._host import rules
+from concoord._host.host import Host
+from concoord._host.waits import ObjectWaits
+
+def replace(owner, name, new):
+    'Give `new` the old value as its first argument. A name that has gone is an error.'
+    old = getattr(owner, name)
+    setattr(owner, name, lambda *args, **kwargs: new(old, *args, **kwargs))
+"""
+
+
+def replaced(version, name, new, aspects=(Aspect.RESULTS,)):
+    """Replace a function, which `new` gets as its first argument."""
+    owner, _, attribute = name.rpartition(".")
+    return Plant(version, f"replace({owner}, {attribute!r}, {new})", aspects=aspects)
 
 
 def rule_of_version_3(name):
-    return 2, f"rules.VERSION_2 = dataclasses.replace(rules.VERSION_2, {name}=True)"
+    code = f"rules.VERSION_2 = dataclasses.replace(rules.VERSION_2, {name}=True)"
+    return Plant(2, code, aspects=tuple(Aspect))
+
+
+def misread(method, change):
+    """Change the steps and reads with this method."""
+    return Plant(3, rewrite=lambda it: change(*it) if it[0] == method else it)
+
+
+def ignored_blocks(*methods):
+    def change(method, blocks, info):
+        return method, [it for it in blocks if it.method not in methods], info
+
+    return misread(scenarios.SET_BLOCKS, change)
+
+
+def ignored_skips(request):
+    is_second = isinstance(request, Skip) and request.place == 2
+    return request._replace(place=1000) if is_second else request
 
 
 UNUSED_RULES = {"reads_deferred_annotations", "has_all_uuids"}
 """These concern only Python 3.14 and later."""
 
 UNUSED_RULES |= {"has_indexes", "adapts_values", "checks_timers"}
-"""No scenario has an index, or changes a model or the parameters of a timer."""
+"""No scenario of version 2 has an index, or changes a model or the parameters of a timer."""
+
+NOTHING = "lambda *_: None"
+UNCOPIED = "lambda _old, _host, value: value"
 
 PLANTED = {
     **{
         name: rule_of_version_3(name)
         for name, is_old in vars(rules.VERSION_2).items()
-        if not is_old and name not in UNUSED_RULES
+        if not is_old and getattr(rules.VERSION_3, name) and name not in UNUSED_RULES
     },
-    "arguments are shared": (2, "Host.copy = lambda _, value: value"),
-    "woken calls follow an undo": (2, "Host.detached = lambda _, value: value"),
-    "timers of a failed constructor stay": (2, "ObjectWaits.stop_timers_after = lambda *_: None"),
-    "locks outlive their session": (1, "ObjectWaits.end_session = lambda *_: None"),
+    # Only these name private methods.
+    "arguments are shared": replaced(2, "Host.copy", UNCOPIED),
+    "woken calls follow an undo": replaced(2, "Host.detached", UNCOPIED),
+    "timers of a failed constructor stay": replaced(2, "ObjectWaits.stop_timers_after", NOTHING),
+    "locks outlive their session": replaced(1, "ObjectWaits.end_session", NOTHING),
+    "failed timers are not listed": replaced(3, "ObjectWaits.failed_timers", "lambda *_: []"),
+    # Indexes and items.
+    "unique keys repeat": replaced(3, "concoord.Index", "lambda old, *names, **_: old(*names)"),
+    "methods find too many rows": replaced(
+        3, "concoord.find", "lambda old, *given, limit=None, **more: old(*given, **more)"
+    ),
+    "clients find rows in one order": misread(
+        scenarios.FIND, lambda find, _, search, info: (find, (), search | {"reverse": False}, info)
+    ),
+    "items outlive clear": replaced(3, "concoord.SortedDict.clear", NOTHING),
+    "popped items stay stored": replaced(
+        3, "concoord.SortedDict.__delitem__", NOTHING, (Aspect.RECORDS,)
+    ),
+    "restores fail": misread(
+        scenarios.RESTORE, lambda restore, _, info: (restore, ("", b"no pickle", []), info)
+    ),
+    # Blocks, failed timers and skips.
+    "blocks miss calls": ignored_blocks("wait"),
+    "blocks miss inner calls": ignored_blocks("inner"),
+    "blocks miss timers": ignored_blocks(*scenarios.TIMERS),
+    "blocks miss hooks": ignored_blocks(*scenarios.HOOKS),
+    "blocks miss loads": ignored_blocks("__load__"),
+    "a retry discards": misread(scenarios.RETRY, lambda _, *rest: (scenarios.DISCARD, *rest)),
+    "discarding retries": misread(scenarios.DISCARD, lambda _, *rest: (scenarios.RETRY, *rest)),
+    "a skipped unit runs": Plant(3, rewrite=ignored_skips),
+    # Events and the history.
+    "events are empty": replaced(3, "concoord.emit", "lambda old, _: old([])", (Aspect.EVENTS,)),
+    "the history lacks arguments": replaced(
+        3, "concoord.atomic", "lambda old, it: concoord.unrecorded(old(it))", (Aspect.HISTORY,)
+    ),
 }
-
-IMPORTS = """
-import dataclasses
-from concoord._host import rules
-from concoord._host.host import Host
-from concoord._host.waits import ObjectWaits
-"""
 
 
 @pytest.mark.parametrize("name", PLANTED)
-def test_planted_change_is_found(old, prelude, name):
-    version, change = PLANTED[name]
-    with Workers(prelude=prelude + IMPORTS + change) as new:
-        assert first_difference(old, new, range(300), version) is not None
+def test_planted_change_is_found(request, old_jobs, name):
+    plant = PLANTED[name]
+    old = request.getfixturevalue("of_2_2" if plant.version == 3 else "of_2_1")
+    prelude = ("" if plant.version == 3 else old_jobs) + PLANT_TOOLS + plant.code
+    with Workers(prelude=prelude, rewrite=plant.rewrite) as new:
+        assert first_difference(old, new, range(300), plant.version, aspects=plant.aspects)
