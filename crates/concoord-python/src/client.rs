@@ -1,5 +1,16 @@
 //! The client of a proxy. It converts values, and releases the interpreter during calls.
 
+mod durations;
+mod exceptions;
+pub(crate) mod exit;
+pub(crate) mod gather;
+pub(crate) mod history_page;
+pub(crate) mod local_object;
+pub(crate) mod loop_calls;
+pub(crate) mod native_method;
+pub(crate) mod sent_calls;
+mod transaction;
+
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,13 +27,11 @@ use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString, PyTuple, PyType};
 
-use crate::durations::{in_seconds, warn_of_misplaced_timeout};
-use crate::exceptions::to_exception;
-use crate::exit;
-use crate::gather::Gather;
+use self::durations::{in_seconds, warn_of_misplaced_timeout};
+use self::exceptions::to_exception;
+use self::gather::Gather;
+use self::sent_calls::SentCalls;
 use crate::interface::{self, InterfaceTuple};
-use crate::sent_calls::SentCalls;
-use crate::transaction;
 use crate::value::{Receiver, encode_arguments, to_python};
 use crate::worker::check_client_is_allowed;
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! proxy ─ client ─▶ the Rust client, without the interpreter
-//! local object ─ object ─▶ the built-in objects, as on replicas
+//! local object ─ client::local_object ─▶ the built-in objects, as on replicas
 //! replica ─ socket ─▶ worker ─┬─▶ driver ─▶ an object of a Python class
 //! unit test ─ local_driver ───┘
 //! ```
@@ -15,20 +15,10 @@ mod client;
 mod compat;
 mod definitions;
 mod driver;
-mod durations;
-mod exceptions;
-mod exit;
 mod format1;
-mod gather;
-mod history_page;
 mod interface;
 mod local_driver;
-mod loop_calls;
-mod native_method;
-mod object;
-mod sent_calls;
 mod sort_key;
-mod transaction;
 mod value;
 mod worker;
 
@@ -44,6 +34,20 @@ mod _concoord {
     #[pymodule_export]
     use super::client::Client;
     #[pymodule_export]
+    use super::client::exit::{before_fork, close_all};
+    #[pymodule_export]
+    use super::client::gather::Gather;
+    #[pymodule_export]
+    use super::client::history_page::{OtherReplicas, history_page};
+    #[pymodule_export]
+    use super::client::local_object::{LocalObject, builtin_interface, builtin_roles};
+    #[pymodule_export]
+    use super::client::loop_calls::LoopCalls;
+    #[pymodule_export]
+    use super::client::native_method::NativeMethod;
+    #[pymodule_export]
+    use super::client::sent_calls::SentCalls;
+    #[pymodule_export]
     use super::compat::compat_release;
     #[pymodule_export]
     use super::definitions::Definitions;
@@ -56,23 +60,9 @@ mod _concoord {
     #[pymodule_export]
     use super::driver::runner::KeptParts;
     #[pymodule_export]
-    use super::exit::{before_fork, close_all};
-    #[pymodule_export]
     use super::format1::convert_old_object;
     #[pymodule_export]
-    use super::gather::Gather;
-    #[pymodule_export]
-    use super::history_page::{OtherReplicas, history_page};
-    #[pymodule_export]
     use super::local_driver::LocalDriver;
-    #[pymodule_export]
-    use super::loop_calls::LoopCalls;
-    #[pymodule_export]
-    use super::native_method::NativeMethod;
-    #[pymodule_export]
-    use super::object::{LocalObject, builtin_interface, builtin_roles};
-    #[pymodule_export]
-    use super::sent_calls::SentCalls;
     #[pymodule_export]
     use super::sort_key::sort_key;
     #[pymodule_export]

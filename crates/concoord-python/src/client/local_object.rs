@@ -13,7 +13,7 @@ use pyo3::exceptions::{PyAttributeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 
-use crate::durations::in_seconds;
+use super::durations::in_seconds;
 use crate::interface::{self, InterfaceTuple};
 use crate::value::{Decoder, Receiver, encode_arguments};
 

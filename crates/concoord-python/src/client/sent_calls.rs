@@ -14,8 +14,8 @@ use std::sync::Arc;
 use concoord::{Client, Completion, Error, PreparedCall, StartedCall};
 use pyo3::prelude::*;
 
-use crate::exceptions::to_exception;
-use crate::gather::Inbox;
+use super::exceptions::to_exception;
+use super::gather::Inbox;
 use crate::value::to_python;
 
 /// For each call, whether it raised, and the exception or the result.

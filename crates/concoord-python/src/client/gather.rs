@@ -7,7 +7,7 @@ use concoord::{Completion, CompletionQueue};
 use concoord_os::Event;
 use pyo3::prelude::*;
 
-use crate::exceptions::to_exception;
+use super::exceptions::to_exception;
 use crate::value::to_python;
 
 /// The results of calls for which no thread waits.

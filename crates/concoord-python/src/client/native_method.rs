@@ -28,7 +28,7 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
-use crate::client::{Client, is_acquired};
+use super::{Client, is_acquired};
 
 /// A method of a proxy class that acquires or releases.
 #[pyclass(frozen, module = "concoord._concoord")]

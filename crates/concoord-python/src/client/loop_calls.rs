@@ -35,10 +35,10 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 use pyo3::{PyTraverseError, PyVisit};
 
-use crate::client::Client;
-use crate::exceptions::to_exception;
-use crate::exit;
-use crate::gather::Inbox;
+use super::Client;
+use super::exceptions::to_exception;
+use super::exit;
+use super::gather::Inbox;
 use crate::value::to_python;
 
 /// Limit for the calls in one write. If a turn makes more, it sends early, so that the replicas

@@ -9,7 +9,7 @@ use concoord_protocol::value::Value;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::client::{Client, interruptible};
+use super::{Client, interruptible};
 use crate::value::Decoder;
 
 /// The arguments of a query, as [`Query::to_arguments`] has them.
