@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use concoord_protocol::message::{AdminResponse, Answer, Request};
 
-use super::exit::{Exit, Failure};
-use super::replica_connection::ReplicaConnection;
+use crate::exit::{Exit, Failure};
+use crate::replica_connection::ReplicaConnection;
 
 /// Sends a request to the first replica in `boot` that answers, and waits until it is done. Calls
 /// `progress` with what the replica waits for. Returns a sentence that says what was done.

@@ -5,8 +5,8 @@ use concoord_json::{exception_line, shortened};
 use concoord_protocol::quota::is_quota_error;
 use concoord_server::observe::escape;
 
-use super::cluster_options::UNREACHABLE_ADVICE;
-use super::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure};
+use crate::options::cluster::UNREACHABLE_ADVICE;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {

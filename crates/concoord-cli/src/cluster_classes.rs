@@ -9,7 +9,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 
-use super::exit::{Exit, Failure, unexpected_answer};
+use crate::exit::{Exit, Failure, unexpected_answer};
 
 impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {

@@ -1,93 +1,48 @@
-//! The command line. Each subcommand has a file of its own. The comments of commands and options are
+//! The command line. Each command has a file in `commands`. The comments of commands and options are
 //! their help, from which `tests/golden_reference.rs` generates `docs/reference/cli.md`.
 //!
 //! There are two programs with this command line: that of `cargo install`, and the `concoord`
 //! command of the Python package, which also passes the Python that it was installed into.
 
-mod address_options;
 mod admin;
-mod archive;
-mod archive_options;
-mod archive_status;
-mod backup_source;
-mod backup_transfer;
-mod bench;
-mod call;
-mod calls_command;
-mod check;
-mod classes;
+mod backup;
 mod client_errors;
 mod cluster_calls;
 mod cluster_classes;
-mod cluster_options;
-#[cfg(feature = "gateway")]
-mod dev;
-mod disk_status;
-#[cfg(feature = "dns")]
-mod dns;
-#[cfg(feature = "dns")]
-mod dns_check;
-#[cfg(feature = "dns")]
-mod dns_options;
-#[cfg(feature = "etcd")]
-mod etcd_command;
-#[cfg(feature = "etcd")]
-mod etcd_options;
-mod events_command;
+mod commands;
 mod exit;
-mod export;
-mod find_command;
-mod force_solo;
-#[cfg(feature = "gateway")]
-mod gateway;
-mod history_command;
-mod history_status;
-mod holders;
-mod jobs;
-mod key;
-mod listen_address;
-mod lock;
-mod locks;
-mod logger;
 mod member_statuses;
-mod members;
-mod object;
-mod objects;
+mod options;
 mod output;
-mod parse;
 mod python;
-mod quota;
-mod rebuild;
-mod repair;
-mod replica;
 mod replica_connection;
-#[cfg(feature = "route53")]
-mod route53_command;
-#[cfg(feature = "route53")]
-mod route53_keys;
 mod runtime;
-mod scratch_store;
 mod signals;
-mod snapshot;
-mod state_text;
-mod status;
-mod supervise;
-mod time_text;
-mod timers_command;
-mod top;
-mod typed_time;
-mod upgrade;
-mod worker;
+mod text;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::error::ContextValue;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+#[cfg(feature = "dns")]
+use commands::dns;
+#[cfg(feature = "etcd")]
+use commands::etcd;
+use commands::{
+    archive, bench, call, calls, check, classes, export, force_solo, jobs, key, lock, locks,
+    logger, members, object, objects, quota, rebuild, replica, snapshot, status, supervise, timers,
+    top, upgrade, worker,
+};
+#[cfg(feature = "gateway")]
+use commands::{dev, gateway};
+#[cfg(feature = "route53")]
+use commands::{route53, route53_keys};
 use concoord_auth::contains_secret;
 use concoord_os::Compat;
 use concoord_server::observe::escape;
 use exit::{EXIT_CODES, Failure};
+use options::parse;
 use output::note;
 
 /// The subcommands that a build may lack, each with its Cargo feature.
@@ -158,11 +113,11 @@ enum Command {
     ///
     /// Changes need the right `admin`. A cluster keeps up to 100 blocks. They also cover calls
     /// through `concoord.get`, but not those through `self`.
-    Calls(calls_command::Options),
+    Calls(calls::Options),
     /// List, retry or delete the timers that have failed
     ///
     /// These commands need the right `admin *`.
-    Timers(timers_command::Options),
+    Timers(timers::Options),
     /// Continue a cluster with one replica if the others will never return
     ///
     /// Calls that the others acknowledged without this replica are lost. If the others return, they
@@ -215,7 +170,7 @@ enum Command {
     /// Move in from etcd
     #[command(subcommand)]
     #[cfg(feature = "etcd")]
-    Etcd(etcd_command::Command),
+    Etcd(etcd::Command),
     /// Copy or rotate the cluster key, and create or revoke tokens for programs
     #[command(subcommand)]
     Key(key::Command),
@@ -233,7 +188,7 @@ enum Command {
     /// Compare, write or delete the records of a domain in Amazon Route 53
     #[command(subcommand)]
     #[cfg(feature = "route53")]
-    Route53(route53_command::Command),
+    Route53(route53::Command),
     /// Store the AWS access key id that replicas use for Route 53
     #[command(name = "route53id")]
     #[cfg(feature = "route53")]
@@ -337,8 +292,8 @@ fn run(
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Members(options)) => members::run(&options),
         Some(Command::Top(options)) => top::run(&options),
-        Some(Command::Calls(options)) => calls_command::run(&options),
-        Some(Command::Timers(options)) => timers_command::run(&options),
+        Some(Command::Calls(options)) => calls::run(&options),
+        Some(Command::Timers(options)) => timers::run(&options),
         Some(Command::Quota(options)) => quota::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
         Some(Command::Archive(command)) => archive::run(&command),
@@ -351,14 +306,14 @@ fn run(
         Some(Command::Jobs(options)) => jobs::run(&options),
         Some(Command::Snapshot(command)) => snapshot::run(&command, python, compat),
         #[cfg(feature = "etcd")]
-        Some(Command::Etcd(command)) => etcd_command::run(&command),
+        Some(Command::Etcd(command)) => etcd::run(&command),
         Some(Command::Key(command)) => key::run(&command, compat),
         Some(Command::Object(options)) => object::run(&options, python),
         Some(Command::Bench(options)) => bench::run(&options, &own_program()?),
         Some(Command::Logger(options)) => logger::run(&options),
         Some(Command::Rebuild(options)) => rebuild::run(&options),
         #[cfg(feature = "route53")]
-        Some(Command::Route53(command)) => route53_command::run(&command),
+        Some(Command::Route53(command)) => route53::run(&command),
         #[cfg(feature = "route53")]
         Some(Command::Route53Id(options)) => route53_keys::store_id(&options),
         #[cfg(feature = "route53")]

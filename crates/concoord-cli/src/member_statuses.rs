@@ -8,10 +8,10 @@ use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role, View};
 
-use super::cluster_options::{UNREACHABLE_ADVICE, with_address};
-use super::exit::{Exit, Failure};
-use super::parse::addresses;
-use super::replica_connection::{CONNECT_TIMEOUT, ReplicaConnection};
+use crate::exit::{Exit, Failure};
+use crate::options::cluster::{UNREACHABLE_ADVICE, with_address};
+use crate::options::parse::addresses;
+use crate::replica_connection::{CONNECT_TIMEOUT, ReplicaConnection};
 
 /// A member with its status, or why there is none.
 pub(crate) type Answered<'a> = (&'a Member, Role, Result<Status, String>);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 
-use super::output::{note, say};
+use crate::output::{note, say};
 
 /// Returns the Python that was given by an option; otherwise the one that this program was
 /// installed into, that of the active virtual environment, or the first one on the path, in this

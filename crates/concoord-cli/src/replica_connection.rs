@@ -14,9 +14,9 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::LocalRuntime;
 use tokio::time::timeout;
 
-use super::cluster_options::UNREACHABLE_ADVICE;
-use super::exit::{Exit, Failure};
-use super::runtime::runtime;
+use crate::exit::{Exit, Failure};
+use crate::options::cluster::UNREACHABLE_ADVICE;
+use crate::runtime::runtime;
 
 /// How long connecting to one replica may take.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,7 +2,7 @@
 
 use tokio::runtime::LocalRuntime;
 
-use super::exit::Failure;
+use crate::exit::Failure;
 
 /// Creates the runtime for commands with sockets. It has one thread.
 pub(crate) fn runtime() -> Result<LocalRuntime, Failure> {

@@ -15,7 +15,7 @@ use signal_hook::low_level::siginfo::Cause;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::mpsc;
 
-use super::exit::Failure;
+use crate::exit::Failure;
 
 /// The signals that are passed on. All except the last two end a process that does not handle them.
 const PASSED_ON: [i32; 9] = [

@@ -171,7 +171,9 @@ fn paths_in_code(code: &str) -> Vec<String> {
 #[test]
 fn files_of_a_crate_import_each_other_in_no_cycle() {
     assert!(imports("concoord-server")["crate::net::endpoint"].contains("crate::node::run_error"));
-    assert!(imports("concoord-cli")["crate::snapshot"].contains("crate::replica"));
+    assert!(
+        imports("concoord-cli")["crate::commands::snapshot"].contains("crate::commands::replica")
+    );
     assert!(imports("concoord-core")["crate::replica::peers"].contains("crate::replica::base"));
     for root in files(&["crates"], "/src/lib.rs") {
         let crate_name = root.split('/').nth(1).unwrap();

@@ -1,0 +1,154 @@
+//! An archive that a command reads: chooses a point, and makes a backup file of it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::Path;
+use std::sync::Arc;
+
+use concoord_archive::{ArchiveError, Chain, Files, Listing, Location, Point, Reader, Restored};
+use concoord_auth::KeyStore;
+use concoord_core::format::durable::{Content, Snapshot};
+use concoord_core::format::snapshot_file;
+use concoord_server::date::timestamp;
+use concoord_server::observe::escape;
+use concoord_store::Store;
+
+use crate::backup::scratch_store::{ScratchStore, no_room};
+use crate::backup::transfer::{BUFFER_BYTES, progress};
+use crate::exit::{Exit, Failure};
+use crate::options::archive::location;
+use crate::output::note;
+use crate::text::time::ago;
+
+pub(crate) struct Opened {
+    location: Location,
+    files: Box<dyn Files>,
+    keys: Option<KeyStore>,
+    /// It has a point.
+    pub(crate) listing: Listing,
+}
+
+/// Formats the time of a point, so that `--at` finds it again.
+pub(crate) fn time_of(point: Point) -> String {
+    format!("{:.3}", timestamp(point.time_ms))
+}
+
+impl Opened {
+    pub(crate) fn new(url: &Path, key_file: Option<&Path>) -> Result<Self, Failure> {
+        let location = location(url)?;
+        let unread =
+            |error| Failure::failed(format!("the archive {location} can't be read: {error}"));
+        let files = location.open(Arc::new(|| Ok(()))).map_err(unread)?;
+        let listing = Listing::read(&*files, "").map_err(unread)?;
+        if listing.points().is_empty() {
+            return Err(Failure::failed(format!(
+                "{location} can't be read: it is no backup file, and has no point of an archive"
+            )));
+        }
+        Ok(Self { location, files, keys: key_file.and_then(|it| KeyStore::load(it).ok()), listing })
+    }
+
+    pub(crate) fn reader<'a>(&'a self, store: &'a Store, progress: &'a dyn Fn(u64)) -> Reader<'a> {
+        Reader {
+            files: &*self.files,
+            keys: self.keys.as_ref().map(KeyStore::ring),
+            store,
+            progress,
+        }
+    }
+
+    /// Returns a temporary backup of the last point at or before a time, and the key that has signed it.
+    pub(crate) fn to_backup(&self, at_ms: Option<u64>) -> Result<(File, Option<String>), Failure> {
+        let (chain, point) = self.choose(at_ms.unwrap_or(u64::MAX))?;
+        note(format!(
+            "Using the point of {} ({}), entry {}.",
+            time_of(point),
+            ago(point.time_ms),
+            point.index
+        ));
+        let (scratch, bar) =
+            (ScratchStore::new()?, progress(chain.path_to(point).iter().map(|it| it.bytes).sum()));
+        let Restored { metadata, term, state, tables, signer } = match self
+            .reader(&scratch.store, &|it| bar.inc(it))
+            .restore(chain, point)
+        {
+            Ok(restored) => restored,
+            Err((_, ArchiveError::Store(error))) => return Err(no_room(error)),
+            Err((_, ArchiveError::Files(error))) => {
+                return Err(Failure::failed(format!("{} can't be read: {error}", self.location)));
+            }
+            Err((bad, error)) => return Err(self.unusable(bad, &error.to_string())),
+        };
+        bar.reset();
+        bar.set_length(tables.values().map(|table| table.summary().bytes).sum());
+        let content = Content::Tables(scratch.store.view(tables).map_err(no_room)?);
+        let snapshot = Snapshot { index: point.index, term, state, content };
+        let mut file =
+            BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile().map_err(no_room)?);
+        snapshot_file::write(&metadata, &snapshot, &mut bar.wrap_write(&mut file))
+            .map_err(no_room)?;
+        bar.finish_and_clear();
+        Ok((file.into_inner().map_err(no_room)?, signer))
+    }
+
+    /// It never guesses: the later of two clusters may be a copy for a test.
+    fn choose(&self, at_ms: u64) -> Result<(&Chain, Point), Failure> {
+        let (points, mut clusters) = (self.listing.points(), BTreeMap::new());
+        for (chain, point) in &points {
+            clusters.entry(chain.cluster()).or_insert((*point, *point)).1 = *point;
+        }
+        let lines = clusters.iter().map(|(cluster, (first, last))| {
+            format!(
+                "\n  {} to {}  {}/{}",
+                time_of(*first),
+                time_of(*last),
+                self.location,
+                escape::line(cluster)
+            )
+        });
+        let mut lines = Vec::from_iter(lines);
+        lines.sort();
+        if clusters.values().filter(|(first, _)| first.time_ms <= at_ms).count() > 1 {
+            return Err(Failure::usage(format!(
+                "several clusters have used this archive. Name one:{}",
+                lines.concat()
+            )));
+        }
+        let mut earlier = points.into_iter().filter(|(_, point)| point.time_ms <= at_ms);
+        match earlier.next_back() {
+            Some((chain, point))
+                if let Some((other, _)) = earlier.find(|it| it.1.time_ms > point.time_ms) =>
+            {
+                Err(Failure::usage(format!(
+                    "both sides of a `force-solo` have used this archive. Move the folders of the \
+                     abandoned one away: their names begin with {}- or with {}-",
+                    other.recovery_epoch, chain.recovery_epoch
+                )))
+            }
+            Some(found) if found.1.is_complete => Ok(found),
+            Some((chain, point)) => {
+                Err(self.unusable(point, &format!("a file in {} is missing or cut", chain.folder)))
+            }
+            None => {
+                let text = format!(
+                    "the archive has no point up to {:.0}. It covers:{}",
+                    timestamp(at_ms),
+                    lines.concat()
+                );
+                Err(Failure::new(Exit::Missing, text))
+            }
+        }
+    }
+
+    fn unusable(&self, bad: Point, reason: &str) -> Failure {
+        let earlier = self
+            .listing
+            .points()
+            .into_iter()
+            .rfind(|(_, it)| it.is_complete && it.time_ms < bad.time_ms);
+        let advice =
+            earlier.map(|(_, it)| format!(". Try --at {}", time_of(it))).unwrap_or_default();
+        Failure::failed(format!("the point can't be restored: {}{advice}", escape::line(reason)))
+    }
+}

@@ -1,0 +1,126 @@
+//! Where a command reads a backup: from a file, from a point of an archive, or from a running cluster.
+
+use std::fs::File;
+use std::io::{self, BufWriter};
+use std::path::Path;
+use std::time::Duration;
+
+use concoord_auth::KeyStore;
+use concoord_server::date::wall_ms;
+use concoord_server::storage::{BackupFile, BackupFileError};
+use indicatif::ProgressFinish;
+
+use crate::backup::backup_io::open_input;
+use crate::backup::opened_archive::Opened;
+use crate::backup::transfer::{self, BUFFER_BYTES, progress};
+use crate::exit::{Exit, Failure};
+use crate::options::cluster::ClusterOptions;
+use crate::options::typed_time::time_ms;
+use crate::text::time::utc;
+
+/// How far the clock of a leader may be ahead of this one.
+const CLOCK_SKEW_MS: u64 = 300_000;
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct AtOption {
+    /// Use the last point of the archive at or before this time, such as 14:05, '2027-01-31 14:05'
+    /// or '10 minutes ago' [default: the newest one]
+    #[arg(long, value_parser = time_ms, value_name = "TIME", requires = "backup")]
+    at: Option<u64>,
+}
+
+impl AtOption {
+    /// Fails for an archive without a time. Its newest point has the damage that a repair should undo.
+    pub(crate) fn require_for(self, path: &Path) -> Result<(), Failure> {
+        if self.at.is_none() && is_archive(path) {
+            return Err(Failure::usage("name a time before the damage with --at"));
+        }
+        Ok(())
+    }
+}
+
+fn is_archive(path: &Path) -> bool {
+    path.is_dir() || !path.exists() && path.to_string_lossy().contains("://")
+}
+
+/// A backup that was checked.
+pub(crate) struct Source {
+    pub(crate) file: File,
+    pub(crate) backup: BackupFile,
+    /// For messages.
+    pub(crate) name: String,
+}
+
+impl Source {
+    /// Checks the signatures if the key file has their key.
+    pub(crate) fn open(
+        path: &Path,
+        AtOption { at }: AtOption,
+        key_file: &Path,
+    ) -> Result<Self, Failure> {
+        let name = transfer::name(path, "input");
+        if let Some(at) = at.filter(|at| *at > wall_ms() + CLOCK_SKEW_MS) {
+            return Err(Failure::usage(format!("--at is in the future: {}", utc(at))));
+        }
+        if is_archive(path) || !path.exists() && at.is_some() {
+            let (file, signer) = Opened::new(path, Some(key_file))?.to_backup(at)?;
+            let mut source = Self::check(Ok(file), name, key_file)?;
+            source.backup.signer = signer;
+            return Ok(source);
+        }
+        if at.is_some() {
+            return Err(Failure::usage(format!(
+                "--at needs an archive, and {name} is a single backup"
+            )));
+        }
+        Self::check(open_input(path), name, key_file)
+    }
+
+    /// Copies a backup of a cluster into a file without a name.
+    pub(crate) fn fetch(
+        cluster: &ClusterOptions,
+        timeout: Duration,
+        folder: &Path,
+    ) -> Result<Self, Failure> {
+        let unwritten = |error| transfer::not_written(folder, &error);
+        let file = BufWriter::with_capacity(
+            BUFFER_BYTES,
+            tempfile::tempfile_in(folder).map_err(unwritten)?,
+        );
+        let (.., file) = transfer::download(cluster, timeout, folder, || file)?;
+        let file = file.into_inner().map_err(|error| unwritten(error.into()))?;
+        Self::check(Ok(file), "the backup".into(), &cluster.credentials()?.path())
+    }
+
+    fn check(opened: io::Result<File>, name: String, key_file: &Path) -> Result<Self, Failure> {
+        let read = || {
+            let file = opened?;
+            // It shows each pass over the file: the check, and then the import.
+            let bar = progress(file.metadata()?.len()).with_finish(ProgressFinish::AndClear);
+            Ok((BackupFile::read(bar.wrap_read(file.try_clone()?), key_file)?, file))
+        };
+        match read() {
+            Ok((backup, file)) => Ok(Self { file, backup, name }),
+            Err(error @ BackupFileError::Changed) => {
+                Err(Failure::new(Exit::Refused, format!("{name} {error}")))
+            }
+            Err(error) => Err(Failure::failed(format!("{name} {error}"))),
+        }
+    }
+
+    /// Fails unless a key has signed the backup. `is_named`: the operator has chosen the key file.
+    pub(crate) fn require_signature(&self, key_file: &Path, is_named: bool) -> Result<(), Failure> {
+        let missing = if key_file.exists() { "" } else { ". That key file does not exist yet" };
+        let text = match KeyStore::load(key_file) {
+            _ if self.backup.signer.is_some() => return Ok(()),
+            Err(error) if is_named => format!("the signature can't be checked: {error}"),
+            Ok(_) | Err(_) => format!(
+                "no key in {} has signed {}, and a backup can run code. If you know its origin, use \
+                 --trust, or name the key file of its cluster with --key{missing}",
+                key_file.display(),
+                self.name
+            ),
+        };
+        Err(Failure::new(Exit::Refused, text))
+    }
+}

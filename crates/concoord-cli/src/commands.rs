@@ -1,0 +1,43 @@
+//! The commands. A file has the name of its command: `concoord objects` is in `objects.rs`.
+//!
+//! The folder of that name has the parts of the command. A subcommand that needs a file of its own is
+//! one of them: `concoord objects find` is in `objects/find.rs`.
+
+pub(crate) mod archive;
+pub(crate) mod bench;
+pub(crate) mod call;
+pub(crate) mod calls;
+pub(crate) mod check;
+pub(crate) mod classes;
+#[cfg(feature = "gateway")]
+pub(crate) mod dev;
+#[cfg(feature = "dns")]
+pub(crate) mod dns;
+#[cfg(feature = "etcd")]
+pub(crate) mod etcd;
+pub(crate) mod export;
+pub(crate) mod force_solo;
+#[cfg(feature = "gateway")]
+pub(crate) mod gateway;
+pub(crate) mod jobs;
+pub(crate) mod key;
+pub(crate) mod lock;
+pub(crate) mod locks;
+pub(crate) mod logger;
+pub(crate) mod members;
+pub(crate) mod object;
+pub(crate) mod objects;
+pub(crate) mod quota;
+pub(crate) mod rebuild;
+pub(crate) mod replica;
+#[cfg(feature = "route53")]
+pub(crate) mod route53;
+#[cfg(feature = "route53")]
+pub(crate) mod route53_keys;
+pub(crate) mod snapshot;
+pub(crate) mod status;
+pub(crate) mod supervise;
+pub(crate) mod timers;
+pub(crate) mod top;
+pub(crate) mod upgrade;
+pub(crate) mod worker;

@@ -1,0 +1,47 @@
+//! `concoord check`: finds code in a Python class that can't be replicated. Python does the work.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use concoord_server::hosting::python_process;
+
+use crate::exit::{EXIT_CODES, Exit, Failure};
+use crate::python;
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXIT_CODES)]
+pub(crate) struct Options {
+    /// Dotted name of the class, such as booking.Booking
+    #[arg(required = true, value_name = "CLASS")]
+    classes: Vec<String>,
+    /// The Python in which the class can be imported
+    #[arg(long)]
+    python: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Returns the exit code.
+pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<u8, Failure> {
+    let python = python::choose(options.python.as_deref(), installed.as_deref());
+    let mut command = command(&python);
+    command.args(options.json.then_some("--json")).args(&options.classes);
+    // Python prints the findings and its own errors.
+    let code = python::run(&mut command).ok().and_then(|status| u8::try_from(status.code()?).ok());
+    code.filter(|code| [0, Exit::Object as u8, Exit::Findings as u8].contains(code)).ok_or_else(
+        || {
+            Failure::failed(format!(
+                "{} could not run the check: name a Python with the package concoord with --python",
+                python.display()
+            ))
+        },
+    )
+}
+
+/// Returns the command that does the work. It takes the names of the classes.
+pub(crate) fn command(python: &Path) -> Command {
+    let mut command = python_process::command(python);
+    command.args(python_process::arguments("concoord._tools.check"));
+    command
+}

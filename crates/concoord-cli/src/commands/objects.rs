@@ -1,0 +1,299 @@
+//! `concoord objects`: lists, finds, shows, removes and restores objects.
+
+mod events;
+mod find;
+mod history;
+mod restore;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use concoord::{Client, ObjectName, Options as ClientOptions, Value};
+use concoord_json::to_json;
+use concoord_os::Compat;
+use concoord_protocol::classes::Prefer;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::state_part::{PathStep, StatePart};
+use concoord_protocol::version::Version;
+use concoord_server::observe::escape;
+use serde_json::{Value as Json, json};
+
+use crate::backup::source::{AtOption, Source};
+use crate::cluster_calls::{call, require_version};
+use crate::cluster_classes::{self, dotted, interfaces};
+use crate::commands::export::saved::Saved;
+use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
+use crate::options::cluster::ClusterOptions;
+use crate::options::parse::seconds;
+use crate::output::{IntegerOptions, say_result, table, text};
+use crate::text::holders;
+use crate::text::state::{self, StatePath};
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXIT_CODES)]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(flatten)]
+    integers: IntegerOptions,
+    /// How long to wait for each reply
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "10s", global = true)]
+    timeout: Duration,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// List objects (the default)
+    ///
+    /// A built-in object in its initial state, such as a free lock, is not stored or listed.
+    List(Selection),
+    /// Find objects through an index of their class
+    Find(find::Options),
+    /// Print the events of an object as they come, each in one line
+    Events(events::Options),
+    /// Test whether an object exists: the exit code is 0 if it does, and 15 if not
+    Exists(Object),
+    /// Show an object with its holders, waiters and timers, or its state
+    Show(Show),
+    /// Show which client changed an object, when, and with which outcome
+    History(history::Options),
+    /// Remove an object: waiting calls raise an exception, and the next call creates a new object
+    Remove {
+        #[command(flatten)]
+        object: Object,
+        /// Also erase its events and its history, even if it was removed earlier
+        #[arg(long)]
+        erase: bool,
+    },
+    /// Put objects back as they are in a backup or an archive, also removed ones
+    Restore(restore::Options),
+}
+
+#[derive(Debug, Default, clap::Args)]
+struct Selection {
+    /// Name of the class [default: all classes]
+    class: Option<String>,
+    /// List only names that start with this text
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// List only names after this one, such as the last one of an earlier list
+    #[arg(long, value_name = "NAME", requires = "class")]
+    after: Option<String>,
+    /// List at most so many objects
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<usize>,
+}
+
+#[derive(Debug, clap::Args)]
+struct Object {
+    /// Name of the class, such as booking.Booking, Booking or Lock
+    class: String,
+    /// Name of the object [default: the one without a name]
+    #[arg(default_value = "", hide_default_value = true)]
+    name: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct Show {
+    #[command(flatten)]
+    object: Object,
+    /// Show the attributes of the object, large ones in part. This needs the right admin
+    #[arg(long)]
+    state: bool,
+    /// Show this part of the state: names, keys and indexes with dots between them, or a JSON list
+    /// of names and positions
+    #[arg(long, value_parser = state::path, requires = "state")]
+    path: Option<StatePath>,
+    /// Begin with this item of the part, or with this character
+    #[arg(long, value_name = "COUNT", requires = "state")]
+    offset: Option<u32>,
+    /// Show the whole state as JSON, from this backup or archive and not from a cluster
+    #[arg(long, value_name = "FILE|URL", requires = "state", conflicts_with = "offset")]
+    backup: Option<PathBuf>,
+    #[command(flatten)]
+    at: AtOption,
+}
+
+impl Object {
+    fn name(&self, client: &Client) -> Result<ObjectName, Failure> {
+        Ok(ObjectName {
+            class: dotted(&self.class, || interfaces(client))?,
+            name: self.name.clone(),
+        })
+    }
+}
+
+pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> Result<(), Failure> {
+    options.integers.apply();
+    if let Some(Action::Show(shown @ Show { backup: Some(backup), .. })) = &options.action {
+        return show_saved(options, shown, backup);
+    }
+    let timeout = options.timeout;
+    let client = Client::connect(
+        &options.cluster.bootstrap(),
+        ClientOptions { timeout, ..ClientOptions::default() },
+    )?;
+    match &options.action {
+        None => list(&client, options, &Selection::default(), compat),
+        Some(Action::List(selection)) => list(&client, options, selection, compat),
+        Some(Action::Events(events)) => events::run(&client, events, options.json),
+        Some(Action::Find(find)) => find::run(&client, find, options.json),
+        Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
+        Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
+        Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
+        Some(Action::History(history)) => history::run(&client, history, options.json),
+        Some(Action::Remove { object, erase }) => {
+            remove(&client, options, &object.name(&client)?, *erase, compat)
+        }
+        Some(Action::Restore(restore)) => {
+            let target = restore::Target {
+                client: &client,
+                cluster: &options.cluster,
+                timeout,
+                as_json: options.json,
+            };
+            restore::run(&target, restore, python)
+        }
+    }
+}
+
+fn list(
+    client: &Client,
+    options: &Options,
+    selection: &Selection,
+    compat: Compat,
+) -> Result<(), Failure> {
+    if compat == Compat::V2_0 {
+        // Release 2.0 refuses a token that would get only a part of the list, as this call does.
+        cluster_classes::list(client, true)?;
+    }
+    let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
+    let class = match selection.class.as_deref() {
+        None | Some("") => String::new(),
+        Some(name) => match interfaces(client)?.find(name, Prefer::BuiltIn) {
+            // For release 2.0, an ambiguous short name is unknown, too.
+            Err(_) if compat == Compat::V2_0 => {
+                say_result(options.json, &json!([]), &table(&rows));
+                return Ok(());
+            }
+            found => found?.class.clone(),
+        },
+    };
+    let prefix = selection.prefix.as_deref().unwrap_or_default();
+    let found = client.objects(&class, prefix, selection.after.as_deref());
+    let mut objects = Vec::new();
+    for object in found.limit(selection.limit.unwrap_or(usize::MAX)) {
+        let ObjectName { class, name } = object?;
+        objects.push(json!({ "class": class, "name": name }));
+        rows.push(vec![class, name]);
+    }
+    say_result(options.json, &Json::Array(objects), &table(&rows));
+    Ok(())
+}
+
+fn exists(client: &Client, options: &Options, object: &ObjectName) -> Result<(), Failure> {
+    let name = escape::line(&object.to_string());
+    let exists = client.exists(object)?;
+    if exists || options.json {
+        say_result(options.json, &json!({ "exists": exists }), &format!("{name} exists"));
+    }
+    if exists { Ok(()) } else { Err(Failure::new(Exit::Missing, format!("there is no {name}"))) }
+}
+
+fn show(client: &Client, options: &Options, object: ObjectName) -> Result<(), Failure> {
+    let description =
+        call(client, object, Operation::Describe.method(), vec![true.into()], options.timeout)?;
+    // Holders and waiters get a table of their own, and so do timers.
+    let (parties, timers) = (holders::rows(&description, &[]), holders::timer_rows(&description));
+    let Value::Map(description) = description else { return Err(unexpected_answer()) };
+    let fields = description.iter().map(|(name, value)| (text(name), to_json(value))).collect();
+    let rows: Vec<Vec<String>> = description
+        .iter()
+        .filter(|(name, _)| !["holders", "waiters", "timers"].contains(&text(name).as_str()))
+        .map(|(name, value)| [name, value].map(text).to_vec())
+        .collect();
+    let mut shown = table(&rows);
+    if !parties.is_empty() {
+        shown += &format!("\n\n{}", table(&[vec![holders::head(&[])], parties].concat()));
+    }
+    if !timers.is_empty() {
+        let head = vec!["TIMER".to_owned(), "DUE IN".to_owned()];
+        shown += &format!("\n\n{}", table(&[vec![head], timers].concat()));
+    }
+    say_result(options.json, &Json::Object(fields), &shown);
+    Ok(())
+}
+
+fn show_state(client: &Client, options: &Options, shown: &Show) -> Result<(), Failure> {
+    let path = shown.path.clone().unwrap_or_default().0;
+    let part = StatePart { path, offset: shown.offset.unwrap_or(0) as usize };
+    let (object, arguments) = (shown.object.name(client)?, part.to_arguments().positional);
+    let node = call(client, object, Operation::Inspect.method(), arguments, options.timeout)?;
+    let node = to_json(&node);
+    say_result(options.json, &node, &state::tree(&node, &part));
+    Ok(())
+}
+
+fn show_saved(options: &Options, shown: &Show, backup: &Path) -> Result<(), Failure> {
+    let saved = Saved::of(Source::open(backup, shown.at, &options.cluster.credentials()?.path())?)?;
+    let (class, name) = (
+        saved.objects.interfaces().find(&shown.object.class, Prefer::BuiltIn)?.class.clone(),
+        &shown.object.name,
+    );
+    let states = saved.states(&class, &|it| it == name)?;
+    let mut part = states.get(name).ok_or_else(|| {
+        Failure::new(Exit::Missing, format!("the backup has no {class} {name:?}"))
+    })?;
+    for step in shown.path.iter().flat_map(|path| &path.0) {
+        let found = match step {
+            PathStep::Name(name) => {
+                part.get(name).or_else(|| part.get(name.parse::<usize>().ok()?))
+            }
+            PathStep::Position(at) => part.get(at).or_else(|| part.as_object()?.values().nth(*at)),
+        };
+        part = found.ok_or_else(|| Failure::new(Exit::Missing, "the state has no such part"))?;
+    }
+    say_result(
+        options.json,
+        part,
+        &Vec::from_iter(format!("{part:#}").lines().map(escape::json)).join("\n"),
+    );
+    Ok(())
+}
+
+fn remove(
+    client: &Client,
+    options: &Options,
+    object: &ObjectName,
+    erases: bool,
+    compat: Compat,
+) -> Result<(), Failure> {
+    if compat == Compat::V2_0
+        && object.name.is_empty()
+        && (object.class.is_empty() || object.class == client.status()?.class)
+    {
+        let words = "the object that the cluster was started with can't be removed";
+        return Err(Failure::new(Exit::Raised, format!("{words} with {}=2.0", Compat::VARIABLE)));
+    }
+    let name = escape::line(&object.to_string());
+    if erases {
+        require_version(client, Version::V3)?;
+    }
+    let existed = if erases { client.erase(object) } else { client.remove(object) }?;
+    let done = if erases && !existed {
+        format!("there is no {name}; any events and history of that name are erased")
+    } else if erases {
+        format!("{name} is erased")
+    } else if existed {
+        format!("{name} is removed")
+    } else {
+        format!("there is no {name}")
+    };
+    say_result(options.json, &json!({ "removed": existed }), &done);
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! `concoord objects restore`: puts objects of a backup back into a running cluster.
+//!
+//! The command copies their records, migrates them to the cluster's code on this host, and sends one call
+//! for each object.
+
+mod difference;
+mod selected;
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use concoord::{Client, ObjectName, Value};
+use concoord_protocol::classes::Prefer;
+use concoord_protocol::code::Direction;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::version::Version;
+use concoord_server::observe::escape;
+use serde_json::{Value as Json, json};
+
+use self::selected::Selected;
+use crate::backup::source::{AtOption, Source};
+use crate::cluster_calls;
+use crate::cluster_classes;
+use crate::commands::export::saved::Saved;
+use crate::exit::{Exit, Failure};
+use crate::options::cluster::ClusterOptions;
+use crate::output::{note, say, say_json};
+use crate::python;
+
+/// The ready-made classes whose state only fits together with their timers, or with other objects.
+const INTERWOVEN: [&str; 5] = ["jobs", "jobpage", "storedjob", "schedule", "ratelimiter"];
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("selection").required(true).args(["names", "prefix", "stdin"]))]
+// clap would print the group before the class.
+#[command(
+    override_usage = "concoord objects restore [OPTIONS] --backup <FILE|URL> <CLASS> [NAME]..."
+)]
+pub(crate) struct Options {
+    /// Name of the class
+    class: String,
+    /// Names of the objects
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+    /// Restore all objects of the backup whose names start with this text
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// Read the names from standard input, one in each line
+    #[arg(long)]
+    stdin: bool,
+    /// A file of `concoord snapshot save`, or the URL of an archive
+    #[arg(long, value_name = "FILE|URL")]
+    backup: PathBuf,
+    #[command(flatten)]
+    at: AtOption,
+    /// Only show what would change
+    #[arg(long)]
+    dry_run: bool,
+    /// The code of the backup was rolled back since: migrate as `concoord upgrade --rollback` does
+    #[arg(long)]
+    rollback: bool,
+    /// Do so even if values of its new fields are lost
+    #[arg(long, requires = "rollback")]
+    force: bool,
+    /// Use the backup even if none of your keys has signed it. It can run code here and on the replicas
+    #[arg(long)]
+    trust: bool,
+    /// The Python that migrates the objects; repeat the option if the backup's code needs another one
+    #[arg(long)]
+    python: Vec<PathBuf>,
+}
+
+/// The cluster to repair, and the options that all of `concoord objects` share.
+pub(crate) struct Target<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) cluster: &'a ClusterOptions,
+    pub(crate) timeout: Duration,
+    pub(crate) as_json: bool,
+}
+
+pub(crate) fn run(
+    target: &Target<'_>,
+    options: &Options,
+    installed: Option<&Path>,
+) -> Result<(), Failure> {
+    cluster_calls::require_version(target.client, Version::V3)?;
+    let (code, interfaces) =
+        (cluster_classes::code(target.client)?, cluster_classes::interfaces(target.client)?);
+    let class = interfaces.find(&options.class, Prefer::BuiltIn)?.class.clone();
+    let module = class.strip_prefix("concoord.object.").and_then(|it| it.split('.').next());
+    if !code.has(&class) || module.is_some_and(|it| INTERWOVEN.contains(&it)) {
+        let text = format!(
+            "{class} is none of your Python classes. `concoord export --backup` shows what its objects held"
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let named = if options.stdin { read_names()? } else { options.names.iter().cloned().collect() };
+    if options.stdin && named.is_empty() {
+        return Err(Failure::usage("standard input has no names"));
+    }
+    options.at.require_for(&options.backup)?;
+    let key_file = target.cluster.credentials()?.path();
+    let source = Source::open(&options.backup, options.at, &key_file)?;
+    if !options.trust {
+        source.require_signature(&key_file, false)?;
+    }
+    let is_wanted = |name: &str| {
+        options.prefix.as_ref().map_or_else(|| named.contains(name), |it| name.starts_with(it))
+    };
+    let default = [python::choose(None, installed)];
+    let pythons = if options.python.is_empty() { &default[..] } else { &options.python };
+    let direction = match (options.rollback, options.force) {
+        (false, _) => Direction::Forward,
+        (true, false) => Direction::Rollback,
+        (true, true) => Direction::ForcedRollback,
+    };
+    let selected = Selected::of(
+        &Saved::of(source)?,
+        class,
+        &is_wanted,
+        (code, &interfaces),
+        (pythons, direction),
+    )?;
+    if selected.names.is_empty() {
+        return Err(Failure::new(Exit::Missing, "the backup has no such object"));
+    }
+    let done =
+        if options.dry_run { compare(target, &selected) } else { restore(target, &selected) };
+    note(
+        "Existing objects keep their timers. Removed ones get their old timers, and come back even if they were erased.",
+    );
+    let missing = Vec::from_iter(named.difference(&selected.names));
+    for name in &missing {
+        note(format!("{name:?} is not in the backup, and stays as it is."));
+    }
+    done?;
+    match missing.len() {
+        0 => Ok(()),
+        count => {
+            Err(Failure::new(Exit::Missing, format!("the backup lacks {count} of the objects")))
+        }
+    }
+}
+
+fn read_names() -> Result<BTreeSet<String>, Failure> {
+    let mut text = String::new();
+    io::stdin()
+        .read_to_string(&mut text)
+        .map_err(|error| Failure::usage(format!("the names can't be read: {error}")))?;
+    Ok(text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .filter(|it| !it.is_empty())
+        .map(Into::into)
+        .collect())
+}
+
+fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
+    let present = Saved::of(Source::fetch(target.cluster, target.timeout, &std::env::temp_dir())?)?;
+    let now = present.states(&selected.class, &|name| selected.names.contains(name))?;
+    let mut results = Vec::new();
+    for (name, then) in selected.states(&present)? {
+        let changes = difference::between(now.get(&name).unwrap_or(&json!({})), &then);
+        let outcome = match selected.arguments(&name) {
+            Err(failure) => format!("would fail: {}", failure.message),
+            Ok(_) if !now.contains_key(&name) => "would be created again".into(),
+            Ok(_) if changes.is_empty() => "is unchanged".into(),
+            Ok(_) => "would change".into(),
+        };
+        if !target.as_json {
+            say(format!("{name:?} {outcome}{}", difference::to_text(&changes)));
+        }
+        results.push(json!({ "name": name, "outcome": outcome, "changes": changes }));
+    }
+    if target.as_json {
+        say_json(&results.into());
+    }
+    note("A dry run does not check unique indexes.");
+    Ok(())
+}
+
+fn restore(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
+    let send = |name: &str| {
+        let object = ObjectName { class: selected.class.clone(), name: name.into() };
+        cluster_calls::call(
+            target.client,
+            object,
+            Operation::Restore.method(),
+            selected.arguments(name)?,
+            target.timeout,
+        )
+    };
+    let mut results = Vec::new();
+    let mut report = |name: &str, outcome: &str| {
+        if target.as_json {
+            results.push(json!({ "name": name, "outcome": outcome }));
+        } else {
+            say(format!("{name:?} {}", escape::line(outcome)));
+        }
+    };
+    // An object may need a unique key that a later one gives up.
+    let mut left = Vec::from_iter(&selected.names);
+    let failed = loop {
+        let mut failed = Vec::new();
+        for &name in &left {
+            match send(name) {
+                Ok(Value::Bool(false)) => report(name, "is created again"),
+                Ok(_) => report(name, "is restored"),
+                Err(Failure { exit: Exit::Raised, message }) => failed.push((name, message)),
+                Err(failure) => return Err(failure),
+            }
+        }
+        if failed.len() == left.len() {
+            break failed;
+        }
+        left = failed.into_iter().rev().map(|(name, _)| name).collect();
+    };
+    for (name, message) in &failed {
+        report(name, &format!("has failed: {message}"));
+    }
+    if failed.iter().any(|(_, message)| message.contains("DuplicateError")) {
+        note(
+            "--dry-run shows the key that is taken, and `concoord objects find` its owner. Change that, or remove it and restore both.",
+        );
+    }
+    if target.as_json {
+        say_json(&Json::from(results));
+    }
+    note(
+        "What later calls have done to other objects, to jobs and to other systems is not undone.",
+    );
+    match failed.len() {
+        0 => Ok(()),
+        count => Err(Failure::new(
+            Exit::Raised,
+            format!("{count} of the {} objects in the backup have failed", selected.names.len()),
+        )),
+    }
+}

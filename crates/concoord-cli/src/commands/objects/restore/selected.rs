@@ -1,0 +1,168 @@
+//! The records of some objects of a backup, as the cluster's code reads them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use concoord::Value;
+use concoord_protocol::classes::{ClassChanges, Interfaces, Prefer};
+use concoord_protocol::code::{Code, Direction, Migration, UpgradeId, UpgradeOptions};
+use concoord_protocol::item_key::{self, ITEM_KEY, ItemKey};
+use concoord_protocol::limits::ARGUMENT_BYTES_MAX;
+use concoord_protocol::message::OBJECT_KEY;
+use concoord_protocol::quota::Size;
+use concoord_server::hosting::local_code::migrate_drafts;
+use concoord_server::node::config::WorkerSpec;
+use concoord_store::{NamedChanges, Store, Table, Tables};
+
+use crate::backup::scratch_store::{ScratchStore, no_room};
+use crate::commands::export::saved::{Saved, States, unread};
+use crate::exit::{Exit, Failure};
+use crate::output::note;
+use crate::runtime::runtime;
+
+/// What a record takes in the arguments besides its key and its value, at most.
+const RECORD_BYTES: usize = 24;
+
+pub(super) struct Selected {
+    /// The name of the class in the cluster.
+    pub(super) class: String,
+    pub(super) names: BTreeSet<String>,
+    code_digest: u64,
+    table: Table,
+    scratch: ScratchStore,
+}
+
+impl Selected {
+    pub(super) fn of(
+        saved: &Saved,
+        class: String,
+        is_wanted: &dyn Fn(&str) -> bool,
+        (code, interfaces): (Code, &Interfaces),
+        (pythons, direction): (&[PathBuf], Direction),
+    ) -> Result<Self, Failure> {
+        let backup = &saved.source.backup;
+        if backup.tables.is_none() {
+            return Err(Failure::failed(
+                "this backup is from release 2.0: start a cluster from it, and save a new one there",
+            ));
+        }
+        let old = backup.snapshot.summary().map_err(Failure::failed)?;
+        let present_name =
+            |name: &String| Some(interfaces.find(name, Prefer::BuiltIn).ok()?.class.clone());
+        let names =
+            old.code.classes().into_iter().filter_map(|it| Some((it.clone(), present_name(&it)?)));
+        let renamed = BTreeMap::from_iter(names.filter(|(old, new)| old != new));
+        let old_class =
+            renamed.iter().find(|(_, new)| **new == class).map_or(&class, |(old, _)| old);
+        let (scratch, code_digest) = (ScratchStore::new()?, code.digest());
+        let (mut tables, names) = copy(saved, old_class, is_wanted, &scratch.store)?;
+        if *old.code != code && !names.is_empty() {
+            note(
+                "Migrating the objects to the cluster's code. Only its present __concoord_migrate__ runs.",
+            );
+            let migration = Migration {
+                id: UpgradeId(backup.snapshot.index),
+                time_ms: old.time_ms,
+                clock_ms: old.clock_ms,
+                code: code.into(),
+                timeout: Duration::MAX,
+                changes: ClassChanges { renamed, ..ClassChanges::default() },
+                options: UpgradeOptions { direction, ..UpgradeOptions::default() },
+            };
+            let spec = WorkerSpec::python(pythons, Vec::new());
+            let migrated = runtime()?.block_on(migrate_drafts(
+                scratch.store.clone(),
+                tables,
+                &old.code,
+                &migration,
+                &spec,
+            ));
+            let advice = if direction == Direction::Forward {
+                "\nIf the cluster has older code than the backup, add --rollback."
+            } else {
+                ""
+            };
+            tables = migrated.map_err(|error| {
+                Failure::new(
+                    Exit::Object,
+                    format!("the objects can't be migrated: {error}{advice}"),
+                )
+            })?;
+        }
+        Ok(Self {
+            table: tables.remove(&class).unwrap_or_default(),
+            class,
+            names,
+            code_digest,
+            scratch,
+        })
+    }
+
+    /// `present` is a backup with the cluster's code.
+    pub(super) fn states(&self, present: &Saved) -> Result<States, Failure> {
+        present.states_in(&self.class, &self.scratch.store.reader().map_err(no_room)?, &self.table)
+    }
+
+    /// Returns the arguments of the call that restores an object.
+    pub(super) fn arguments(&self, name: &str) -> Result<Vec<Value>, Failure> {
+        let reader = self.scratch.store.reader().map_err(no_room)?;
+        let record =
+            reader.get(&self.table, &[OBJECT_KEY, name.as_bytes()].concat()).map_err(no_room)?;
+        let record =
+            record.ok_or_else(|| Failure::new(Exit::Raised, "the migration has removed it"))?.value;
+        let mut bytes = 0;
+        let mut count = |more: usize| {
+            bytes += RECORD_BYTES + more;
+            let too_large = || {
+                Failure::new(
+                    Exit::Raised,
+                    format!("it has more than {}", Size(ARGUMENT_BYTES_MAX as u64)),
+                )
+            };
+            if bytes > ARGUMENT_BYTES_MAX { Err(too_large()) } else { Ok(()) }
+        };
+        count(record.len())?;
+        let mut items = Vec::new();
+        for item in reader.values(&self.table, &item_key::prefix(name)) {
+            let (key, value) = item.map_err(no_room)?;
+            count(key.len() + value.len())?;
+            items.push(Value::Tuple(vec![Value::Bytes(key.into()), Value::Bytes(value.into())]));
+        }
+        Ok(vec![self.code_digest.into(), Value::Bytes(record.into()), Value::List(items)])
+    }
+}
+
+/// Copies the wanted objects and their items into a new table. Also returns their names.
+fn copy(
+    saved: &Saved,
+    class: &str,
+    is_wanted: &dyn Fn(&str) -> bool,
+    to: &Store,
+) -> Result<(Tables, BTreeSet<String>), Failure> {
+    let tables = Tables::from([(class.into(), Table::default())]);
+    let (mut names, mut changes, mut bytes, mut head) =
+        (BTreeSet::new(), NamedChanges::default(), 0, Vec::new());
+    for record in OBJECT_KEY.iter().chain(ITEM_KEY).flat_map(|kind| saved.records(class, *kind)) {
+        let (key, value) = record.map_err(|error| unread(&saved.source.name, error))?;
+        let is_copied = if let Some(item) = ItemKey::parse(&key) {
+            if item.sort_key.is_empty() {
+                head = key.to_vec();
+            }
+            item.head == head && names.contains(item.name)
+        } else {
+            let name = String::from_utf8_lossy(key.strip_prefix(OBJECT_KEY).unwrap_or_default());
+            is_wanted(&name) && names.insert(name.into_owned())
+        };
+        if is_copied {
+            bytes += key.len() + value.len();
+            changes.of(class).put(key, 0, value);
+        }
+        if bytes > ARGUMENT_BYTES_MAX {
+            to.write_drafts(&tables, &std::mem::take(&mut changes)).map_err(no_room)?;
+            bytes = 0;
+        }
+    }
+    to.write_drafts(&tables, &changes).map_err(no_room)?;
+    Ok((tables, names))
+}

@@ -1,0 +1,519 @@
+//! `concoord replica`: runs a replica until it is stopped.
+
+mod class_spelling;
+mod folder_choice;
+mod ready_notice;
+
+use std::cell::Cell;
+use std::ffi::OsString;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use concoord::tokio::Client;
+use concoord::{Bootstrap, Error, Options as ClientOptions};
+use concoord_auth::{Credentials, KeyStore};
+use concoord_core::builtin;
+use concoord_protocol::address::Address;
+use concoord_protocol::message::CacheLimit;
+use concoord_protocol::package_rule::PackageRule;
+use concoord_protocol::quota::ChosenQuotas;
+use concoord_server::RunError;
+use concoord_server::net::own_address::names_only_this_host;
+use concoord_server::node::config::{Backup, FenceSpec, ObjectSpec, ReplicaConfig, WorkerSpec};
+use concoord_server::observe::logging;
+use concoord_server::storage::stored_class;
+use rustix::process::{Pid, Signal, getppid};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+pub(crate) use self::class_spelling::check_spelling;
+use self::folder_choice::{default_folder, refuse_format1};
+use self::ready_notice::report_serving;
+use crate::commands::logger;
+use crate::commands::quota::{warn_if_tiny, warn_of_tiny_quotas};
+use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions, report_restored};
+use crate::exit::{EXIT_CODES, Exit, Failure};
+use crate::options::address::AddressOptions;
+use crate::options::archive::{ArchiveOptions, refuse_empty_cluster};
+use crate::options::cluster::{KeyOption, with_key};
+#[cfg(feature = "dns")]
+use crate::options::dns::DnsOptions;
+#[cfg(feature = "etcd")]
+use crate::options::etcd::EtcdOptions;
+use crate::options::listen_address::host_and_port;
+use crate::options::parse::{cache_limit, history_limit, package_rule, quota, seconds, size};
+use crate::output::note;
+use crate::python;
+use crate::replica_connection::ReplicaConnection;
+use crate::runtime::runtime;
+
+/// How often a replica that finds no member to join says so.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a replica without `-o` asks for the class of the cluster.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a fence command may take: enough to switch a host off.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Timeout for the test connection to a member, and for looking up its name.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one. Replicas \
+                  that are all listed in the same -b found a cluster together if there is none.",
+    after_long_help = EXIT_CODES
+)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    address: AddressOptions,
+    /// address:port of a replica to join, or several separated by commas, or their domain name
+    #[arg(short, long, value_name = "BOOTSTRAP")]
+    boot: Option<String>,
+    /// Class of the first object, such as booking.Booking; repeat the option to host other classes
+    /// [default: the classes of the data folder, the backup, or the cluster of -b]
+    #[arg(short, long, value_name = "OBJECTNAME")]
+    objectname: Vec<String>,
+    /// address:port of a logger to which log records are sent
+    #[arg(short, long)]
+    logger: Option<String>,
+    /// Log debug records
+    #[arg(short, long)]
+    debug: bool,
+    /// Write all changes to the disk, so that acknowledged calls survive any crash
+    #[arg(short, long)]
+    writetodisk: bool,
+    /// Data folder; implies -w [default: ~/.local/state/concoord/PORT]
+    #[arg(long, value_name = "FOLDER")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) key: KeyOption,
+    /// Append the audit log to this file, as JSON lines [default: the ordinary log]
+    #[arg(long, value_name = "FILE")]
+    audit_log: Option<PathBuf>,
+    /// Serve metrics to other hosts at this address, without authentication
+    #[arg(long, value_parser = host_and_port, value_name = "ADDRESS:PORT")]
+    metrics: Option<SocketAddr>,
+    /// The Python that hosts the classes; repeat the option before an upgrade to another Python
+    ///
+    /// The default is the Python into which ConCoord was installed, then that of VIRTUAL_ENV, then
+    /// python3.
+    #[arg(long)]
+    python: Vec<PathBuf>,
+    /// Which releases of its Python packages a new cluster accepts [default: exact, or the rule of
+    /// the backup]
+    #[arg(long, value_parser = package_rule(), value_name = "RULE")]
+    packages: Option<PackageRule>,
+    /// How long a call of a Python object may take [default: 30s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    apply_timeout: Option<Duration>,
+    /// Log each call of a Python object that takes longer [default: 1s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    slow_call: Option<Duration>,
+    /// The memory for Python objects that are not in use [default: 128MiB]
+    ///
+    /// This estimate leaves out objects above 1 MiB, and those changed since the last checkpoint.
+    /// For tests, `'10 objects'` sets a number.
+    #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
+    cache: Option<CacheLimit>,
+    /// The space for the history of calls; 0 turns it off [default: 256MiB; without -w, 16MiB of
+    /// memory]
+    ///
+    /// The minimum is 256KiB. Turning the history off deletes it.
+    #[arg(long, value_parser = history_limit, value_name = "SIZE")]
+    history: Option<u64>,
+    /// Delete records of the history at this age [default: only for space]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    history_keep: Option<Duration>,
+    #[command(flatten)]
+    archive: ArchiveOptions,
+    /// The space on the disk that new data may not take [default: 256MiB, or less on a small disk]
+    ///
+    /// With 0, this disk never makes the cluster refuse data.
+    #[arg(long, value_parser = size, value_name = "SIZE")]
+    disk_margin: Option<u64>,
+    /// How much a new cluster may store [default: half of the free disk; without -w, of the memory]
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    quota: Option<u64>,
+    /// How much memory the data of a new cluster may take on each replica [default: a third of the
+    /// memory]
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    memory_quota: Option<u64>,
+    /// How long a client may be silent before its session expires [default: 10s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    session_timeout: Option<Duration>,
+    /// How long a replica may be silent before it is removed [default: 10s; never with -w]
+    ///
+    /// An explicit value also applies to replicas with -w, even after a normal stop.
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    dead_timeout: Option<Duration>,
+    /// End when this parent process does; for `concoord dev`
+    #[arg(long, hide = true)]
+    parent: Option<i32>,
+    /// Remain a learner, which has no vote, until `concoord members promote`
+    #[arg(long, requires = "boot")]
+    learner: bool,
+    /// Be a witness, which votes and stores the log, but has no object and serves no calls
+    #[arg(
+        long,
+        requires = "boot",
+        conflicts_with_all = [
+            "learner", "python", "packages", "apply_timeout", "slow_call", "cache", "session_timeout", "dead_timeout",
+            "peer_death", "fence_cmd", "quota", "memory_quota", "history",
+            "history_keep"
+        ]
+    )]
+    witness: bool,
+    /// What proves, in a cluster of two replicas, that the other one is dead [default: process]
+    #[arg(long, value_enum, value_name = "PROOF")]
+    peer_death: Option<PeerDeath>,
+    /// Shell command that ends the other one of two replicas for certain, once it is silent
+    ///
+    /// After exit code 0, this replica continues alone. The command finds its target in
+    /// CONCOORD_PEER_ADDRESS, CONCOORD_PEER_IP, CONCOORD_PEER_PORT and CONCOORD_PEER_ID.
+    #[arg(long, value_name = "COMMAND", value_parser = fence_command)]
+    fence_cmd: Option<OsString>,
+    /// How long that command may take [default: 30s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION", requires = "fence_cmd")]
+    fence_timeout: Option<Duration>,
+    #[cfg(feature = "dns")]
+    #[command(flatten)]
+    dns: DnsOptions,
+    #[cfg(feature = "etcd")]
+    #[command(flatten)]
+    etcd: EtcdOptions,
+}
+
+/// An empty command, as from a variable that is not set, would succeed and end nothing.
+fn fence_command(text: &str) -> Result<OsString, &'static str> {
+    if text.trim().is_empty() { Err("the command is empty") } else { Ok(text.into()) }
+}
+
+/// What proves that a peer is dead.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum PeerDeath {
+    /// The end of its process, which the kernel reports on the same host
+    Process,
+    /// Also connections that its host refuses; use this only without a firewall or proxy in between
+    Refused,
+    /// Nothing: replicas on one host behave as if they had different hosts, for tests
+    None,
+}
+
+/// Runs a replica. With a backup, it starts a new cluster from there.
+pub(crate) fn run(
+    options: &Options,
+    installed: Option<PathBuf>,
+    restore: Option<(Backup, RestoreOptions)>,
+) -> Result<(), Failure> {
+    let (backup, restoring) = restore.unzip();
+    let restoring = restoring.unwrap_or_default();
+    options.parent.map(end_with_parent).transpose()?;
+    options.objectname.iter().try_for_each(|class| check_spelling(class))?;
+    let boot_text = options.boot.clone();
+    #[cfg(feature = "dns")]
+    let boot_text = boot_text
+        .or_else(|| options.dns.running_cluster(&options.key).filter(|_| backup.is_none()));
+    let boot = boot_text.as_deref().map(str::parse::<Bootstrap>).transpose()?;
+    let key_file = key_file(options, boot.as_ref())?;
+    let (listener, address) = options.address.listen(boot.as_ref())?;
+    let listening = listener.local_addr().map_err(Failure::failed)?;
+    let data_dir = match &options.data_dir {
+        None if options.writetodisk => Some(default_folder(&options.address, listening.port())?),
+        given => given.clone(),
+    };
+    if let (Some(folder), None) = (&data_dir, &backup) {
+        refuse_format1(folder, options.data_dir.is_none(), &address)?;
+    }
+
+    let _logging =
+        logging::start(options.debug, logger_address(options).as_deref(), &address.to_string())
+            .map_err(Failure::usage)?;
+    let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
+    let known_class = match (options.objectname.first(), &backup) {
+        (Some(class), _) => Some(class.clone()),
+        (None, Some(backup)) => Some(backup.metadata.class.clone()),
+        (None, None) => data_dir.as_deref().and_then(stored_class),
+    };
+    let class = known_class.map_or_else(|| ask_for_class(boot_text.as_deref()), Ok)?;
+    let mut config = configure(options, address, boot, object(options, class, installed));
+    config.archive = options.archive.check(data_dir.as_deref())?;
+    config.data_dir = data_dir;
+    config.restore = backup;
+    refuse_empty_cluster(&config)?;
+    config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
+    config.key_file = key_file;
+    #[cfg(feature = "dns")]
+    options.dns.configure(&mut config, listening)?;
+    restoring.check(&config)?;
+    let last_step = restoring.last_step(&mut config, listening);
+    #[cfg(feature = "etcd")]
+    let front_end = options.etcd.start(&mut config, listening)?;
+    let drain = async {
+        #[cfg(feature = "etcd")]
+        if let Some(front_end) = front_end {
+            front_end.drain().await;
+        }
+    };
+    // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
+    // member, and would then create no cluster.
+    let is_new = config
+        .data_dir
+        .as_ref()
+        .is_none_or(|folder| !folder.read_dir().is_ok_and(|mut files| files.next().is_some()));
+    let may_create = is_new && !options.learner && !options.witness;
+    // A founder needs no reminders from `report_waiting`: the core logs what it waits for.
+    let boot = boot_text.filter(|_| config.founders.is_empty());
+    if let Err(error) = concoord_os::raise_file_limit() {
+        tracing::debug!("the limit on open files can't be raised: {error}");
+    }
+    runtime()?.block_on(async {
+        let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
+        // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
+        // call.
+        let serving =
+            serve(listener, config, boot, may_create, restoring.no_serve, last_step, drain);
+        let served = tokio::task::spawn_local(serving).await;
+        served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    })
+}
+
+/// Returns the address of `-l`. A replica serves without its logger, so an invalid one is no error.
+fn logger_address(options: &Options) -> Option<String> {
+    let address = logger::address(options.logger.as_deref()?);
+    let address = address.inspect_err(|advice| note(format!("Warning: -l is ignored: {advice}")));
+    address.ok().map(|address| address.to_string())
+}
+
+fn end_with_parent(parent: i32) -> Result<(), Failure> {
+    concoord_os::signal_on_parent_death(Signal::KILL).map_err(Failure::failed)?;
+    // The parent may have died before the request above.
+    if getppid() != Pid::from_raw(parent) {
+        return Err(Failure::failed("the parent process has ended"));
+    }
+    Ok(())
+}
+
+/// Asks the cluster for the class of its default object, until a member answers.
+fn ask_for_class(boot: Option<&str>) -> Result<String, Failure> {
+    let boot = boot.ok_or_else(|| {
+        Failure::usage("name a class with -o to start a cluster, or a replica with -b to join one")
+    })?;
+    let mut last_message = String::new();
+    loop {
+        match ReplicaConnection::open(boot, CONNECT_TIMEOUT) {
+            Ok(connection) => return Ok(connection.class),
+            Err(Failure { message, .. }) if message != last_message => {
+                note(format!("No replica to join yet: {message}. Trying again."));
+                last_message = message;
+            }
+            Err(_) => {}
+        }
+        std::thread::sleep(ASK_INTERVAL);
+    }
+}
+
+/// Returns the path of the key file, and creates the file if necessary. It must exist before
+/// clients can connect.
+fn key_file(options: &Options, boot: Option<&Bootstrap>) -> Result<PathBuf, Failure> {
+    let credentials = match boot {
+        Some(boot) if !options.key.is_given() => boot.credentials().clone(),
+        _ => options.key.credentials(),
+    };
+    let path = credentials.path();
+    // A new key would not match the key of another host. So create the default file only if `-b`
+    // names no other host: the first replica may be about to start here, with the same file.
+    match (credentials, boot) {
+        (Credentials::Named(_), Some(_)) => KeyStore::load(&path),
+        (_, Some(boot)) if !path.exists() && !names_only_this_host(boot) => {
+            return Err(Failure::failed(format!(
+                "{} does not exist, and all replicas need the same key. Run this on a host that has \
+                 the key, or on any host if the cluster is new: `concoord key show | ssh HOST \
+                 concoord key add`",
+                path.display()
+            )));
+        }
+        _ => KeyStore::load_or_create(&path),
+    }?;
+    Ok(path)
+}
+
+fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
+    let listener = TcpListener::bind(address).map_err(|error| {
+        Failure::new(Exit::Bind, format!("Cannot bind to {address}: {error}. Change --metrics"))
+    })?;
+    listener.set_nonblocking(true).map_err(Failure::failed)?;
+    Ok(listener)
+}
+
+/// Runs the replica until a signal. A second signal ends the process at once. `may_create`: without
+/// `-b`, this replica would create a cluster. `no_serve`: it ends instead of serving.
+/// `drain` runs between the signal and the stop.
+async fn serve(
+    listener: tokio::net::TcpListener,
+    config: ReplicaConfig,
+    boot: Option<String>,
+    may_create: bool,
+    no_serve: bool,
+    last_step: Option<LastStep>,
+    drain: impl Future<Output = ()>,
+) -> Result<(), Failure> {
+    let (address, is_restoring) = (config.advertise.clone(), last_step.is_some());
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
+    let mut signalled = async move || {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    let (started, is_witness, outcome) = (Notify::new(), config.object.witness, Cell::new(None));
+    let finishing = async {
+        started.notified().await;
+        let step = last_step.expect("only a restore gets here");
+        let result = spawn_blocking(step).await.expect("the step does not panic");
+        let serves = result.is_ok() && !no_serve;
+        outcome.set(Some(result));
+        if serves {
+            report_serving(&address, is_witness);
+            std::future::pending::<()>().await;
+        }
+    };
+    let stop = async {
+        tokio::select! {
+            () = signalled() => {}
+            () = finishing => return,
+        }
+        tokio::task::spawn_local(async move {
+            signalled().await;
+            // 128 plus SIGINT, as shells return it.
+            std::process::exit(130);
+        });
+        drain.await;
+    };
+    let is_serving = Cell::new(false);
+    let on_serving = || {
+        is_serving.set(true);
+        if is_restoring {
+            started.notify_one();
+        } else {
+            report_serving(&address, is_witness);
+        }
+    };
+    let running = concoord_server::run(listener, config, on_serving, stop);
+    // The address in `-b` may be wrong, so print regularly why the replica still waits.
+    let joining = report_waiting(boot.as_deref(), &address, may_create, &is_serving);
+    let ended = tokio::select! {
+        ended = running => ended,
+        () = joining => unreachable!("it never returns"),
+    };
+    match ended {
+        Ok(reason) => {
+            tracing::info!("{reason}");
+            let is_restored = outcome.take().transpose()?.is_some();
+            if no_serve || is_restoring && !is_restored {
+                report_restored(is_restored)
+            } else {
+                Ok(())
+            }
+        }
+        Err(error) => Err(failure(&error)),
+    }
+}
+
+fn failure(error: &RunError) -> Failure {
+    let exit = match error {
+        RunError::Config(_) => Exit::Usage,
+        RunError::Object(_) => Exit::Object,
+        RunError::Storage(_) => Exit::Storage,
+        RunError::Keys(_) | RunError::System(_) | RunError::Stopped(_) => Exit::Failed,
+    };
+    Failure::new(exit, name_options(error.to_string()))
+}
+
+/// Replaces names of configuration fields in a message by those of the options.
+fn name_options(message: String) -> String {
+    ["apply", "session", "dead"].into_iter().fold(message, |message, which| {
+        message.replace(&format!("{which}_timeout"), &format!("--{which}-timeout"))
+    })
+}
+
+/// Prints regularly why the replica at that address may not have joined, until it serves calls. Never
+/// returns.
+async fn report_waiting(
+    boot: Option<&str>,
+    address: &Address,
+    may_create: bool,
+    is_serving: &Cell<bool>,
+) {
+    let started = Instant::now();
+    let advice =
+        if may_create { " If there is no cluster yet, omit -b to create one." } else { "" };
+    while let Some(boot) = boot.filter(|_| !is_serving.get()) {
+        let options = ClientOptions { timeout: CONNECT_TIMEOUT, ..ClientOptions::default() };
+        let connected = Client::connect(boot, options).await;
+        if is_serving.get() {
+            break;
+        }
+        if let Err(Error::Unreachable { attempts, .. }) = connected {
+            note(format!("No replica to join yet ({attempts}); trying again.{advice}"));
+        } else if let Err(Error::Denied(_)) = connected {
+            note(
+                "Waiting for the key of the cluster. Run on a member: `concoord key show | ssh HOST concoord key add`",
+            );
+        } else if started.elapsed() >= REMINDER_INTERVAL {
+            note(format!(
+                "Still joining. The leader must be able to connect to {address}; its log says if it \
+                 can't."
+            ));
+        }
+        sleep(REMINDER_INTERVAL).await;
+    }
+    std::future::pending::<()>().await;
+}
+
+fn configure(
+    options: &Options,
+    address: Address,
+    boot: Option<Bootstrap>,
+    object: ObjectSpec,
+) -> ReplicaConfig {
+    let mut config = ReplicaConfig::new(address, object);
+    config.removes_durable = options.dead_timeout.is_some();
+    config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
+    config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
+    config.audit_log.clone_from(&options.audit_log);
+    config.history_bytes = options.history;
+    config.history_keep = options.history_keep;
+    config.disk_margin = options.disk_margin;
+    config.quotas = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
+    warn_of_tiny_quotas(config.quotas);
+    config.learner = options.learner;
+    if let Some(boot) = boot {
+        config.join(boot);
+    }
+    config.refused_is_dead = matches!(options.peer_death, Some(PeerDeath::Refused));
+    let timeout = options.fence_timeout.unwrap_or(FENCE_TIMEOUT);
+    config.fence = options.fence_cmd.clone().map(|command| FenceSpec { command, timeout });
+    config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));
+    config
+}
+
+fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {
+    let default = [python::choose(None, installed.as_deref())];
+    let pythons = if options.python.is_empty() { &default[..] } else { &options.python };
+    let hosted = options.objectname.iter().filter(|class| builtin::built_in(class).is_none());
+    let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
+    worker.packages = options.packages;
+    worker.slow_call = options.slow_call.unwrap_or(worker.slow_call);
+    worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
+    worker.cache = options.cache.unwrap_or_default();
+    if let CacheLimit::Bytes(bytes) = worker.cache {
+        warn_if_tiny("--cache", Some(bytes), "each call loads its object");
+    }
+    ObjectSpec { class, classes: builtin::classes(), worker, witness: options.witness }
+}

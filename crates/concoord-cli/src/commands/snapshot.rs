@@ -1,0 +1,181 @@
+//! `concoord snapshot`: saves backups of a running cluster, and starts clusters from them.
+
+pub(crate) mod restore_options;
+
+use std::io::{self, BufWriter};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use concoord_auth::{KeyStore, Signed};
+use concoord_core::format::durable::{Snapshot, SnapshotSummary};
+use concoord_os::Compat;
+use concoord_protocol::message::SnapshotMetadata;
+use concoord_server::node::config::{Backup, FieldMatching};
+use concoord_server::storage::BackupFile;
+use serde_json::{Value as Json, json};
+
+use self::restore_options::RestoreOptions;
+use crate::backup::backup_io::BackupOutput;
+use crate::backup::source::{AtOption, Source};
+use crate::backup::transfer::{BUFFER_BYTES, download, not_written};
+use crate::commands::replica;
+use crate::exit::{EXIT_CODES, Failure};
+use crate::options::cluster::{ClusterOptions, KeyOption};
+use crate::options::parse::{file_or_stream, seconds};
+use crate::output::{fields, note, note_result, say_result};
+use crate::text::time::utc;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Write a backup of a running cluster to a file
+    ///
+    /// The backup has every call that was acknowledged before the command started. The file is
+    /// private, and appears only when it is complete. A link is followed; another user's link must
+    /// lead to a file of that user. A pipe may receive a partial backup, so use `set -o pipefail`.
+    #[command(after_long_help = EXIT_CODES)]
+    Save(Save),
+    /// Start the first replica of a new cluster from a backup
+    ///
+    /// With -o of a Python class, all classes of the backup are migrated to the local files, and
+    /// those of -o that it lacks are added. The default class of the backup stays.
+    ///
+    /// The data folder must be empty, and -b is not allowed. For later starts, use `concoord
+    /// replica`.
+    #[command(after_long_help = EXIT_CODES)]
+    Restore(Restore),
+    /// Check a backup and show what it contains
+    #[command(after_long_help = EXIT_CODES)]
+    Show(Show),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Save {
+    /// The file to write, or - for standard output
+    file: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// How long the replica may send nothing
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "30s")]
+    timeout: Duration,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Restore {
+    /// A file of `concoord snapshot save`, - for standard input, or the URL of an archive
+    #[arg(id = "backup", value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    at: AtOption,
+    /// Restore the backup even if none of your keys has signed it. It can run code as this user
+    #[arg(long)]
+    trust: bool,
+    /// Migrate without the backup's own code. Values are wrong if a data class has changed
+    #[arg(long, requires = "objectname")]
+    by_position: bool,
+    #[command(flatten)]
+    restoring: RestoreOptions,
+    #[command(flatten)]
+    options: Box<replica::Options>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Show {
+    /// A file of `concoord snapshot save`, - for standard input, or the URL of an archive
+    #[arg(id = "backup", value_name = "FILE")]
+    file: PathBuf,
+    #[command(flatten)]
+    at: AtOption,
+    #[command(flatten)]
+    key: KeyOption,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(
+    command: &Command,
+    installed: Option<PathBuf>,
+    compat: Compat,
+) -> Result<(), Failure> {
+    match command {
+        Command::Save(options) => save(options, compat),
+        Command::Restore(Restore { file, at, trust, by_position, restoring, options }) => {
+            let file = file_or_stream(file, compat);
+            let key_file = options.key.credentials().path();
+            let source = Source::open(file, *at, &key_file)?;
+            if !trust {
+                source.require_signature(&key_file, options.key.is_given())?;
+            }
+            let BackupFile { metadata, snapshot, tables, classes_without_code, .. } = source.backup;
+            drop(source.file);
+            let fields =
+                if *by_position { FieldMatching::ByPosition } else { FieldMatching::ByName };
+            let replace = restoring.replace;
+            let backup =
+                Backup { metadata, snapshot, tables, fields, classes_without_code, replace };
+            replica::run(options, installed, Some((backup, *restoring)))
+        }
+        Command::Show(Show { file, at, key, json }) => {
+            let BackupFile { metadata, snapshot, content_bytes, signer, .. } =
+                Source::open(file_or_stream(file, compat), *at, &key.credentials().path())?.backup;
+            let shown = describe(&metadata, &snapshot, content_bytes, signer)?;
+            say_result(*json, &shown, &fields(&shown));
+            Ok(())
+        }
+    }
+}
+
+/// Requests a backup from a replica, writes it, and prints its description.
+fn save(options: &Save, compat: Compat) -> Result<(), Failure> {
+    let file = file_or_stream(&options.file, compat);
+    let unwritten = |error| not_written(file, &error);
+    let output = BackupOutput::open(file).map_err(unwritten)?;
+    let print = if output.is_standard_output() { note_result } else { say_result };
+    let (key_file, mut signer) = (options.cluster.credentials()?.path(), None);
+    let sign = || {
+        let keys = KeyStore::load(&key_file).map_err(|error| {
+            note(format!("the backup is not signed, so `restore` needs --trust: {error}"));
+        });
+        let key = keys.as_ref().ok().map(|keys| keys.ring().primary());
+        signer = key.map(|key| key.public().id());
+        Signed::new(key, BufWriter::with_capacity(BUFFER_BYTES, output))
+    };
+    let (metadata, snapshot, object, signed) =
+        download(&options.cluster, options.timeout, file, sign)?;
+    finish(signed).map_err(unwritten)?;
+    let shown = describe(&metadata, &snapshot, object, signer)?;
+    print(options.json, &shown, &fields(&shown));
+    Ok(())
+}
+
+fn finish(signed: Signed<BufWriter<BackupOutput>>) -> io::Result<()> {
+    signed.finish()?.into_inner()?.finish()
+}
+
+fn describe(
+    metadata: &SnapshotMetadata,
+    snapshot: &Snapshot,
+    object_bytes: Option<u64>,
+    signer: Option<String>,
+) -> Result<Json, Failure> {
+    let SnapshotSummary { view, sessions, calls, code, .. } =
+        snapshot.summary().map_err(Failure::failed)?;
+    Ok(json!({
+        "object": metadata.class,
+        "code": code.fingerprint,
+        "cluster": view.cluster.to_string(),
+        "recovery_epoch": view.recovery_epoch,
+        "index": snapshot.index,
+        "term": snapshot.term,
+        "members": view.voters().map(|member| member.address.clone()).collect::<Vec<_>>(),
+        "sessions": sessions,
+        "calls": calls,
+        "state_bytes": snapshot.state.len(),
+        "object_bytes": object_bytes,
+        "written": utc(metadata.written_ms),
+        "signed_by": signer,
+    }))
+}

@@ -1,0 +1,489 @@
+//! `concoord upgrade`: switches a running cluster to the code in the local files, and adds, renames
+//! and removes classes.
+
+pub(crate) mod new_code;
+mod plan;
+mod progress;
+mod rollback;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
+use concoord_os::unpadded;
+use concoord_protocol::activity::MigrationStatus;
+use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
+use concoord_protocol::code::{Code, Direction, UpgradeOptions};
+use concoord_protocol::fingerprint::RULE;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::package_rule::PackageRule;
+use concoord_protocol::version::Version;
+use concoord_protocol::view::View;
+use concoord_server::hosting::python_process;
+use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+pub(crate) use self::new_code::CLASS_PART;
+use self::plan::{Cluster, Plan, Wanted};
+use self::progress::Progress;
+use crate::cluster_classes;
+use crate::exit::{EXIT_CODES, Exit, Failure};
+use crate::options::cluster::{ClusterOptions, with_address};
+use crate::options::parse::{addresses, package_rule, seconds};
+use crate::output::{note, say_result};
+use crate::python;
+use crate::text::disk_status;
+
+/// How long the cluster may take to answer, except to the upgrade itself.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXIT_CODES, group = clap::ArgGroup::new("removal").args(["remove", "rollback"]))]
+pub(crate) struct Options {
+    /// Classes such as booking.Booking or Schedule. Those that the cluster lacks are added. All
+    /// hosted classes change together
+    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages", "rollback"])]
+    classes: Vec<String>,
+    /// Give a class a new name or module. It keeps its objects, and its old name stays valid
+    #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
+    rename: Vec<(String, String)>,
+    /// Remove a class that has no objects, or give up a former name
+    #[arg(long, value_name = "CLASS")]
+    remove: Vec<String>,
+    /// Delete the objects of the removed classes
+    #[arg(long, requires = "removal")]
+    delete_objects: bool,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Only show which classes, files and packages would change
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Run the whole migration, report its result, and discard it
+    #[arg(long, conflicts_with = "dry_run")]
+    rehearse: bool,
+
+    /// Return to the code before the last upgrade
+    #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks"])]
+    rollback: bool,
+
+    /// Roll back even if values are lost, or a migration may have changed their meaning
+    #[arg(long, requires = "rollback", conflicts_with_all = ["classes", "rename", "remove", "packages"])]
+    force: bool,
+
+    /// Check the stored jobs against these tasks, named as for `concoord worker`
+    #[arg(long, value_name = "MODULE:JOBS")]
+    tasks: Vec<String>,
+    /// Abort the upgrade if calls have waited for so long
+    ///
+    /// It also limits the migration of each page of objects.
+    #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "20s")]
+    timeout: Duration,
+    /// The Python whose version and packages the cluster is to use
+    #[arg(long)]
+    python: Option<PathBuf>,
+    /// Which releases of its Python packages the cluster accepts from now on [default: as before]
+    #[arg(long, value_parser = package_rule(), value_name = "RULE")]
+    packages: Option<PackageRule>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Options {
+    fn wanted(&self) -> Wanted<'_> {
+        let Self { classes, rename, remove, delete_objects, .. } = self;
+        Wanted { classes, rename, remove, delete_objects: *delete_objects }
+    }
+
+    const fn direction(&self) -> Direction {
+        match (self.rollback, self.force) {
+            (false, _) => Direction::Forward,
+            (true, false) => Direction::Rollback,
+            (true, true) => Direction::ForcedRollback,
+        }
+    }
+}
+
+fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
+    let names = text.split_once('=').map(|(old, new)| (unpadded(old), unpadded(new)));
+    let names = names.filter(|(old, new)| !old.is_empty() && !new.is_empty());
+    names.map(|(old, new)| (old.into(), new.into())).ok_or("write it as old.Name=new.Name")
+}
+
+pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
+    let client_options = ClientOptions { timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
+    let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
+    let code = cluster_classes::code(&client)?;
+    let list = cluster_classes::list(&client, !options.remove.is_empty())?;
+    let is_version_1 = list.is_none();
+    let names = cluster_classes::interfaces(&client)?;
+    let cluster = Cluster { code, names, list: list.unwrap_or_default(), is_version_1 };
+    let (boot, old) = (options.cluster.bootstrap(), &cluster.code);
+    if (options.rehearse || options.rollback) && cluster_view(&boot)?.version < Version::V3 {
+        let text =
+            "--rehearse and --rollback need release 2.2 on all replicas: see `concoord members`";
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let python = python::choose(options.python.as_deref(), installed.as_deref());
+    let (plan, new) = if options.rollback {
+        rollback::plan(&client, &cluster, options.delete_objects)?
+    } else {
+        plan_from_files(options, &cluster, &python)?
+    };
+    carry_out(options, &client, &cluster, &plan, &new)?;
+    // This comes last, since it needs a worker that answers, and a fix must not wait for it.
+    if old.has(new_code::JOBS)
+        && new.has(new_code::JOBS)
+        && !plan.named.is_empty()
+        && !options.rollback
+    {
+        check_jobs(&python, &boot, &new.classes(), &options.tasks);
+    } else if options.rollback && new.has(new_code::JOBS) {
+        note("Note: a rollback does not check the stored jobs.");
+    }
+    Ok(())
+}
+
+/// Tells what would change, and changes it unless this is a dry run.
+fn carry_out(
+    options: &Options,
+    client: &Client,
+    cluster: &Cluster,
+    plan: &Plan,
+    new: &Code,
+) -> Result<(), Failure> {
+    let &Cluster { code: ref old, is_version_1, .. } = cluster;
+    let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
+    changed.retain(|name| !name.starts_with(CLASS_PART));
+    if options.python.is_none() && !options.dry_run && !options.rollback {
+        refuse_switches(&changed, old, new)?;
+    }
+    let mut steps = class_changes(plan, cluster);
+    steps.extend(code_change(&changed, old, new));
+    let mut requests = Vec::new();
+    if !steps.is_empty() {
+        let replaces = (!is_version_1).then(|| old.digest());
+        let changes = ClassChanges { replaces, ..plan.changes.clone() };
+        requests
+            .push(UpgradeRequest { changes, ..UpgradeRequest::of(new.clone(), options.timeout) });
+    }
+    if new.interfaces.is_empty() && !new.is_empty() && !options.rehearse {
+        steps.push("stop the workers".into());
+        requests.push(UpgradeRequest::of(Code::default(), options.timeout));
+    }
+
+    let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
+    let named = plan.named.join(" and ");
+    let mut result = json!({
+        "changed": changed,
+        "upgraded": !requests.is_empty() && !options.dry_run && !options.rehearse,
+        "added": plan.added,
+        "renamed": plan.changes.renamed,
+        "removed": plan.changes.removed,
+    });
+    let text = match (requests.is_empty(), options.dry_run) {
+        (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
+        (true, _) => format!("the cluster already runs this version of {named}"),
+        (false, true) if options.rollback => format!("a rollback would {steps}"),
+        (false, true) => format!("an upgrade would {steps}"),
+        (false, false) => {
+            let will =
+                if options.rehearse { "This rehearses an upgrade that would" } else { "This will" };
+            let notice = format!("{will} {steps}. {}", pause_notice(plan, old, new, is_version_1));
+            let (taken, status) = perform(client, options, &notice, requests)?;
+            if let Some((status, result)) =
+                status.zip(result.as_object_mut()).filter(|_| options.rehearse)
+            {
+                result.insert(
+                    "migrated".into(),
+                    status.classes.iter().map(|(name, it)| (name, it.total)).collect(),
+                );
+            }
+            let what =
+                if plan.changes_classes() || classes.is_empty() { "the cluster" } else { &classes };
+            match taken.as_secs_f64() {
+                seconds if options.rehearse => {
+                    format!("the rehearsal succeeded in {seconds:.1} s, and changed nothing")
+                }
+                seconds if options.rollback => format!("rolled back in {seconds:.1} s"),
+                seconds => format!("upgraded {what} in {seconds:.1} s"),
+            }
+        }
+    };
+    say_result(options.json, &result, &text);
+    Ok(())
+}
+
+/// Returns the changes of the classes that the command names, and the code in the local files.
+fn plan_from_files(
+    options: &Options,
+    cluster: &Cluster,
+    python: &Path,
+) -> Result<(Plan, Code), Failure> {
+    let is_version_1 = cluster.is_version_1;
+    let plan = Plan::new(&options.wanted(), cluster)?;
+    if plan.changes_classes() && is_version_1 {
+        let text = format!(
+            "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
+             fixed: first move all replicas to release 2.1. `concoord members` shows the versions",
+            class_changes(&plan, cluster).join("; ")
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    let old = &cluster.code;
+    let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
+    let mut new = new_code::for_plan(&plan, old, python)?;
+    new.fingerprint = new.fingerprint.with_rule(rule);
+    if is_version_1 {
+        new.fingerprint = new.fingerprint.without_unrecorded();
+    }
+
+    Ok((plan, new))
+}
+
+/// Makes the requests, of which only the first one migrates. Returns their time, and what was migrated.
+fn perform(
+    client: &Client,
+    options: &Options,
+    notice: &str,
+    mut requests: Vec<UpgradeRequest>,
+) -> Result<(Duration, Option<MigrationStatus>), Failure> {
+    let boot = &options.cluster.bootstrap();
+    let (view, first) = (&cluster_view(boot)?, requests.first_mut().expect("something changes"));
+    if let Some(warning) = check_releases(view)? {
+        note(warning);
+    }
+    let disks =
+        disk_status::ask(boot, view.members.iter().map(|(member, _)| member), ANSWER_TIMEOUT);
+    let limits =
+        disks.into_iter().filter_map(|(address, it)| Some((it.copyable?, address.clone())));
+    let copy_limit = limits.min_by_key(|(bytes, _)| *bytes);
+    first.options = UpgradeOptions {
+        is_rehearsal: options.rehearse,
+        direction: options.direction(),
+        copy_limit,
+    };
+    note(notice);
+    let (progress, started) = (Progress { boot, view, code: first.code.digest() }, Instant::now());
+    progress.show_during(|| requests.iter().try_for_each(|request| upgrade(client, request)))?;
+    let (taken, status) = (started.elapsed(), progress.of_members().next());
+    Ok((taken, status.inspect(|status| note(progress::summary(status)))))
+}
+
+/// Warns of the stored jobs that don't fit the local files.
+fn check_jobs(python: &Path, boot: &str, classes: &[String], tasks: &[String]) {
+    let mut command = Command::new(python);
+    command.args(python_process::arguments("concoord._tools.check_jobs"));
+    if let Err(error) = python::run(command.args([boot, &classes.join(" ")]).args(tasks)) {
+        note(format!("Warning: the stored jobs were not checked: {error}"));
+    }
+}
+
+/// Returns the rule that the cluster has after the upgrade. `named` is that of `--packages`.
+fn package_rule_after(
+    named: Option<PackageRule>,
+    plan: &Plan,
+    old: &Code,
+    is_version_1: bool,
+) -> Result<PackageRule, Failure> {
+    let text = match named {
+        Some(PackageRule::Patch) if is_version_1 => {
+            "the cluster has the version of ConCoord 2.0, which needs exact versions of packages: \
+             first move all replicas to release 2.1. `concoord members` shows the versions"
+        }
+        Some(PackageRule::Patch) if plan.hosted.is_empty() => {
+            "a cluster with no Python class has no rule for packages: name a class to add"
+        }
+        _ => return Ok(named.unwrap_or_else(|| old.fingerprint.package_rule())),
+    };
+    Err(Failure::new(Exit::Refused, text))
+}
+
+/// Fails if the hosts would need another Python or other packages. A command in an outdated
+/// environment must not revert them by accident.
+fn refuse_switches(changed: &[&str], old: &Code, new: &Code) -> Result<(), Failure> {
+    let switches: Vec<String> = changed.iter().filter_map(|name| switch(name, old, new)).collect();
+    if switches.is_empty() {
+        return Ok(());
+    }
+    let mut text = format!(
+        "this would switch {}: run the command in the cluster's environment, or confirm the \
+         switch by naming the new one with --python",
+        switches.join(", ")
+    );
+    let mut versions = changed.iter().filter_map(|name| versions(name, old, new));
+    if versions.all(|(from, to)| PackageRule::Patch.accepts(from, to)) {
+        text += ". With --packages patch, the cluster accepts both releases";
+    }
+    Err(Failure::new(Exit::Refused, text))
+}
+
+/// Describes the changed entries of the fingerprint, if there are any.
+fn code_change(changed: &[&str], old: &Code, new: &Code) -> Option<String> {
+    if changed.is_empty()
+        && !new.is_empty()
+        && !new.fingerprint.has_same_unrecorded(&old.fingerprint)
+    {
+        return Some("change the list of unrecorded methods".into());
+    }
+    let names = changed.iter().map(|name| match *name {
+        RULE => format!("the {RULE} to {}", new.fingerprint.package_rule()),
+        _ => switch(name, old, new).unwrap_or_else(|| (*name).into()),
+    });
+    (!changed.is_empty()).then(|| format!("change {}", names.collect::<Vec<_>>().join(", ")))
+}
+
+/// Describes each change of a class, as in `add shop.Invoice`.
+fn class_changes(plan: &Plan, cluster: &Cluster) -> Vec<String> {
+    let ClassChanges { embedded, renamed, removed, .. } = &plan.changes;
+    let added = plan.added.iter().map(|class| format!("add {class}"));
+    let updated = embedded.iter().filter(|it| !plan.added.contains(&it.class));
+    let updated = updated.map(|it| format!("change the methods of {}", it.class));
+    let renamed = renamed.iter().map(|(old, new)| format!("rename {old} to {new}"));
+    let removed = removed.iter().map(|name| match cluster.objects(name) {
+        0 if cluster.names.renamed.contains_key(name) => format!("give up the former name {name}"),
+        0 => format!("remove {name}"),
+        count => format!("remove {name} and delete its objects ({count})"),
+    });
+    added.chain(updated).chain(renamed).chain(removed).collect()
+}
+
+/// Returns the view of the first member in the list that answers.
+fn cluster_view(boot: &str) -> Result<View, Failure> {
+    let view_of = |address| status_of(&with_address(boot, address), ANSWER_TIMEOUT).ok()?.view;
+    let text = "no member has told its release: `concoord status` shows which ones answer";
+    let addresses = addresses(boot, ANSWER_TIMEOUT)?;
+    addresses.iter().find_map(view_of).ok_or_else(|| Failure::new(Exit::NotReady, text))
+}
+
+/// Refuses a cluster that is between two releases. Returns a warning if its release can damage data.
+fn check_releases(view: &View) -> Result<Option<&'static str>, Failure> {
+    let ahead = view.members.iter().filter(|(member, _)| member.versions.max > view.version);
+    let state = match ahead.count() {
+        0 if view.version >= Version::V2 => return Ok(None),
+        0 => {
+            return Ok(Some(
+                "WARNING: this cluster runs ConCoord 2.0, which migrates stored values by position. \
+                 If you have changed the fields of a dataclass or named tuple, or the members of an \
+                 enum, their values become wrong without an error. Release 2.1 keeps them by name.",
+            ));
+        }
+        count if count < view.members.len() => "the members run different releases of ConCoord",
+        _ => "the cluster switches to its new release of ConCoord only when all members answer",
+    };
+    let advice = "finish the release upgrade first. `concoord members` shows the versions";
+    Err(Failure::new(Exit::Refused, format!("{state}: {advice}")))
+}
+
+/// Describes a change of what the hosts provide, as in `Python from 3.11 to 3.12`.
+fn switch(name: &str, old: &Code, new: &Code) -> Option<String> {
+    versions(name, old, new).map(|(from, to)| format!("{name} from {from} to {to}"))
+}
+
+/// Returns the old and the new version of what the hosts provide; `None` for a source file, and for
+/// a package that only one version imports.
+fn versions<'a>(name: &str, old: &'a Code, new: &'a Code) -> Option<(&'a str, &'a str)> {
+    let from = old.fingerprint.get(name).filter(|_| !new.sources.contains_key(name))?;
+    Some((from, new.fingerprint.get(name)?))
+}
+
+/// Requests the upgrade and waits for its end. Ctrl-C cancels it.
+fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
+    let interrupted = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&interrupted)).map_err(Failure::failed)?;
+    }
+    let result = client.call_as(
+        &CallOptions::default(),
+        Operation::Upgrade.method(),
+        &request.to_arguments(),
+        // The migration in the background takes as long as it needs.
+        Duration::MAX,
+        &mut || interrupted.load(Ordering::Relaxed),
+    );
+    let Err(error) = result else { return Ok(()) };
+    if let Error::Raised(exception) = &error
+        && let [Value::Str(reason)] = exception.args.as_slice()
+    {
+        let state = if request.code.is_empty() && request.changes == ClassChanges::default() {
+            "The classes are removed, but the workers still run: repeat the command to stop them."
+        } else if request.options.direction != Direction::Forward {
+            "Nothing was rolled back. If the earlier code needs an edit, install it by an upgrade."
+        } else {
+            "The cluster continues with its previous code."
+        };
+        let text = format!("{reason}\n{state}");
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    if error == Error::Interrupted {
+        let text = "asked the cluster to cancel; --dry-run shows whether it had already switched";
+        return Err(Failure::new(Exit::Unknown, text));
+    }
+    let mut failure = Failure::from(error);
+    if failure.exit == Exit::Unknown {
+        failure.message += ". --dry-run shows whether the cluster has switched";
+    }
+    Err(failure)
+}
+
+fn pause_notice(plan: &Plan, old: &Code, new: &Code, is_version_1: bool) -> &'static str {
+    if is_version_1 {
+        "Calls wait while the replicas migrate their objects."
+    } else if plan.changes.migrated_classes(old, new).is_empty() {
+        "No object needs a migration. Calls wait only while the cluster switches to the new code."
+    } else {
+        "Objects that need it migrate in the background. Calls wait only at the end."
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_protocol::version::Versions;
+    use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role};
+
+    use super::*;
+
+    /// Checks a cluster of that version, whose members support the versions up to `highest`.
+    fn check(version: u8, highest: [u8; 2]) -> Result<Option<&'static str>, Failure> {
+        let [voter, learner] = highest.map(|max| Member {
+            versions: Versions { min: Version::V1, max: Version(max) },
+            ..Member::new(ReplicaId(1), ([127, 0, 0, 1], 1).into())
+        });
+        let mut view = View::first(ClusterId(1), voter, ForkPoint::default());
+        view.members.push((learner, Role::Learner));
+        view.version = Version(version);
+        check_releases(&view)
+    }
+
+    #[test]
+    fn cluster_of_version_1_has_only_the_exact_rule() {
+        let plan = Plan { hosted: vec!["a.A".into()], ..Plan::default() };
+        let after = |rule| package_rule_after(Some(rule), &plan, &Code::default(), true);
+        assert_eq!(after(PackageRule::Exact).unwrap(), PackageRule::Exact);
+        assert!(after(PackageRule::Patch).unwrap_err().message.contains("release 2.1"));
+    }
+
+    #[test]
+    fn cluster_between_releases_is_refused_and_one_of_2_0_gets_a_warning() {
+        assert!(matches!(check(2, [2, 2]), Ok(None)));
+        assert!(matches!(check(1, [1, 1]), Ok(Some(warning)) if warning.contains("by position")));
+        for (version, highest, reason) in [
+            (1, [1, 2], "different releases"),
+            (2, [3, 2], "different releases"),
+            (1, [2, 2], "all members answer"),
+        ] {
+            let Err(failure) = check(version, highest) else { panic!("{highest:?} is accepted") };
+            assert_eq!(failure.exit, Exit::Refused);
+            assert!(failure.message.contains(reason), "{}", failure.message);
+        }
+    }
+
+    #[test]
+    fn names_of_a_rename_may_have_blanks() {
+        assert_eq!(old_and_new("a.B = a.C"), Ok(("a.B".into(), "a.C".into())));
+    }
+}

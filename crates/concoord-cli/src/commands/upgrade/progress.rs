@@ -1,0 +1,98 @@
+//! Shows how far the replicas are with their migration.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use concoord_protocol::activity::{ClassProgress, MigrationStatus};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::View;
+
+use crate::commands::top;
+use crate::options::cluster::with_address;
+use crate::output::{grouped, note};
+
+/// The time between two lines grows, up to the maximum.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The migration to the code with this digest.
+pub(super) struct Progress<'a> {
+    pub(super) boot: &'a str,
+    pub(super) view: &'a View,
+    pub(super) code: u64,
+}
+
+impl Progress<'_> {
+    /// Prints the progress of the slowest member until `upgrade` returns.
+    pub(super) fn show_during<T>(&self, upgrade: impl FnOnce() -> T) -> T {
+        thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                let start = Instant::now();
+                let interval = || (start.elapsed() / 2).clamp(INTERVAL_MIN, INTERVAL_MAX);
+                while ended.recv_timeout(interval()) == Err(RecvTimeoutError::Timeout) {
+                    let counts = self
+                        .of_members()
+                        .map(|it| (sum(&it, |it| it.done), sum(&it, |it| it.total)));
+                    if let Some((done @ 1.., total)) =
+                        counts.max_by_key(|(done, total)| total - done)
+                    {
+                        note(line(done, total, start.elapsed()));
+                    }
+                }
+            });
+            upgrade()
+        })
+    }
+
+    /// Asks one member after the other.
+    pub(super) fn of_members(&self) -> impl Iterator<Item = MigrationStatus> {
+        let addresses = self
+            .view
+            .members
+            .iter()
+            .filter(|_| self.view.version >= Version::V3)
+            .map(|(it, _)| with_address(self.boot, &it.address));
+        let answers = addresses.filter_map(|address| top::ask(&address, ANSWER_TIMEOUT).ok());
+        answers.map(|it| it.migration).filter(|it| it.code == self.code)
+    }
+}
+
+fn sum(status: &MigrationStatus, count: fn(&ClassProgress) -> u64) -> u64 {
+    status.classes.values().map(count).sum()
+}
+
+fn line(done: u64, total: u64, taken: Duration) -> String {
+    let rest = match (taken.as_secs_f64() * (total - done) as f64 / done as f64).ceil() as u64 {
+        0 => "now those that have changed meanwhile".into(),
+        seconds @ ..120 => format!("about {seconds} s left"),
+        seconds => format!("about {} minutes left", seconds.div_ceil(60)),
+    };
+    format!("{} of {} records migrated, {rest}", grouped(done), grouped(total))
+}
+
+/// Names each class that was migrated, and why.
+pub(super) fn summary(status: &MigrationStatus) -> String {
+    let lines = status.classes.iter().filter(|(_, it)| it.total > 0).map(|(class, it)| {
+        let reason =
+            it.reason.as_ref().map(|reason| format!(", since {reason}")).unwrap_or_default();
+        format!("The records of {class} ({}) needed a migration{reason}.", grouped(it.total))
+    });
+    lines
+        .reduce(|all, line| all + "\n" + &line)
+        .unwrap_or_else(|| "No object needed a migration.".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_left_follows_the_speed_so_far() {
+        let after_10_s = |done| line(done, 100_000, Duration::from_secs(10));
+        assert_eq!(after_10_s(25_000), "25 000 of 100 000 records migrated, about 30 s left");
+        assert!(after_10_s(1000).ends_with("about 17 minutes left"));
+    }
+}

@@ -1,0 +1,8 @@
+//! Describes times, states and the status of a cluster for people. Several commands print these texts.
+
+pub(crate) mod archive_status;
+pub(crate) mod disk_status;
+pub(crate) mod history_status;
+pub(crate) mod holders;
+pub(crate) mod state;
+pub(crate) mod time;

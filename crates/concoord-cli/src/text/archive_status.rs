@@ -1,0 +1,70 @@
+//! What `concoord status` says about the archive.
+
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
+use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::retention::{ArchiveStatus, Retention};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::Member;
+use concoord_server::observe::escape;
+use serde_json::Value as Json;
+
+use crate::options::cluster::with_address;
+use crate::replica_connection::ReplicaConnection;
+use crate::text::time::in_words;
+
+/// The members that have answered, each with its archive if it has one.
+pub(crate) type Archives<'a> = Vec<(&'a Address, Option<ArchiveStatus>)>;
+
+/// Asks a member, if it has objects and knows the request.
+pub(crate) fn retention(boot: &str, member: &Member, timeout: Duration) -> Option<Retention> {
+    if member.witness || member.versions.max < Version::V3 {
+        return None;
+    }
+    let mut connection =
+        ReplicaConnection::open(&with_address(boot, &member.address), timeout).ok()?;
+    connection.send(&Request::Retention).ok()?;
+    loop {
+        if let Answer::Retention(retention) = connection.receive(timeout).ok()? {
+            return Some(*retention);
+        }
+    }
+}
+
+pub(crate) fn ask<'a>(
+    boot: &str,
+    members: impl Iterator<Item = &'a Member>,
+    timeout: Duration,
+) -> Archives<'a> {
+    members.filter_map(|it| Some((&it.address, retention(boot, it, timeout)?.archive))).collect()
+}
+
+/// Returns `None` if no member has an archive.
+pub(crate) fn to_line(archives: &Archives<'_>) -> Option<String> {
+    let ArchiveStatus { url, interval, lag, .. } =
+        archives.iter().filter_map(|it| it.1.as_ref()).max_by_key(|it| it.lag)?;
+    let mut parts = vec![match *lag {
+        None => format!("ARCHIVE STOPPED  no leader uploads to {url}"),
+        Some(Duration::ZERO) => format!("archive: {url} has all changes"),
+        Some(lag) => {
+            let label = if lag > 3 * *interval { "ARCHIVE LATE " } else { "archive:" };
+            format!("{label} {url} lacks the changes of the last {}", in_words(lag.as_secs()))
+        }
+    }];
+    parts.extend(archives.iter().filter_map(|(address, archive)| match archive {
+        None => Some(format!("{address} lacks --archive")),
+        Some(ArchiveStatus { problem: Some(problem), .. }) => {
+            Some(format!("it fails at {address}: {problem}"))
+        }
+        Some(other) => (other.url != *url).then(|| format!("{address} uses {}", other.url)),
+    }));
+    Some(escape::line(&parts.join("; ")))
+}
+
+/// Returns an object with the addresses as its keys.
+pub(crate) fn to_json(archives: &Archives<'_>) -> Json {
+    let of =
+        |it: &Option<ArchiveStatus>| Json::from(it.as_ref().map(concoord_json::archive_to_json));
+    archives.iter().map(|(address, it)| (address.to_string(), of(it))).collect()
+}
