@@ -14,7 +14,7 @@
 //!    sends it.
 //!
 //! Calls that only read do not use the log, see `reads`. Neither do the readers of events, see
-//! `readers`. The leader expires the sessions of silent clients, see `session_activity`.
+//! `events`. The leader expires the sessions of silent clients, see `session_activity`.
 //!
 //! # Retries
 //!
@@ -41,20 +41,16 @@
 mod admission;
 mod connections;
 mod costs;
-mod delegation;
+mod events;
 mod fair_queue;
 mod gate;
-mod hosted_reads;
 mod pending;
 mod proposal_queue;
 mod proposing;
-mod readers;
-mod reading;
 mod reads;
 mod replies;
 mod session_activity;
 mod timer_turns;
-mod waiting_readers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -70,18 +66,18 @@ use concoord_protocol::view::{ReplicaId, View};
 use self::admission::{class_names, interface, refusal};
 use self::connections::{Connections, OverLimit};
 use self::costs::Costs;
-use self::delegation::Delegation;
+use self::events::Readers;
+use self::events::waiting::ReaderId;
 use self::gate::Gate;
-use self::hosted_reads::{Asker, HostedReads};
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
 pub(crate) use self::proposing::Capacity;
-use self::readers::Readers;
+use self::reads::delegation::Delegation;
+use self::reads::hosted::{Asker, HostedReads};
 use self::reads::{ReadKind, Reads};
 use self::replies::ReplyBudget;
 use self::session_activity::SessionActivity;
 use self::timer_turns::TimerTurns;
-use self::waiting_readers::ReaderId;
 use crate::format::entry::Command;
 use crate::machine::session::Sessions;
 use crate::machine::{Effect, Ending};

@@ -16,12 +16,19 @@
 //! Keep-alives and backups use the same path: a keep-alive confirms that the session is open, and a
 //! backup must contain all answered calls.
 //!
+//! This file has the reads that wait for their index. `serving` runs them. `hosted` queues those that need
+//! the worker, and `delegation` passes some of these to other members.
+//!
 //! # Examples
 //!
 //! `tests/golden` shows these cases message by message:
 //!
 //! - `read_index.txt`: a read at a follower
 //! - `read_partitioned_leader.txt`: a read at a leader that is cut off
+
+pub(super) mod delegation;
+pub(super) mod hosted;
+mod serving;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -33,7 +33,7 @@
 //!
 //! A read that needs no worker runs after `admit`. Two more queues belong to the replica as a
 //! whole: [`Reads`](super::reads::Reads) holds reads until this replica is up to date, and
-//! `hosted_reads` until the worker has room for them.
+//! `reads::hosted` until the worker has room for them.
 
 use std::collections::VecDeque;
 

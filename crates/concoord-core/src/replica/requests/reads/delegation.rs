@@ -16,7 +16,7 @@ use concoord_protocol::view::ReplicaId;
 const SLOW: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
-pub(super) struct Delegation {
+pub(crate) struct Delegation {
     /// The members that may get reads. A follower has none.
     members: BTreeMap<ReplicaId, Member>,
     last_number: u64,
@@ -38,7 +38,7 @@ impl Member {
 
 impl Delegation {
     /// Chooses a member for a read. Returns it, and the number of the read.
-    pub(super) fn assign(
+    pub(crate) fn assign(
         &mut self,
         connection: ConnectionId,
         call: &Call,
@@ -54,7 +54,7 @@ impl Delegation {
     }
 
     /// Returns the read that a member has answered. An earlier process may have used the same number.
-    pub(super) fn end(
+    pub(crate) fn end(
         &mut self,
         by: ReplicaId,
         number: u64,
@@ -67,12 +67,12 @@ impl Delegation {
         Some((connection, call))
     }
 
-    pub(super) fn busy_members(&self) -> impl Iterator<Item = ReplicaId> {
+    pub(crate) fn busy_members(&self) -> impl Iterator<Item = ReplicaId> {
         self.members.iter().filter(|(_, it)| !it.reads.is_empty()).map(|(id, _)| *id)
     }
 
     /// Uses the `able` members from now on. Returns the others, and those whose answer seems to be lost.
-    pub(super) fn follow(
+    pub(crate) fn follow(
         &mut self,
         able: &[ReplicaId],
         now: Duration,
@@ -87,7 +87,7 @@ impl Delegation {
     }
 
     /// Takes back the reads of a member.
-    pub(super) fn remove(
+    pub(crate) fn remove(
         &mut self,
         id: ReplicaId,
     ) -> impl Iterator<Item = (ConnectionId, Call)> + use<> {

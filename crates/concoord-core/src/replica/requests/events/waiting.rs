@@ -20,13 +20,13 @@ use crate::machine::{Catalog, Machine};
 
 /// A connection, and the client's number of the poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ReaderId(pub(super) ConnectionId, pub(super) u64);
+pub(crate) struct ReaderId(pub(crate) ConnectionId, pub(crate) u64);
 
 /// The readers of one object, by their [topic](KeyFilter::topic). It is empty for all events.
 type Topics = BTreeMap<Vec<u8>, BTreeSet<ReaderId>>;
 
 #[derive(Default)]
-pub(super) struct WaitingReaders {
+pub(crate) struct WaitingReaders {
     waits: BTreeMap<ReaderId, Wait>,
     /// By the hash of the object's name. A collision only wakes readers in vain.
     objects: BTreeMap<u64, Topics>,
@@ -45,7 +45,7 @@ struct Wait {
 
 impl WaitingReaders {
     /// Adds a reader that has all present events. [`Self::take_woken`] must have seen this state.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         id: ReaderId,
         poll: &EventPoll,
@@ -64,7 +64,7 @@ impl WaitingReaders {
     }
 
     /// Ends the wait of a reader. Returns its new cursor; `None` if it does not wait.
-    pub(super) fn remove(&mut self, id: ReaderId) -> Option<u64> {
+    pub(crate) fn remove(&mut self, id: ReaderId) -> Option<u64> {
         let Wait { object, topic, is_hosted, until } = self.waits.remove(&id)?;
         self.ends.remove(&(until, id));
         let topics = self.objects.get_mut(&object).expect("each reader is listed");
@@ -80,14 +80,14 @@ impl WaitingReaders {
     }
 
     /// Removes the readers whose time is over, and returns them with their cursors.
-    pub(super) fn take_ended(&mut self, now: Duration) -> Vec<(ReaderId, u64)> {
+    pub(crate) fn take_ended(&mut self, now: Duration) -> Vec<(ReaderId, u64)> {
         let ended = self.ends.iter().take_while(|(until, _)| *until <= now);
         self.remove_all(ended.map(|(_, id)| *id).collect())
     }
 
     /// Removes the readers that may want one of the events since the last call, and returns them with
     /// their cursors.
-    pub(super) fn take_woken(&mut self, machine: &Machine) -> Vec<(ReaderId, u64)> {
+    pub(crate) fn take_woken(&mut self, machine: &Machine) -> Vec<(ReaderId, u64)> {
         let has_same_classes =
             self.catalog.as_ref().is_some_and(|it| Arc::ptr_eq(it, machine.catalog()));
         let marks = machine.event_marks();

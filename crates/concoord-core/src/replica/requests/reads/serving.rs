@@ -7,15 +7,15 @@ use concoord_protocol::message::Answer;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ReplicaId;
 
-use super::Requests;
-use super::hosted_reads::{Asker, OpenRead};
-use super::reads::{Read, ReadKind};
-use super::waiting_readers::ReaderId;
+use super::hosted::{Asker, OpenRead};
+use super::{Read, ReadKind};
 use crate::machine::Machine;
 use crate::peer::PeerMessage;
 use crate::replica::base::{Actions, Facts, Leader, Proposing};
 use crate::replica::events::{Action, WorkerAction};
 use crate::replica::readiness::ReportedProblems;
+use crate::replica::requests::Requests;
+use crate::replica::requests::events::waiting::ReaderId;
 
 /// A member that lacks more entries gets no reads.
 const LAG_ENTRIES_MAX: u64 = 1000;
@@ -179,7 +179,7 @@ impl Requests {
     }
 
     /// Forgets all reads. No client waits for them, and a leader runs its own again.
-    pub(super) fn drop_reads(&mut self, actions: &mut Actions) {
+    pub(crate) fn drop_reads(&mut self, actions: &mut Actions) {
         if let Some(leader) = self.delegating_leader.take() {
             actions.send(leader, PeerMessage::ReadsDropped);
         }

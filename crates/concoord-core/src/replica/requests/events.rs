@@ -19,13 +19,15 @@
 //! 2. Any other answer might be wrong on an old state: the first cursor of a reader, "no events",
 //!    or "there is no such position". So it follows a read index (`reads`). A replica that is cut off
 //!    gets none, and its readers move on.
-//! 3. Each turn wakes the readers whose object and key have a new event (`waiting_readers`). Those
+//! 3. Each turn wakes the readers whose object and key have a new event (`waiting`). Those
 //!    with the same poll share the bytes of the answer.
 //!
 //! # Invariants
 //!
 //! - A reader is in exactly one of the places above.
 //! - The cursor of a reader passes no event that it wants and has not got.
+
+pub(super) mod waiting;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -39,9 +41,9 @@ use concoord_protocol::message::{
 use concoord_protocol::value::Exception;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::waiting::{ReaderId, WaitingReaders};
 use super::Requests;
 use super::reads::ReadKind;
-use super::waiting_readers::{ReaderId, WaitingReaders};
 use crate::format::entry::Command;
 use crate::machine::Machine;
 use crate::machine::event_state::NoEvents;

@@ -9,42 +9,42 @@ use concoord_protocol::limits::HOSTED_READS_BYTES_MAX;
 use concoord_protocol::message::HostedCall;
 use concoord_protocol::view::ReplicaId;
 
-use super::costs::{BUDGET, Cost, Costs};
-use super::fair_queue::{FairQueue, Turn};
 use crate::machine::Machine;
+use crate::replica::requests::costs::{BUDGET, Cost, Costs};
+use crate::replica::requests::fair_queue::{FairQueue, Turn};
 
 /// Who gets the result of a read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(crate) enum Asker {
     Client(ConnectionId),
     /// The leader has delegated the read under this number.
     Leader(ReplicaId, u64),
 }
 
 /// A read that has no answer yet.
-pub(super) type OpenRead = (Asker, Call);
+pub(crate) type OpenRead = (Asker, Call);
 
 #[derive(Default)]
-pub(super) struct HostedReads {
+pub(crate) struct HostedReads {
     arrived: VecDeque<OpenRead>,
-    pub(super) waiting: FairQueue<OpenRead>,
+    pub(crate) waiting: FairQueue<OpenRead>,
     /// Reads in the worker, by their number there. They stay if their client disconnects.
     running: BTreeMap<u64, (OpenRead, Cost)>,
-    pub(super) cost: Cost,
-    pub(super) refused: u64,
+    pub(crate) cost: Cost,
+    pub(crate) refused: u64,
 }
 
 impl HostedReads {
-    pub(super) fn add(&mut self, asker: Asker, call: Call) {
+    pub(crate) fn add(&mut self, asker: Asker, call: Call) {
         self.arrived.push_back((asker, call));
     }
 
-    pub(super) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         !self.arrived.is_empty() || !self.waiting.is_unused()
     }
 
     /// Returns the reads that the worker must run now, and those to refuse. It has `logged` calls, too.
-    pub(super) fn take(
+    pub(crate) fn take(
         &mut self,
         machine: &mut Machine,
         costs: &Costs,
@@ -100,24 +100,24 @@ impl HostedReads {
     }
 
     /// The worker has run the read with that number. Returns `None` if no read has this number.
-    pub(super) fn end(&mut self, number: u64) -> Option<OpenRead> {
+    pub(crate) fn end(&mut self, number: u64) -> Option<OpenRead> {
         let (read, cost) = self.running.remove(&number)?;
         self.cost -= cost;
         Some(read)
     }
 
     /// Returns the first read that the worker has not answered.
-    pub(super) fn oldest(&self) -> Option<u64> {
+    pub(crate) fn oldest(&self) -> Option<u64> {
         self.running.first_key_value().map(|(number, _)| *number)
     }
 
-    pub(super) fn disconnected(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnected(&mut self, connection: ConnectionId) {
         let is_gone = |(asker, _): &OpenRead| *asker == Asker::Client(connection);
         self.arrived.retain(|read| !is_gone(read));
         self.waiting.find(is_gone).into_iter().for_each(|id| drop(self.waiting.remove(id)));
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self { refused: self.refused, ..Self::default() };
     }
 }
