@@ -43,6 +43,7 @@ mod readiness;
 mod requests;
 mod snapshots;
 mod solo;
+mod space;
 mod start;
 mod status;
 mod upgrades;
@@ -205,7 +206,7 @@ impl Replica {
             Event::CheckpointWanted(index) => snapshots.want_checkpoint(index, base.facts()),
             Event::CheckpointDue => snapshots.worker_is_due(base.facts()),
             Event::Stored(at, summaries) => self.handle_stored(at, summaries),
-            Event::DiskSpace(space) => snapshots.set_disk_space(space),
+            Event::DiskSpace(space) => snapshots.disks().set_space(space),
             Event::View(snapshot) => snapshots.handle_view(snapshot, &mut base.capturing(actions)),
             Event::StoreFailed(error) => self.handle_store_failure(error),
             Event::Migrated(id, result) => {
@@ -388,8 +389,8 @@ impl Replica {
             PeerMessage::Migrated(id, result) => {
                 self.handle_migration(from, (id, Stage::Background), result);
             }
-            PeerMessage::LongLog => self.snapshots.handle_long_log(from, now),
-            PeerMessage::Disk(needs) => self.snapshots.handle_disk_report(from, needs, now),
+            PeerMessage::LongLog => self.snapshots.disks().handle_long_log(from, now),
+            PeerMessage::Disk(needs) => self.snapshots.disks().handle_report(from, needs, now),
             PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
             PeerMessage::Checkpoint(message) => self.handle_checkpoint_message(from, message),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
@@ -619,7 +620,7 @@ impl Replica {
         loop {
             let has_capacity = !self.health.is_worker_full(self.base.facts())
                 && !self.snapshots.is_full()
-                && !self.snapshots.log_fills_disk()
+                && !self.snapshots.disks().is_log_too_long()
                 && !self.membership.is_leaving_voter_needed(self.base.facts());
             let capacity = if has_capacity { Capacity::Any } else { Capacity::Verdicts };
             let parts = &mut self.base.proposing(&mut self.actions);

@@ -33,8 +33,6 @@
 mod checkpoints;
 mod crashed_checkpoint;
 mod digests;
-mod disks;
-mod usage;
 mod version1;
 mod witness_log;
 
@@ -44,7 +42,8 @@ use std::time::Duration;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{Answer, SnapshotMetadata};
-use concoord_protocol::quota::{DiskStatus, QuotaStatus, Refusing};
+use concoord_protocol::quota::{DiskStatus, QuotaStatus};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, Member, ReplicaId, View};
 use concoord_store::Summaries;
 use tracing::Level;
@@ -52,8 +51,6 @@ use tracing::Level;
 use self::checkpoints::Checkpoints;
 use self::crashed_checkpoint::CrashedCheckpoint;
 use self::digests::Digests;
-use self::disks::Disks;
-use self::usage::UsageMeter;
 use self::version1::Blocks;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
@@ -63,7 +60,9 @@ use crate::format::wal::BLOCK;
 use crate::machine::{Machine, StepResult};
 use crate::raft::{Audience, SnapshotPosition};
 use crate::replica::base::{Actions, Capturing, Facts};
-use crate::replica::events::{Action, Config, DiskSpace, SavedChanges, StoreAction};
+use crate::replica::events::{Action, Config, SavedChanges, StoreAction};
+use crate::replica::space::disks::Disks;
+use crate::replica::space::quotas::{self, UsageMeter};
 
 /// The pause after the worker has failed to write its objects. It doubles with each further failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -371,29 +370,39 @@ impl Snapshots {
         &mut self,
         facts: Facts<'_>,
         actions: &mut Actions,
-    ) -> impl Iterator<Item = Command> + use<> {
-        let Self { meter, disks, summaries, checkpoints, failure, .. } = self;
-        meter.note_changes(facts, actions);
-        let usage = meter.tick(summaries, checkpoints, failure.is_some(), facts);
-        usage.into_iter().chain(disks.tick(summaries, checkpoints, facts, actions))
+    ) -> Vec<Command> {
+        let store = self.checkpoints.store_state(&self.summaries, self.failure.is_some());
+        let mut commands = Vec::new();
+        self.meter.note_changes(facts, actions);
+        if !version1::has_blocks(facts.machine) {
+            let measurement = self.meter.tick(store, facts);
+            if measurement.needs_checkpoint {
+                self.checkpoints.want(facts.machine.state().last_checkpoint + 1);
+            }
+            if let Some(command) = measurement.command {
+                commands.push(command);
+            }
+        }
+        if facts.view().version >= Version::V3 {
+            self.checkpoints.bytes_max = self.disks.checkpoint_bytes_max();
+            if let Some(command) = self.disks.tick(store, facts, actions) {
+                commands.push(command);
+            }
+        }
+        commands
     }
 
-    pub(crate) const fn set_disk_space(&mut self, space: DiskSpace) {
-        self.disks.own = Some(space);
-    }
-
-    /// That member's disk would fill unless these calls are refused.
-    pub(crate) fn handle_disk_report(&mut self, from: ReplicaId, needs: Refusing, now: Duration) {
-        self.disks.handle_report(from, needs, now);
+    pub(crate) const fn disks(&mut self) -> &mut Disks {
+        &mut self.disks
     }
 
     pub(crate) fn disk_status(&self) -> Option<DiskStatus> {
-        self.disks.status(&self.summaries, &self.checkpoints)
+        self.disks.status(self.checkpoints.store_state(&self.summaries, self.failure.is_some()))
     }
 
     /// Returns the quotas and the usage; `None` if the cluster has no quotas.
     pub(crate) fn quota_status(&self, facts: Facts<'_>) -> Option<QuotaStatus> {
-        usage::status(&self.summaries, facts)
+        quotas::status(&self.summaries, facts)
     }
 
     /// Checks that the quotas let a replica join.
@@ -401,8 +410,8 @@ impl Snapshots {
         &self,
         new: &Member,
         facts: Facts<'_>,
-    ) -> Result<(), usage::NeedsDataFolder> {
-        usage::check_member(new, &self.summaries, facts)
+    ) -> Result<(), quotas::NeedsDataFolder> {
+        quotas::check_member(new, &self.summaries, facts)
     }
 
     /// Whether the store lags so far that the replica must take no further calls.
@@ -418,16 +427,6 @@ impl Snapshots {
     /// Returns how many bytes of calls may be under way. They add to a checkpoint that is due.
     pub(crate) fn unfinished_bytes_max(&self) -> usize {
         self.checkpoints.bytes_max.unwrap_or(usize::MAX) / 2
-    }
-
-    /// Whether a leader must keep the rest of the disks for verdicts.
-    pub(crate) const fn log_fills_disk(&self) -> bool {
-        self.disks.is_log_too_long
-    }
-
-    /// That member needs the rest of its disk for verdicts.
-    pub(crate) fn handle_long_log(&mut self, from: ReplicaId, now: Duration) {
-        self.disks.long_logs.insert(from, now);
     }
 
     /// Whether calls have made more changes than the disk should get at once.

@@ -24,6 +24,7 @@ const LAYERS: &[&str] = &[
     "replica::base",
     "replica::witness",
     "replica::peer_problems",
+    "replica::space",
     "replica::requests",
     "replica::peers",
     "replica::membership",
@@ -34,7 +35,7 @@ const LAYERS: &[&str] = &[
     "journal",
 ];
 
-/// The components of a replica, which see only [`LAYERS`] up to `peer_problems`, and never each other.
+/// The components of a replica, which see only [`LAYERS`] up to `space`, and never each other.
 const COMPONENTS: [&str; 6] = [
     "replica::requests",
     "replica::peers",
@@ -144,7 +145,7 @@ fn only_the_files_of_the_replica_name_it_and_the_whole_base() {
         let layer = module(&path);
         let has = |name| code.split(|it: char| !it.is_alphanumeric()).any(|word| word == name);
         assert!(layer == "replica" || !code.contains("impl Replica "), "{}", path.display());
-        if COMPONENTS.contains(&layer) || layer == "replica::witness" {
+        if COMPONENTS.contains(&layer) || ["replica::witness", "replica::space"].contains(&layer) {
             assert!(!has("Replica") && !has("Base"), "{}: borrow less", path.display());
             // This would bypass the check of the layers.
             let leaves_component =

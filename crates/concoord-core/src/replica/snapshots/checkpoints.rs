@@ -38,13 +38,15 @@
 //!   loads all other objects again.
 //! - Workers crash at a checkpoint: `crashed_checkpoint` decides whether to continue without it.
 //! - The store is slow or its disk is full: changes collect, and beyond [`UNSTORED_BYTES_MAX`] the
-//!   replica takes no further calls. `disks` lowers that limit for a disk with little free space.
+//!   replica takes no further calls. `space::disks` lowers that limit for a nearly full disk.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use concoord_protocol::limits::{CHECKPOINT_CALLS, CHECKPOINT_ENTRY_BYTES, UNSTORED_BYTES_MAX};
-use concoord_store::{Changes, Checkpoint, LARGE_VALUE_BYTES, NamedChanges, Table, Tables};
+use concoord_store::{
+    Changes, Checkpoint, LARGE_VALUE_BYTES, NamedChanges, Summaries, Table, Tables,
+};
 
 use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::Command;
@@ -52,6 +54,7 @@ use crate::format::wal::BLOCK;
 use crate::machine::{CapturedState, Machine, StepResult, TABLE};
 use crate::replica::base::{Capturing, Facts};
 use crate::replica::events::{Action, StoreAction, WorkerAction};
+use crate::replica::space::StoreState;
 
 /// A checkpoint that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -321,13 +324,30 @@ impl Checkpoints {
         self.stored.filter(|_| self.installing.is_none())
     }
 
-    /// Returns the bytes of the entries after that state; `None` if a later one is under way.
-    pub(super) fn bytes_since_stored(&self) -> Option<usize> {
+    /// Describes the store for the measurements of space.
+    pub(super) fn store_state<'a>(
+        &self,
+        summaries: &'a Summaries,
+        is_failing: bool,
+    ) -> StoreState<'a> {
+        StoreState {
+            summaries,
+            stored_index: self.stored(),
+            bytes_since_stored: self.bytes_since_stored(),
+            unstored_bytes: self.unstored_bytes(),
+            log_behind_worker: self.log_behind_worker(),
+            may_save_large_record: self.may_save_large_record(),
+            is_failing,
+        }
+    }
+
+    /// Returns the bytes of the entries after the stored state; `None` if a later one is under way.
+    fn bytes_since_stored(&self) -> Option<usize> {
         (self.latest() == self.stored()).then_some(self.schedule.bytes)
     }
 
     /// Whether a checkpoint is under way, and the last one had a large record or is unknown.
-    pub(super) fn may_save_large_record(&self) -> bool {
+    fn may_save_large_record(&self) -> bool {
         self.latest() != self.stored()
             && self.schedule.largest_record.is_none_or(|it| it > LARGE_VALUE_BYTES)
     }
@@ -346,7 +366,7 @@ impl Checkpoints {
     }
 
     /// Returns the bytes of the complete checkpoints that the store has yet to write.
-    pub(super) fn unstored_bytes(&self) -> usize {
+    fn unstored_bytes(&self) -> usize {
         let writing = if let Writing::Checkpoint { bytes, .. } = self.writing { bytes } else { 0 };
         writing + self.ready.iter().map(|ready| ready.bytes).sum::<usize>()
     }
@@ -359,7 +379,7 @@ impl Checkpoints {
     }
 
     /// Returns the bytes of the log after the first checkpoint that waits for the worker.
-    pub(super) fn log_behind_worker(&self) -> usize {
+    fn log_behind_worker(&self) -> usize {
         let logs = self.open.iter().map(|open| open.log_bytes).chain([self.schedule.disk_bytes]);
         logs.skip(1).sum()
     }

@@ -22,11 +22,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use concoord_protocol::quota::{DiskStatus, Refusing};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::Summaries;
 
-use super::checkpoints::{Checkpoints, PROPOSAL_TIMEOUT};
+use super::{PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
 use crate::machine::TABLE;
 use crate::peer::PeerMessage;
@@ -51,30 +50,47 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct Disks {
+pub(crate) struct Disks {
     /// The last measurement; `None` without a data folder.
-    pub(super) own: Option<DiskSpace>,
+    own: Option<DiskSpace>,
     /// What the other voters have asked for, and when.
     reports: BTreeMap<ReplicaId, (Refusing, Duration)>,
     /// The last report and the last proposal of this replica, with their times.
     reported: (Refusing, Duration),
     proposed: (Refusing, Duration),
     /// When other members have last reported that their log is too long.
-    pub(super) long_logs: BTreeMap<ReplicaId, Duration>,
-    pub(super) is_log_too_long: bool,
+    long_logs: BTreeMap<ReplicaId, Duration>,
+    is_log_too_long: bool,
 }
 
 impl Disks {
-    pub(super) fn handle_report(&mut self, from: ReplicaId, refusing: Refusing, now: Duration) {
+    pub(crate) const fn set_space(&mut self, space: DiskSpace) {
+        self.own = Some(space);
+    }
+
+    /// That member's disk would fill unless these calls are refused.
+    pub(crate) fn handle_report(&mut self, from: ReplicaId, refusing: Refusing, now: Duration) {
         self.reports.insert(from, (refusing, now));
     }
 
-    pub(super) fn status(
-        &self,
-        summaries: &Summaries,
-        checkpoints: &Checkpoints,
-    ) -> Option<DiskStatus> {
-        self.own.map(|space| status(space, summaries, checkpoints.unstored_bytes() as u64))
+    /// That member needs the rest of its disk for verdicts.
+    pub(crate) fn handle_long_log(&mut self, from: ReplicaId, now: Duration) {
+        self.long_logs.insert(from, now);
+    }
+
+    /// Whether a leader must keep the rest of the disks for verdicts.
+    pub(crate) const fn is_log_too_long(&self) -> bool {
+        self.is_log_too_long
+    }
+
+    /// Returns the largest checkpoint that suits the free space; `None` if any size does.
+    pub(crate) fn checkpoint_bytes_max(&self) -> Option<usize> {
+        let free = self.own?.free;
+        CHECKPOINT_BYTES_MIN.max(free / CHECKPOINT_DIVISOR).try_into().ok()
+    }
+
+    pub(crate) fn status(&self, store: StoreState<'_>) -> Option<DiskStatus> {
+        self.own.map(|space| status(space, store.summaries, store.unstored_bytes as u64))
     }
 
     fn check_log(&mut self, bytes: u64, facts: Facts<'_>, actions: &mut Actions) {
@@ -89,23 +105,17 @@ impl Disks {
             is_own_long || !self.long_logs.is_empty() && !facts.view().has_quorum(has_room);
     }
 
-    /// Returns the command that a leader must propose, if any.
-    pub(super) fn tick(
+    /// Returns the command that a leader must propose, if any. Call it at each tick from version 3 on.
+    pub(crate) fn tick(
         &mut self,
-        summaries: &Summaries,
-        checkpoints: &mut Checkpoints,
+        store: StoreState<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<Command> {
-        if facts.view().version < Version::V3 {
-            return None;
-        }
-        let (now, present) = (facts.now(), facts.machine.state().quotas.disks);
-        checkpoints.bytes_max = self.own.and_then(|space| {
-            CHECKPOINT_BYTES_MIN.max(space.free / CHECKPOINT_DIVISOR).try_into().ok()
-        });
-        self.check_log(checkpoints.log_behind_worker() as u64, facts, actions);
-        let own = self.status(summaries, checkpoints).map(|it| it.needs).unwrap_or_default();
+        let now = facts.now();
+        let present = facts.machine.state().quotas.disks;
+        self.check_log(store.log_behind_worker as u64, facts, actions);
+        let own = self.status(store).map(|it| it.needs).unwrap_or_default();
         self.reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {
             let is_due =

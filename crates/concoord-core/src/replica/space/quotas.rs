@@ -36,7 +36,7 @@ use concoord_protocol::view::Member;
 use concoord_store::Summaries;
 use tracing::Level;
 
-use super::checkpoints::Checkpoints;
+use super::{PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
 use crate::machine::{Machine, TABLE};
 use crate::replica::base::{Actions, Facts};
@@ -67,11 +67,8 @@ const HALF_FULL_INTERVAL: Duration = Duration::from_secs(10);
 /// The same below half of a quota.
 const INTERVAL: Duration = Duration::from_mins(1);
 
-/// A command that has had no effect within this time is proposed again.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
-
 #[derive(Default)]
-pub(super) struct UsageMeter {
+pub(crate) struct UsageMeter {
     /// The last proposal, and its time.
     proposed: Option<(Command, Duration)>,
     /// When a checkpoint was last requested or under way.
@@ -84,42 +81,37 @@ pub(super) struct UsageMeter {
     noted: Option<Refusing>,
 }
 
+/// What a measurement asks of the leader.
+#[derive(Default)]
+pub(crate) struct Measurement {
+    /// Whether only a new checkpoint can show the present usage.
+    pub(crate) needs_checkpoint: bool,
+    /// The command to propose.
+    pub(crate) command: Option<Command>,
+}
+
 impl UsageMeter {
-    /// Returns the command that a leader must propose, if any. Requests the checkpoints that it needs.
-    pub(super) fn tick(
-        &mut self,
-        summaries: &Summaries,
-        checkpoints: &mut Checkpoints,
-        is_failing: bool,
-        facts: Facts<'_>,
-    ) -> Option<Command> {
-        let state = facts.machine.state();
-        if super::version1::has_blocks(facts.machine) {
-            return None;
-        }
+    /// Measures the usage. Call it at each tick, if the cluster version has a store.
+    pub(crate) fn tick(&mut self, store: StoreState<'_>, facts: Facts<'_>) -> Measurement {
         // A new cluster has no checkpoint yet.
-        let checkpoint = checkpoints.stored().unwrap_or(0);
+        let checkpoint = store.stored_index.unwrap_or(0);
         let unmeasured = self.sent_since(checkpoint, facts);
         if !facts.is_established_serving_leader() {
-            return None;
+            return Measurement::default();
         }
-        let usage = usage(summaries, facts);
+        let usage = usage(store.summaries, facts);
         // After a failure, checkpoints are repeated at their own pace.
-        if !is_failing && self.needs_checkpoint(usage, checkpoints, facts) {
-            checkpoints.want(state.last_checkpoint + 1);
+        let needs_checkpoint = !store.is_failing && self.needs_checkpoint(usage, store, facts);
+        if needs_checkpoint {
             self.measured = facts.now();
         }
-        // `may_save_large_record` is false if the large object was idle at the last checkpoint. Above
-        // the quota, estimate anyway.
-        let is_above = state.quotas.limits.is_some_and(|limits| usage.memory > limits.memory);
-        // While checkpoints fail, the estimate would only grow, and refuse the call that repairs them.
-        let needs_estimate = !is_failing
-            && (is_above || checkpoints.may_save_large_record())
-            && summaries.0.iter().any(|(name, it)| name != TABLE && it.large_bytes > 0);
-        let feared = PerQuota { memory: usage.memory + unmeasured * EXPANSION, ..usage };
-        let level = |usage| Some(Excess::of(usage, state.quotas.limits?)?.refusing);
-        let is_urgent = level(feared) == Some(Refusing::Writes) && level(feared) != level(usage);
-        let usage = if needs_estimate && is_urgent { feared } else { usage };
+        let usage = usage_to_report(usage, unmeasured, store, facts);
+        Measurement { needs_checkpoint, command: self.report(usage, checkpoint, facts) }
+    }
+
+    /// Returns the command that tells the replicas the usage at that checkpoint, if they need one.
+    fn report(&mut self, usage: PerQuota, checkpoint: u64, facts: Facts<'_>) -> Option<Command> {
+        let state = facts.machine.state();
         let command = match state.quotas.limits {
             None if checkpoint == 0 => return None,
             Some(_) if checkpoint < state.quotas.measured_at => return None,
@@ -140,7 +132,7 @@ impl UsageMeter {
     }
 
     /// The machine is at the checkpoint with that index: its own, or that of a snapshot.
-    pub(super) fn note_checkpoint(&mut self, index: u64, machine: &Machine) {
+    pub(crate) fn note_checkpoint(&mut self, index: u64, machine: &Machine) {
         self.sent_at_later.push_back((index, machine.steps().sent_bytes()));
     }
 
@@ -158,16 +150,16 @@ impl UsageMeter {
     fn needs_checkpoint(
         &mut self,
         usage: PerQuota,
-        checkpoints: &Checkpoints,
+        store: StoreState<'_>,
         facts: Facts<'_>,
     ) -> bool {
         let quotas = &facts.machine.state().quotas;
-        let Some(bytes) = checkpoints.bytes_since_stored() else {
+        let Some(bytes) = store.bytes_since_stored else {
             // The pause begins when it has ended, since large objects take long.
             self.measured = facts.now();
             return false;
         };
-        let Some(limits) = quotas.limits else { return checkpoints.stored().is_none() };
+        let Some(limits) = quotas.limits else { return store.stored_index.is_none() };
         let age = facts.now().saturating_sub(self.measured);
         let is_due = |quota| {
             let (used, limit) = (usage.of(quota), limits.of(quota));
@@ -179,7 +171,7 @@ impl UsageMeter {
     }
 
     /// Logs when refusals begin and end, and warns of a quota option that has no effect.
-    pub(super) fn note_changes(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+    pub(crate) fn note_changes(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let quotas = &facts.machine.state().quotas;
         let Some(limits) = quotas.limits else { return };
         let excess = quotas.excess();
@@ -206,8 +198,35 @@ impl UsageMeter {
     }
 }
 
+/// Returns the measured `usage`, or an estimate if the `unmeasured` bytes of calls may have filled the memory.
+fn usage_to_report(
+    usage: PerQuota,
+    unmeasured: u64,
+    store: StoreState<'_>,
+    facts: Facts<'_>,
+) -> PerQuota {
+    let Some(limits) = facts.machine.state().quotas.limits else { return usage };
+    // While checkpoints fail, the estimate would only grow, and refuse the call that repairs them.
+    if store.is_failing {
+        return usage;
+    }
+    // `may_save_large_record` is false if the large object was idle at the last checkpoint. Above
+    // the quota, estimate anyway.
+    let is_above = usage.memory > limits.memory;
+    if !is_above && !store.may_save_large_record {
+        return usage;
+    }
+    let has_large_object =
+        store.summaries.0.iter().any(|(name, table)| name != TABLE && table.large_bytes > 0);
+    let estimate = PerQuota { memory: usage.memory + unmeasured * EXPANSION, ..usage };
+    let refuses_writes =
+        |usage| Excess::of(usage, limits).is_some_and(|excess| excess.refusing == Refusing::Writes);
+    let is_urgent = refuses_writes(estimate) && !refuses_writes(usage);
+    if has_large_object && is_urgent { estimate } else { usage }
+}
+
 /// Returns the quotas and the usage; `None` if the cluster has no quotas.
-pub(super) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaStatus> {
+pub(crate) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaStatus> {
     let quotas = &facts.machine.state().quotas;
     Some(QuotaStatus {
         limits: quotas.limits.filter(|_| facts.phase.has_joined() && !facts.is_witness())?,
@@ -231,7 +250,7 @@ pub(crate) struct NeedsDataFolder {
 }
 
 /// Checks that the quotas let a replica join.
-pub(super) fn check_member(
+pub(crate) fn check_member(
     new: &Member,
     summaries: &Summaries,
     facts: Facts<'_>,
