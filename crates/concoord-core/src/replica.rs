@@ -12,20 +12,21 @@
 //! # Components
 //!
 //! ```text
-//! Requests  Peers  Membership  Snapshots  Health  Upgrades   decide what follows from events
-//!     └───────┴────────┴─────┬─────┴────────┴────────┘
-//!                          Base                             configuration, clock, liveness of members
+//! Requests  Peers  Membership  Snapshots  Health  Verdicts  Divergence  Upgrades
+//!     └───────┴────────┴─────┬─────┴────────┴────────┴──────────┴──────────┘
+//!                          Base                configuration, clock, liveness of members
 //!                  ┌─────────┴─────────┐
-//!              Consensus            Machine                 the log, and the state that it determines
+//!              Consensus            Machine    the log, and the state that it determines
 //! ```
 //!
-//! Each component owns its state, and documents its protocol: `requests` how a call passes through
-//! the replicas, `peers` whom a replica connects to, `membership` the changes of the members,
-//! `snapshots` the snapshots, `health` what happens to a replica that can't keep up, `upgrades` how
-//! the code changes.
+//! The components decide what follows from events. Each owns its state, and documents its protocol:
+//! `requests` how a call passes through the replicas, `peers` whom a replica connects to, `membership`
+//! the changes of the members, `snapshots` the snapshots, `health` what happens to a replica that can't
+//! keep up, `upgrades` how the code changes. `Verdicts` and `Divergence` are in the folder of `health`,
+//! which reads their state.
 //!
-//! Components don't see each other, and borrow only parts of the base. The replica passes the events
-//! to them, and acts on what they return. These subjects have their own files:
+//! Otherwise components don't see each other, and they borrow only parts of the base. The replica passes
+//! the events to them, and acts on what they return. These subjects have their own files:
 //!
 //! - `start`: a replica recovers from its disk, or creates a cluster;
 //! - `solo`: it continues alone;
@@ -69,7 +70,7 @@ pub use self::events::{
     Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, QuotaConfig, SavedChanges,
     StopReason, StoreAction, WorkerAction,
 };
-use self::health::{Health, RecoveryAction};
+use self::health::{Divergence, Health, Lineage, RecoveryAction, Verdicts, is_worker_full};
 use self::membership::Membership;
 use self::peers::Peers;
 use self::requests::{Capacity, Requests};
@@ -97,11 +98,9 @@ pub struct Replica {
     membership: Membership,
     snapshots: Snapshots,
     health: Health,
+    verdicts: Verdicts,
+    divergence: Divergence,
     upgrades: Upgrades,
-    /// The last entry that the state contains.
-    applied_index: u64,
-    /// Whether this turn may change the contacts. Listing them takes too long to do it for each call.
-    compares_contacts: bool,
 }
 
 /// Creating a replica.
@@ -116,11 +115,11 @@ impl Replica {
             peers: Peers::new([&config.bootstrap[..], &config.founders].concat()),
             snapshots: Snapshots::new(config.snapshot_bytes),
             health: Health::default(),
+            verdicts: Verdicts::default(),
+            divergence: Divergence::default(),
             upgrades: Upgrades::default(),
             base: Base::new(config, hosting),
             actions: Actions::default(),
-            applied_index: 0,
-            compares_contacts: true,
         }
     }
 
@@ -141,8 +140,10 @@ impl Replica {
         if self.base.phase() == Phase::Stopped {
             return;
         }
-        self.compares_contacts |= self.may_change_contacts(&event);
-        let Self { base, actions, requests, membership, snapshots, health, .. } = self;
+        if self.may_change_contacts(&event) {
+            self.peers.contacts_may_change();
+        }
+        let Self { base, actions, requests, membership, snapshots, health, verdicts, .. } = self;
         match event {
             Event::Tick => self.tick(),
             Event::ClockAdvanced(time) => {
@@ -184,8 +185,8 @@ impl Replica {
             Event::WorkerAvailable(result) => health.set_missing_worker(result.err(), base.now()),
             Event::CallCrashed(number) => self.handle_call_crash(number),
             Event::VerdictNeeded(number, report) => {
-                health.await_verdict(number, report, base.now());
-                let recovery = health.report_step(base.facts(), actions);
+                verdicts.await_verdict(number, report, base.now());
+                let recovery = verdicts.report(base.facts(), actions);
                 self.perform(recovery);
             }
             Event::ReadFailed(culprit) => {
@@ -250,7 +251,10 @@ impl Replica {
                 self.refuse(connection, &request);
             }
             Request::Quotas => self.actions.answer(connection, Answer::Quotas(self.quota_status())),
-            Request::KeepAlive(session) => match self.health.not_ready(self.base.facts()) {
+            Request::KeepAlive(session) => match self
+                .health
+                .not_ready(&self.divergence, self.base.facts())
+            {
                 Some(reason) => {
                     // No read index can be confirmed now. The client is active nevertheless, so its
                     // session must not expire.
@@ -299,7 +303,7 @@ impl Replica {
     /// Processes a message of a peer.
     #[expect(clippy::too_many_lines, reason = "it has a short arm for each message")]
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
-        let Self { base, actions, requests, membership, health, .. } = self;
+        let Self { base, actions, requests, membership, health, verdicts, divergence, .. } = self;
         if base.consensus.is_going_solo() {
             return;
         }
@@ -334,7 +338,7 @@ impl Replica {
             PeerMessage::Read(number, index, call) => {
                 let follows =
                     base.phase() == Phase::Joined && base.consensus.leader() == Some(from);
-                if follows && !health.has_diverged() {
+                if follows && !divergence.has_diverged() {
                     requests.handle_delegated(from, number, index, call);
                 } else {
                     actions.send(from, PeerMessage::ReadsDropped);
@@ -368,15 +372,15 @@ impl Replica {
             PeerMessage::Step(report) => {
                 // That worker waits for the commit.
                 base.consensus.followers_wait();
-                let recovery = health.handle_step_report(from, report, base.facts(), actions);
+                let recovery = verdicts.handle_report(from, report, base.facts(), actions);
                 self.perform(recovery);
             }
             PeerMessage::CallCrashed(call) => {
-                let recovery = health.handle_crash_report(from, call, base.facts(), actions);
+                let recovery = verdicts.handle_crash_report(from, call, base.facts(), actions);
                 self.perform(recovery);
             }
             PeerMessage::CallRan(call) => {
-                let recovery = health.handle_ran_elsewhere(call, base.facts());
+                let recovery = verdicts.handle_ran_elsewhere(call, base.facts());
                 self.perform(recovery);
             }
             PeerMessage::Prepared(id, result) => {
@@ -394,9 +398,8 @@ impl Replica {
             PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
             PeerMessage::Checkpoint(message) => self.handle_checkpoint_message(from, message),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
-                let epoch = (recovery_epoch, fork);
-                let recovery =
-                    health.handle_divergence_message(from, epoch, message, base.facts(), actions);
+                let lineage = Lineage { recovery_epoch, fork };
+                let recovery = divergence.handle(from, lineage, message, base.facts(), actions);
                 self.perform(recovery);
             }
         }
@@ -404,21 +407,21 @@ impl Replica {
 
     /// Passes a message to the consensus, unless this replica must ignore it.
     fn handle_envelope(&mut self, from: ReplicaId, envelope: Envelope) {
-        let Self { base, requests, peers, snapshots, health, .. } = self;
+        let Self { base, requests, peers, snapshots, verdicts, .. } = self;
         let is_valid = envelope.from() == from && envelope.to() == base.id();
         // The peer repeats a request for a read index that gets no answer.
         let is_ignored = envelope.asks_to_read()
             && requests.has_contested_expiration(&base.consensus)
             || peers.code().would_misread(&envelope, base.facts());
         if is_valid && !is_ignored && !matches!(base.phase(), Phase::AwaitingGreeting { .. }) {
-            let is_full = health.is_worker_full(base.facts()) || snapshots.is_full();
+            let is_full = is_worker_full(verdicts, base.facts()) || snapshots.is_full();
             base.consensus.receive(envelope, is_full);
         }
     }
 
     /// The worker has made progress. `due` is the log time at which its next timer fires.
     fn handle_progress(&mut self, done: Vec<StepProgress>, due: Option<u64>) {
-        let Self { base, actions, requests, snapshots, health, .. } = self;
+        let Self { base, actions, requests, snapshots, divergence, .. } = self;
         base.machine.set_worker_due(due);
         for progress in done {
             let number = progress.number();
@@ -427,7 +430,7 @@ impl Replica {
             }
             match base.machine.done(&progress, |result| snapshots.record(number, result)) {
                 Some((answer, effect)) => {
-                    health.record_answer(answer);
+                    divergence.record(answer);
                     if let Some(effect) = effect {
                         requests.effect(effect, base.id(), base.now(), actions);
                     }
@@ -442,9 +445,14 @@ impl Replica {
         }
     }
 
+    /// The worker has crashed twice at the step of version 1 or 2 with that number.
     fn handle_call_crash(&mut self, number: u64) {
-        let recovery =
-            self.health.handle_worker_crash(number, self.base.facts(), &mut self.actions);
+        let Self { base, actions, health, verdicts, .. } = self;
+        let Some(step) = base.machine.steps().id_of(number) else {
+            // The step has ended before, so it can't be skipped.
+            return health.handle_stuck_worker(base.now());
+        };
+        let recovery = verdicts.handle_worker_crash(number, step, base.facts(), actions);
         self.perform(recovery);
     }
 
@@ -484,14 +492,16 @@ impl Replica {
     }
 
     fn tick(&mut self) {
-        let Self { base, actions, requests, health, upgrades, .. } = self;
+        let Self { base, actions, requests, health, divergence, upgrades, .. } = self;
         base.clock.tick();
         base.consensus.tick();
         health.measure(requests.oldest_hosted_read(), upgrades.has_missed_last(), base.facts());
         health.measure_store(self.snapshots.stalled_at(), base.now());
-        let recovery = health.check_divergence(base.facts(), actions);
+        let recovery = divergence.tick(base.facts(), actions);
         self.perform(recovery);
-        if let Some(problem) = self.health.report_problem(self.base.facts(), &mut self.actions) {
+        if let Some(problem) =
+            self.health.report_problem(&self.divergence, self.base.facts(), &mut self.actions)
+        {
             self.transfer_leadership(&problem.to_string());
         }
         // Followers learn the last commit index at the next tick, if no append has carried it
@@ -514,11 +524,11 @@ impl Replica {
             self.snapshots.renew_checkpoint(&self.base.capturing(&mut self.actions));
             self.snapshots.report_digest(self.base.facts(), &mut self.actions);
             self.advance_upgrade();
-            let Self { base, actions, health, .. } = self;
+            let Self { base, actions, health, verdicts, .. } = self;
             witness::report_replicated_index(base.facts(), actions);
             base.liveness.forget_others(&base.machine.state().view);
             health.forget_others(base.view());
-            let recovery = health.report_step(base.facts(), actions);
+            let recovery = verdicts.report(base.facts(), actions);
             self.perform(recovery);
         }
         for command in self.snapshots.measure_usage(self.base.facts(), &mut self.actions) {
@@ -542,7 +552,7 @@ impl Replica {
         if let Some(successor) = witness::successor(self.base.facts()) {
             self.base.consensus.transfer(successor);
         }
-        self.perform(self.health.rejoin_without_worker(self.base.facts()));
+        self.perform(self.health.rejoin_without_worker(&self.verdicts, self.base.facts()));
         self.go_solo_if_proven();
         self.propose_change();
     }
@@ -594,12 +604,13 @@ impl Replica {
         if self.base.phase() != Phase::Stopped {
             self.advance();
         }
-        if std::mem::take(&mut self.compares_contacts) && self.base.phase() != Phase::Stopped {
+        if self.peers.take_contacts_check() && self.base.phase() != Phase::Stopped {
             self.peers.report_contacts(self.contacts(), &mut self.actions);
         }
         // These come first: the server must have them before it stores a checkpoint, or stops.
         actions.extend(self.base.machine.take_erasures().into_iter().map(Action::Erase));
-        actions.extend(self.base.machine.take_history(self.applied_index).map(Action::History));
+        actions
+            .extend(self.base.machine.take_history(self.base.applied_index).map(Action::History));
         self.actions.move_to(actions);
     }
 
@@ -618,7 +629,7 @@ impl Replica {
         // Repeat if readers of events have queued requests, or if there is a new leader: all requests
         // are then queued again.
         loop {
-            let has_capacity = !self.health.is_worker_full(self.base.facts())
+            let has_capacity = !is_worker_full(&self.verdicts, self.base.facts())
                 && !self.snapshots.is_full()
                 && !self.snapshots.disks().is_log_too_long()
                 && !self.membership.is_leaving_voter_needed(self.base.facts());
@@ -642,7 +653,7 @@ impl Replica {
                 }
                 self.requests.confirm_reads(output.reads);
             }
-            let applied = self.applied_index;
+            let applied = self.base.applied_index;
             assert_eq!(
                 applied,
                 self.base.consensus.applied_index(),
@@ -673,14 +684,14 @@ impl Replica {
         }
         // Other replicas must not install a state that this one is about to discard.
         let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
-        let is_valid = !is_rejoining && !self.health.has_diverged();
+        let is_valid = !is_rejoining && !self.divergence.has_diverged();
         self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
         if let Some(checkpoint) = self.snapshots.propose(self.base.facts()) {
             self.requests.enqueue_before_calls(checkpoint);
             return self.advance();
         }
-        self.health.update_limits(self.base.facts(), &mut self.actions);
-        self.health.report_serving(self.base.facts(), &mut self.actions);
+        self.verdicts.update_limits(self.base.facts(), &mut self.actions);
+        self.health.report_serving(&self.divergence, self.base.facts(), &mut self.actions);
     }
 
     /// Starts to count the silence of all members and clients now.
@@ -746,7 +757,7 @@ impl Replica {
     /// restarted at once, there might be no quorum.
     fn rejoin(&mut self, reason: RejoinReason) {
         // The others remove a diverged replica anyway.
-        if self.base.phase() == Phase::Joined && !self.health.has_diverged() {
+        if self.base.phase() == Phase::Joined && !self.divergence.has_diverged() {
             self.actions.note(Level::WARN, reason.to_string());
             self.base.set_phase(Phase::Leaving { rejoin: Some(reason) });
             self.request_leave();
@@ -768,9 +779,9 @@ impl Replica {
 
     /// Another replica reports that this one is no longer a member.
     fn handle_own_removal(&mut self, view: &View) {
-        let Self { base, actions, membership, health, .. } = self;
+        let Self { base, actions, membership, divergence, .. } = self;
         if let Some(exit) =
-            membership.handle_own_removal(view, health.has_diverged(), base.facts(), actions)
+            membership.handle_own_removal(view, divergence.has_diverged(), base.facts(), actions)
         {
             self.exit(exit);
         }
@@ -809,7 +820,7 @@ impl Replica {
     /// [`Purpose::Stream`] or [`Purpose::Snapshot`] connection to [`Replica::step`], with the
     /// member in the hello as the sender.
     pub fn answer_peer_hello(&mut self, hello: &PeerHello) -> Welcome {
-        self.compares_contacts = true;
+        self.peers.contacts_may_change();
         if hello.view_id.is_none()
             && let Err(error) = self.snapshots.check_member(&hello.member, self.base.facts())
         {
@@ -984,8 +995,8 @@ impl Replica {
 
     /// Updates all components after a change of the view.
     fn view_changed(&mut self) {
-        self.compares_contacts = true;
-        let Self { base, actions, peers, membership, health, .. } = self;
+        self.peers.contacts_may_change();
+        let Self { base, actions, peers, membership, verdicts, divergence, .. } = self;
         let view = base.view().clone();
         if base.phase() == Phase::Joining && view.member(base.id()).is_some() {
             base.set_phase(Phase::Joined);
@@ -997,7 +1008,8 @@ impl Replica {
         base.liveness.retain_processes(|id| {
             view.member(*id).is_some() || peers.is_outsider(*id) || membership.is_joining(*id)
         });
-        health.set_members(base.facts(), actions);
+        verdicts.set_members(&view);
+        divergence.set_members(&view, base.id(), actions);
         peers.view_changed(&view);
         // A durable member may have been restarted since it joined, so the process in the view may
         // be an old one.
@@ -1074,6 +1086,6 @@ impl Replica {
                 rejoin: Some(RejoinReason::StoreDamaged | RejoinReason::StoreDiffers)
             }
         );
-        is_discarding || self.health.has_diverged()
+        is_discarding || self.divergence.has_diverged()
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Base {
     pub(crate) clock: Clock,
     pub(crate) consensus: Consensus,
     pub(crate) machine: Machine,
+    /// The last entry that the machine contains.
+    pub(crate) applied_index: u64,
     pub(crate) liveness: Liveness,
 }
 
@@ -59,13 +61,14 @@ impl Base {
             clock: Clock::default(),
             consensus,
             machine: Machine::new(hosting, view).with_history(config.keeps_history && !witness),
+            applied_index: 0,
             liveness: Liveness::default(),
             config,
         }
     }
 
     pub(crate) const fn facts(&self) -> Facts<'_> {
-        let Self { config, phase, clock, consensus, machine, liveness } = self;
+        let Self { config, phase, clock, consensus, machine, liveness, .. } = self;
         Facts { config, phase: *phase, clock, consensus, machine, liveness }
     }
 

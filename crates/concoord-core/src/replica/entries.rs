@@ -30,14 +30,14 @@ impl Replica {
             Committed::Entry { index, .. } | Committed::Change { index, .. } => {
                 assert_eq!(
                     index - 1,
-                    self.applied_index,
+                    self.base.applied_index,
                     "entries are applied in order, without gaps"
                 );
-                self.applied_index = index;
+                self.base.applied_index = index;
             }
             Committed::Snapshot(Snapshot { index, .. }) => {
-                assert!(index >= self.applied_index, "a snapshot is not older than the state");
-                self.applied_index = index;
+                assert!(index >= self.base.applied_index, "a snapshot is not older than the state");
+                self.base.applied_index = index;
             }
         }
         match committed {
@@ -151,7 +151,7 @@ impl Replica {
 
     /// Replaces the state of this replica by the snapshot.
     pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
-        let Self { base, actions, snapshots, health, .. } = self;
+        let Self { base, actions, snapshots, health, divergence, .. } = self;
         base.config().member.versions.check(snapshot.version())?;
         if base.is_witness() {
             base.machine.replace_view(snapshots.installed_by_witness(snapshot)?);
@@ -179,7 +179,8 @@ impl Replica {
         };
         if let Some(restore) = restore.filter(|_| base.machine.has_worker()) {
             actions.push(Action::Worker(restore));
-            health.begin_restore(snapshot.index, base.now());
+            health.begin_restore(base.now());
+            divergence.begin_after(snapshot.index);
         }
         snapshots.installed(snapshot, &mut base.capturing(actions));
         self.upgrades.snapshot_installed(base.facts(), actions);

@@ -4,15 +4,17 @@
 //! to the others, and transfers leadership to a better one. One that has no worker, or whose
 //! objects have diverged, installs the state of another replica.
 //!
-//! - `worker_lag` measures how far the worker is behind the log.
-//! - `verdicts` decides about units that hang or crash the worker. `version2` does so in versions 1 and 2.
-//! - `divergence_check` describes how replicas compare the answers of their hosted objects, and
-//!   `divergence` runs this protocol.
+//! The replica owns three components from this folder:
+//!
+//! - [`Health`] finds the problems of this replica. `worker_lag` measures how far the worker is behind
+//!   the log.
+//! - [`Verdicts`] decides about units that hang or crash the worker.
+//! - [`Divergence`] compares the answers of hosted objects between replicas. `divergence_check`
+//!   describes this protocol.
 
 mod divergence;
 mod divergence_check;
 mod verdicts;
-mod version2;
 mod worker_lag;
 
 use std::time::Duration;
@@ -23,13 +25,11 @@ use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
-use self::divergence::Divergence;
-use self::verdicts::Verdicts;
-use self::version2::{CrashVerdict, Crashes};
+pub(crate) use self::divergence::{Divergence, Lineage};
+pub(crate) use self::verdicts::Verdicts;
 use self::worker_lag::WorkerLag;
-use crate::format::entry::{Command, StepId};
-use crate::machine::AnswerHash;
-use crate::peer::{DivergenceMessage, HealthProblem, PeerMessage, StepReport};
+use crate::format::entry::Command;
+use crate::peer::{HealthProblem, PeerMessage};
 use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
 use crate::replica::events::Action;
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
@@ -54,9 +54,6 @@ pub(crate) struct Health {
     /// Only at the leader: uncommitted entries.
     uncommitted: Backlog,
     worker: WorkerLag,
-    verdicts: Verdicts,
-    crashes: Crashes,
-    divergence: Divergence,
     rate: CallRate,
     reported: ReportedProblems,
     /// Whether [`Action::Serving`] was returned.
@@ -145,22 +142,21 @@ impl Health {
         self.uncommitted.reset(now);
     }
 
-    pub(crate) fn set_members(&mut self, facts: Facts<'_>, actions: &mut Actions) {
-        self.verdicts.set_members(facts.view());
-        self.crashes.set_members(facts.view());
-        self.divergence.set_members(facts.view(), facts.id(), actions);
-    }
-
     pub(crate) const fn set_loading_code(&mut self, is_loading: bool) {
         self.is_loading_code = is_loading;
     }
 
     /// Tells the server when this replica is ready for the first time.
-    pub(crate) fn report_serving(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+    pub(crate) fn report_serving(
+        &mut self,
+        divergence: &Divergence,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
         if !self.has_reported_serving
             && !self.is_loading_code
             && facts.phase == Phase::Joined
-            && self.not_ready(facts).is_none()
+            && self.not_ready(divergence, facts).is_none()
         {
             self.has_reported_serving = true;
             actions.push(Action::Serving);
@@ -168,8 +164,8 @@ impl Health {
     }
 
     /// Returns the worst problem of this replica, if it has one.
-    fn problem(&self, facts: Facts<'_>) -> Option<Problem> {
-        if let Some(problem) = self.divergence.problem() {
+    fn problem(&self, divergence: &Divergence, facts: Facts<'_>) -> Option<Problem> {
+        if let Some(problem) = divergence.problem() {
             return Some(problem);
         }
         if facts.now() < self.lacks_space_until {
@@ -194,10 +190,11 @@ impl Health {
     /// one.
     pub(crate) fn report_problem(
         &mut self,
+        divergence: &Divergence,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<Problem> {
-        let Some(problem) = self.problem(facts) else {
+        let Some(problem) = self.problem(divergence, facts) else {
             self.last_report = None;
             return None;
         };
@@ -206,7 +203,7 @@ impl Health {
         }
         // The others remove a diverged replica as soon as they know. So this replica first looks
         // for the first difference.
-        if self.divergence.is_searching() {
+        if divergence.is_searching() {
             return None;
         }
         self.last_report = Some(facts.now());
@@ -215,7 +212,7 @@ impl Health {
             &PeerMessage::Unhealthy(problem.kind()),
         );
         // The report of the first difference has told operators of a divergence.
-        if !self.has_diverged() {
+        if !divergence.has_diverged() {
             actions.note(Level::WARN, problem.to_string());
         }
         let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
@@ -251,7 +248,7 @@ impl Health {
     }
 
     /// Returns the reason why calls would not be answered now; `None` if they would.
-    pub(crate) fn not_ready(&self, facts: Facts<'_>) -> Option<NotReady> {
+    pub(crate) fn not_ready(&self, divergence: &Divergence, facts: Facts<'_>) -> Option<NotReady> {
         if let Some(reason) = facts.phase.not_ready() {
             return Some(reason);
         }
@@ -275,7 +272,8 @@ impl Health {
             matches!(problem, Problem::SlowWorker(_))
                 && !has_healthier_voter(problem.kind(), &self.reported, facts)
         };
-        if let Some(problem) = self.problem(facts).filter(|problem| !is_shared(problem)) {
+        if let Some(problem) = self.problem(divergence, facts).filter(|problem| !is_shared(problem))
+        {
             return Some(NotReady::Unhealthy(problem));
         }
         if let Some(witness) = witness::leader(facts) {
@@ -316,23 +314,9 @@ impl Health {
         self.rate.per_second
     }
 
-    /// Whether the worker has so many calls to run that this replica accepts no more entries.
-    ///
-    /// A follower still accepts entries while it waits for the log to skip a call or to remove it:
-    /// that entry may come after all others. Its backlog stays bounded, since the leader proposes
-    /// calls only while its own worker keeps up.
-    pub(crate) fn is_worker_full(&self, facts: Facts<'_>) -> bool {
-        let waits = self.verdicts.is_waiting()
-            || self.crashes.is_stuck()
-            || matches!(facts.phase, Phase::Leaving { .. });
-        facts.machine.steps().bytes() > UNFINISHED_BYTES_MAX
-            && (!waits || facts.is_serving_leader())
-    }
-
-    /// The worker must restore a snapshot at that index, which replaces all unfinished calls.
-    pub(crate) fn begin_restore(&mut self, index: u64, now: Duration) {
+    /// The worker must restore a snapshot, which replaces all unfinished calls.
+    pub(crate) fn begin_restore(&mut self, now: Duration) {
         self.worker.begin_restore(now);
-        self.divergence.begin_after(index);
     }
 
     /// The worker has restored the snapshot.
@@ -368,7 +352,11 @@ impl Health {
     /// It stays if the leader has no worker either, or a worker that has made less progress. Calls
     /// that ran only here may have been acknowledged. If this replica left, no other could prevent
     /// that the log skips them.
-    pub(crate) fn rejoin_without_worker(&self, facts: Facts<'_>) -> Option<RecoveryAction> {
+    pub(crate) fn rejoin_without_worker(
+        &self,
+        verdicts: &Verdicts,
+        facts: Facts<'_>,
+    ) -> Option<RecoveryAction> {
         let missing = self.worker.missing()?;
         if facts.is_serving_leader() {
             return None;
@@ -393,9 +381,7 @@ impl Health {
         if self.worker.progress_of(leader).is_none_or(|step| step < facts.machine.last_run()) {
             return None;
         }
-        let is_waited_for = self.is_worker_full(facts)
-            || self.verdicts.has_promised(leader)
-            || self.crashes.has_reported(leader);
+        let is_waited_for = is_worker_full(verdicts, facts) || verdicts.has_failure_report(leader);
         is_waited_for.then_some(rejoin)
     }
 
@@ -408,131 +394,19 @@ impl Health {
             self.worker.set_unrecoverable(reason.into(), now);
         }
     }
+}
 
-    /// The worker waits for a verdict on the step with that number. Report it next.
-    pub(crate) fn await_verdict(&mut self, number: u64, report: StepReport, now: Duration) {
-        self.verdicts.await_verdict(number, report, now);
+/// Whether the worker has so many calls to run that this replica accepts no more entries.
+///
+/// A follower still accepts entries while it waits for the log to skip a call or to remove it:
+/// that entry may come after all others. Its backlog stays bounded, since the leader proposes
+/// calls only while its own worker keeps up.
+pub(crate) fn is_worker_full(verdicts: &Verdicts, facts: Facts<'_>) -> bool {
+    let waits_for_entry = verdicts.is_waiting() || matches!(facts.phase, Phase::Leaving { .. });
+    if waits_for_entry && !facts.is_serving_leader() {
+        return false;
     }
-
-    /// A member reports how a step has ended there.
-    pub(crate) fn handle_step_report(
-        &mut self,
-        by: ReplicaId,
-        report: StepReport,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
-        let verdict = self.verdicts.handle_report(by, report, facts, actions)?;
-        Some(RecoveryAction::Propose(verdict.into()))
-    }
-
-    /// Tells the journal of new verdicts, penalties and blocks.
-    pub(crate) fn update_limits(&mut self, facts: Facts<'_>, actions: &mut Actions) {
-        self.verdicts.update_limits(facts, actions);
-    }
-
-    /// The worker has crashed twice at the step of version 1 or 2 with that number.
-    pub(crate) fn handle_worker_crash(
-        &mut self,
-        number: u64,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
-        let Some(step) = facts.machine.steps().id_of(number) else {
-            self.handle_stuck_worker(facts.now());
-            return None;
-        };
-        let text = format!("{step} crashed the object twice");
-        actions.note(Level::ERROR, text);
-        self.crashes.set_stuck(number, facts.now());
-        self.report_step(facts, actions)
-    }
-
-    /// Reports the step at which this worker waits for a verdict, if there is one.
-    pub(crate) fn report_step(
-        &mut self,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
-        if let Some(verdict) = self.verdicts.report(facts, actions) {
-            return Some(RecoveryAction::Propose(verdict.into()));
-        }
-        let call = self.crashes.stuck_call(facts.machine)?;
-        actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::CallCrashed(call));
-        self.handle_crash_report(facts.id(), call, facts, actions)
-    }
-
-    /// A member reports a call that crashes its worker.
-    pub(crate) fn handle_crash_report(
-        &mut self,
-        by: ReplicaId,
-        call: StepId,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
-        match self.crashes.handle_report(by, call, facts)? {
-            CrashVerdict::Ran => {
-                actions.send(by, PeerMessage::CallRan(call));
-                None
-            }
-            CrashVerdict::Skip => Some(RecoveryAction::Propose(Command::Skip(call).into())),
-        }
-    }
-
-    /// Another replica has run the call.
-    pub(crate) fn handle_ran_elsewhere(
-        &mut self,
-        call: StepId,
-        facts: Facts<'_>,
-    ) -> Option<RecoveryAction> {
-        let must_rejoin = self.crashes.ran_elsewhere(call, facts);
-        must_rejoin.then_some(RecoveryAction::Rejoin(RejoinReason::CallRanElsewhere))
-    }
-
-    /// A hosted object has answered.
-    pub(crate) fn record_answer(&mut self, answer: AnswerHash) {
-        self.divergence.record(answer);
-    }
-
-    /// At each tick: asks other replicas for the digests of their answers, or answers the leader.
-    pub(crate) fn check_divergence(
-        &mut self,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
-        self.divergence.tick(facts, actions)
-    }
-
-    /// Handles a message of another member's divergence check, sent in that recovery epoch and fork.
-    pub(crate) fn handle_divergence_message(
-        &mut self,
-        from: ReplicaId,
-        epoch: (u64, u64),
-        message: DivergenceMessage,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
-        let view_id = facts.view().id();
-        // Replicas of another epoch or fork may rightly have other answers.
-        if epoch != (view_id.recovery_epoch, view_id.fork) {
-            return None;
-        }
-        self.divergence.handle(from, message, facts, actions)
-    }
-
-    pub(crate) const fn has_diverged(&self) -> bool {
-        self.divergence.has_diverged()
-    }
-
-    /// Returns how this replica has diverged from the others, if it has.
-    pub(crate) fn divergence(&self) -> Option<Problem> {
-        self.divergence.problem()
-    }
-
-    /// Returns the last entry up to which all replicas are known to have given the same answers.
-    pub(crate) const fn verified_index(&self) -> u64 {
-        self.divergence.verified_index()
-    }
+    facts.machine.steps().bytes() > UNFINISHED_BYTES_MAX
 }
 
 /// Whether this replica can reach another voter with objects that has no problem, or a less severe

@@ -58,12 +58,14 @@ pub(crate) struct Peers {
     problems: LoggedProblems,
     /// The contacts that the server has.
     reported: Vec<Contact>,
+    /// Whether this turn may change the contacts. Listing them takes too long to do it for each call.
+    must_check_contacts: bool,
 }
 
 impl Peers {
     /// `bootstrap` contains the addresses of `-b`.
     pub(crate) fn new(bootstrap: Vec<Address>) -> Self {
-        Self { contacts: Contacts::new(bootstrap), ..Self::default() }
+        Self { contacts: Contacts::new(bootstrap), must_check_contacts: true, ..Self::default() }
     }
 
     /// Returns the addresses that the server must keep a connection to. They include addresses
@@ -75,6 +77,16 @@ impl Peers {
         facts: Facts<'_>,
     ) -> Vec<Contact> {
         self.contacts.list(to_greet, non_members, facts)
+    }
+
+    /// Requests a check of the contacts at the end of this turn.
+    pub(crate) const fn contacts_may_change(&mut self) {
+        self.must_check_contacts = true;
+    }
+
+    /// Returns whether the contacts may have changed since the last call.
+    pub(crate) fn take_contacts_check(&mut self) -> bool {
+        std::mem::take(&mut self.must_check_contacts)
     }
 
     /// Tells the server the contacts, if they differ from those that it has.

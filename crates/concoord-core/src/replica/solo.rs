@@ -60,7 +60,7 @@ impl Replica {
             return None;
         }
         // A durable replica may come back with the right objects.
-        if self.health.has_diverged() && other.durable {
+        if self.divergence.has_diverged() && other.durable {
             return None;
         }
         // A witness has no objects, and may have deleted entries that no other replica has.
@@ -149,7 +149,8 @@ impl Replica {
         );
         self.membership.went_solo(self.base.view());
         self.base.machine.replace_view(view);
-        self.snapshots.went_solo(self.applied_index, &mut self.base.capturing(&mut self.actions));
+        self.snapshots
+            .went_solo(self.base.applied_index, &mut self.base.capturing(&mut self.actions));
         self.view_changed();
     }
 }

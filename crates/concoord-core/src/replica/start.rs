@@ -25,7 +25,7 @@ impl Replica {
         this.snapshots.recovered(&recovered.records, recovered.snapshot.size());
         let (recovery, snapshot) = Recovery::new(recovered)?;
         this.restore(&snapshot)?;
-        this.applied_index = snapshot.index;
+        this.base.applied_index = snapshot.index;
         // Apply the log up to the commit index that was persisted.
         for step in recovery.replayed() {
             match step {
@@ -33,8 +33,9 @@ impl Replica {
                 Replayed::Solo(view) => {
                     if view.recovery_epoch > this.base.view().recovery_epoch {
                         this.base.machine.replace_view(view);
+                        let index = this.base.applied_index;
                         let parts = &mut this.base.capturing(&mut this.actions);
-                        this.snapshots.went_solo(this.applied_index, parts);
+                        this.snapshots.went_solo(index, parts);
                     }
                 }
             }
@@ -98,7 +99,7 @@ impl Replica {
         let Member { id, durable, .. } = base.config().member;
         let seed = Random(base.config().seed).next();
         base.consensus = Consensus::bootstrap(id, base.timing(), seed, durable, start);
-        self.applied_index = start.0;
+        base.applied_index = start.0;
         // No entry contains this state, so replicas that join need it as a snapshot.
         let with_tables = backup.as_ref().filter(|it| matches!(it.content, Content::Tables(_)));
         let state = with_tables

@@ -151,8 +151,8 @@ impl Replica {
             committed: consensus.commit_index(),
             applied: machine.steps().finished(consensus.applied_index()),
             digest: 0,
-            verified_index: self.health.verified_index(),
-            divergence: text(self.health.divergence()),
+            verified_index: self.divergence.verified_index(),
+            divergence: text(self.divergence.problem()),
             sessions: machine.state().sessions.len() as u64,
             connections: 0,
             calls: machine.state().calls,
@@ -257,7 +257,7 @@ impl Replica {
     /// Returns the reason why calls would not be answered now; `None` if they would.
     pub(super) fn not_ready(&self) -> Option<NotReady> {
         let facts = self.base.facts();
-        if self.has_wrong_state() && !self.health.has_diverged() {
+        if self.has_wrong_state() && !self.divergence.has_diverged() {
             return Some(NotReady::DiscardsStore);
         }
         if self.membership.is_leaving_voter_needed(facts) {
@@ -266,6 +266,6 @@ impl Replica {
                 return Some(NotReady::NeedsLeavingVoter(silent));
             }
         }
-        self.health.not_ready(facts)
+        self.health.not_ready(&self.divergence, facts)
     }
 }

@@ -214,7 +214,8 @@ fn replica_has_at_most_ten_fields() {
 
 #[test]
 fn replica_and_components_have_only_private_fields() {
-    for module in COMPONENTS.into_iter().chain(["replica"]) {
+    let others = ["replica", "replica::health::verdicts", "replica::health::divergence"];
+    for module in COMPONENTS.into_iter().chain(others) {
         for field in fields(module) {
             assert!(!field.starts_with("pub ") && !field.starts_with("pub("), "{module}: {field}");
         }

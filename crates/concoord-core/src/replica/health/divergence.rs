@@ -14,28 +14,47 @@ use crate::replica::base::{Actions, Facts};
 use crate::replica::readiness::Problem;
 
 #[derive(Default)]
-pub(super) struct Divergence {
+pub(crate) struct Divergence {
     check: DivergenceCheck,
     /// Names the first difference, once it is known, as in ` at entry 23, a call of a.B.c`.
     first_difference: String,
 }
 
+/// The recovery epoch and the fork of a replica. Replicas that differ in one may rightly give other answers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Lineage {
+    pub(crate) recovery_epoch: u64,
+    pub(crate) fork: u64,
+}
+
+impl Lineage {
+    fn of(view: &View) -> Self {
+        let ViewId { recovery_epoch, fork, .. } = view.id();
+        Self { recovery_epoch, fork }
+    }
+
+    fn wrap(self, message: DivergenceMessage) -> PeerMessage {
+        PeerMessage::Divergence(self.recovery_epoch, self.fork, message)
+    }
+}
+
 impl Divergence {
     /// A hosted object has answered.
-    pub(super) fn record(&mut self, answer: AnswerHash) {
+    pub(crate) fn record(&mut self, answer: AnswerHash) {
         self.check.record(answer);
     }
 
     /// This replica continues from a snapshot at that index.
-    pub(super) fn begin_after(&mut self, index: u64) {
+    pub(crate) fn begin_after(&mut self, index: u64) {
         self.check.begin_after(index);
     }
 
-    pub(super) const fn verified_index(&self) -> u64 {
+    /// Returns the last entry up to which all replicas are known to have given the same answers.
+    pub(crate) const fn verified_index(&self) -> u64 {
         self.check.verified_index()
     }
 
-    pub(super) const fn has_diverged(&self) -> bool {
+    pub(crate) const fn has_diverged(&self) -> bool {
         self.check.has_diverged()
     }
 
@@ -45,12 +64,12 @@ impl Divergence {
     }
 
     /// Returns the problem if this replica has diverged.
-    pub(super) fn problem(&self) -> Option<Problem> {
+    pub(crate) fn problem(&self) -> Option<Problem> {
         self.has_diverged().then(|| Problem::Diverged(self.first_difference.clone()))
     }
 
     /// At each tick: asks other replicas for their digests, or answers the leader.
-    pub(super) fn tick(
+    pub(crate) fn tick(
         &mut self,
         facts: Facts<'_>,
         actions: &mut Actions,
@@ -81,7 +100,7 @@ impl Divergence {
 
     /// The members have changed. If this replica has diverged and all others with objects are gone,
     /// its objects are the only copy, so it serves them again.
-    pub(super) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
+    pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
         let mut others = view.voters_with_objects().filter(|voter| voter.id != me);
         if self.has_diverged() && others.next().is_none() && view.member(me).is_some() {
             self.check.forget_difference();
@@ -93,13 +112,17 @@ impl Divergence {
     }
 
     /// Handles a message of another member's divergence check.
-    pub(super) fn handle(
+    pub(crate) fn handle(
         &mut self,
         from: ReplicaId,
+        lineage: Lineage,
         message: DivergenceMessage,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
+        if lineage != Lineage::of(facts.view()) {
+            return None;
+        }
         let progress = worker_progress(facts);
         let is_from_leader = facts.consensus.leader() == Some(from);
         match message {
@@ -134,7 +157,7 @@ impl Divergence {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
-        let ViewId { recovery_epoch, fork, .. } = facts.view().id();
+        let lineage = Lineage::of(facts.view());
         let mut recovery = None;
         for (to, message) in messages {
             if let DivergenceMessage::Diverged(reference) = message
@@ -142,7 +165,7 @@ impl Divergence {
             {
                 recovery = self.diverge(reference, facts, actions);
             } else {
-                actions.send(to, PeerMessage::Divergence(recovery_epoch, fork, message));
+                actions.send(to, lineage.wrap(message));
             }
         }
         recovery
@@ -158,9 +181,7 @@ impl Divergence {
         if !self.check.diverge(reference, facts.now()) {
             return None;
         }
-        let ViewId { recovery_epoch, fork, .. } = facts.view().id();
-        let list = DivergenceMessage::List;
-        actions.send(reference, PeerMessage::Divergence(recovery_epoch, fork, list));
+        actions.send(reference, Lineage::of(facts.view()).wrap(DivergenceMessage::List));
         Some(RecoveryAction::StopServing)
     }
 

@@ -23,6 +23,8 @@
 //! The first verdict on an attempt counts (`machine::containment`). The journal keeps the promise, and
 //! holds back the results of a slow step.
 //!
+//! `version2` has the older protocol of cluster versions 1 and 2.
+//!
 //! # Invariants
 //!
 //! - A replica reports a step only when it has revealed all earlier ones. So a verdict settles those.
@@ -45,12 +47,16 @@
 //! - `worker_crash.txt`: a call crashes all workers
 //! - `worker_crash_elsewhere.txt`: a call crashes only one worker
 
+mod version2;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use concoord_protocol::unit::{Attempt, Culprit};
 use concoord_protocol::view::{ReplicaId, View};
 
+use self::version2::Crashes;
+use super::RecoveryAction;
 use crate::format::entry::Command;
 use crate::peer::{PeerMessage, StepReport};
 use crate::replica::base::{Actions, Facts};
@@ -61,12 +67,14 @@ use crate::replica::events::{Action, Limits, WorkerAction};
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub(super) struct Verdicts {
+pub(crate) struct Verdicts {
     awaited: Option<Awaited>,
-    /// The last promise of each member.
-    promises: BTreeMap<ReplicaId, (Attempt, Culprit)>,
+    /// The last failure that each member has reported.
+    failures: BTreeMap<ReplicaId, FailedAttempt>,
     /// What the journal was last told.
     limits: Limits,
+    /// The reports in cluster versions 1 and 2.
+    crashes: Crashes,
 }
 
 /// The step at which the worker of this replica waits.
@@ -76,100 +84,163 @@ struct Awaited {
     since: Duration,
 }
 
+/// An attempt that a member has quarantined.
+struct FailedAttempt {
+    attempt: Attempt,
+    culprit: Culprit,
+}
+
 impl Verdicts {
-    pub(super) const fn is_waiting(&self) -> bool {
-        self.awaited.is_some()
+    /// Whether the worker of this replica waits for a verdict.
+    pub(crate) const fn is_waiting(&self) -> bool {
+        self.awaited.is_some() || self.crashes.is_stuck()
     }
 
-    pub(super) fn has_promised(&self, id: ReplicaId) -> bool {
-        self.promises.contains_key(&id)
+    /// Whether that member has reported a step at which its worker fails.
+    pub(super) fn has_failure_report(&self, id: ReplicaId) -> bool {
+        self.failures.contains_key(&id) || self.crashes.has_reported(id)
     }
 
-    pub(super) fn set_members(&mut self, view: &View) {
-        self.promises.retain(|id, _| view.member(*id).is_some());
+    pub(crate) fn set_members(&mut self, view: &View) {
+        self.failures.retain(|id, _| view.member(*id).is_some());
+        self.crashes.set_members(view);
     }
 
     /// The worker waits for a verdict on the step with that number.
-    pub(super) fn await_verdict(&mut self, number: u64, report: StepReport, now: Duration) {
+    pub(crate) fn await_verdict(&mut self, number: u64, report: StepReport, now: Duration) {
         self.awaited = Some(Awaited { number, report, since: now });
         // The verdict may have come before there was a journal.
         self.limits = Limits::default();
     }
 
-    /// Tells the journal what the log has decided, if that is news.
-    pub(super) fn update_limits(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+    /// Tells the journal of new verdicts, penalties and blocks.
+    pub(crate) fn update_limits(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let state = &facts.machine.state().containment;
         let settled = state.undecided.step.saturating_sub(1);
-        if (settled, &state.restrictions) != (self.limits.settled, &self.limits.restrictions) {
+        if settled != self.limits.settled || state.restrictions != self.limits.restrictions {
             self.limits = Limits { settled, restrictions: state.restrictions.clone() };
             actions.push(Action::Worker(WorkerAction::Limit(self.limits.clone())));
         }
     }
 
-    /// Sends the report of this replica, if it still needs a verdict. Returns one to propose.
-    pub(super) fn report(&mut self, facts: Facts<'_>, actions: &mut Actions) -> Option<Command> {
-        let (undecided, steps) =
-            (facts.machine.state().containment.undecided, facts.machine.steps());
-        self.promises.retain(|_, (attempt, _)| *attempt >= undecided);
-        self.awaited
-            .take_if(|it| it.report.attempt < undecided || steps.id_of(it.number).is_none());
+    /// Reports the step at which this worker waits for a verdict, if there is one.
+    pub(crate) fn report(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
+        self.forget_decided(facts);
+        if let Some(recovery) = self.report_attempt(facts, actions) {
+            return Some(recovery);
+        }
+        self.report_crash(facts, actions)
+    }
+
+    /// Forgets the attempts that need no verdict any more.
+    fn forget_decided(&mut self, facts: Facts<'_>) {
+        let undecided = facts.machine.state().containment.undecided;
+        self.failures.retain(|_, failure| failure.attempt >= undecided);
+        if let Some(awaited) = &self.awaited {
+            let has_verdict = awaited.report.attempt < undecided;
+            let has_ended = facts.machine.steps().id_of(awaited.number).is_none();
+            if has_verdict || has_ended {
+                self.awaited = None;
+            }
+        }
+    }
+
+    /// Sends the report of this replica: a follower to the leader, and a leader to all members.
+    fn report_attempt(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<RecoveryAction> {
         let report = self.awaited.as_ref()?.report.clone();
         let message = PeerMessage::Step(report.clone());
         if !facts.is_serving_leader() {
-            actions.send(facts.serving_leader()?, message);
+            if let Some(leader) = facts.serving_leader() {
+                actions.send(leader, message);
+            }
             return None;
         }
         if report.culprit.is_some() {
-            actions
-                .send_to_each(with_objects(facts.view()).filter(|id| *id != facts.id()), &message);
+            let others = with_objects(facts.view()).filter(|id| *id != facts.id());
+            actions.send_to_each(others, &message);
         }
         self.handle_report(facts.id(), report, facts, actions)
     }
 
-    /// Handles the report of a member, or of this replica. Returns a verdict to propose.
-    pub(super) fn handle_report(
+    /// Handles the report of a member, or of this replica. A leader may have to propose a verdict.
+    pub(crate) fn handle_report(
         &mut self,
         by: ReplicaId,
         StepReport { attempt, culprit }: StepReport,
         facts: Facts<'_>,
         actions: &mut Actions,
-    ) -> Option<Command> {
+    ) -> Option<RecoveryAction> {
         let undecided = facts.machine.state().containment.undecided;
-        facts.view().member(by).filter(|_| attempt >= undecided)?;
-        let leads = facts.is_serving_leader();
-        let Some(culprit) = culprit else { return leads.then_some(Command::Keep(attempt)) };
-        if facts.machine.last_run() < attempt.step {
-            self.promises.insert(by, (attempt, culprit));
-            return self.agreed_skip(facts).filter(|_| leads);
-        }
-        // This replica may have run an earlier attempt, which the log has ended by now.
-        let skips = if undecided.step == attempt.step { undecided.skips } else { 0 };
-        let attempt = Attempt { skips, ..attempt };
-        if !leads {
-            actions.send(by, PeerMessage::Step(StepReport { attempt, culprit: None }));
-        }
-        leads.then_some(Command::Keep(attempt))
-    }
-
-    /// Returns the skip for the step at which this leader waits, if enough members have promised.
-    fn agreed_skip(&self, facts: Facts<'_>) -> Option<Command> {
-        let Awaited { number, report: StepReport { attempt, .. }, since } =
-            self.awaited.as_ref()?;
-        let (view, index) = (facts.view(), facts.machine.steps().index_of(*number)?);
-        let culprit_of = |id| self.promises.get(&id).filter(|it| it.0 == *attempt).map(|it| &it.1);
-        // A member that needs a snapshot waits for this worker, and so never gets the step.
-        let lacks_step =
-            |id| *since + ANSWER_TIME <= facts.now() && facts.consensus.is_behind_log(id, index);
-        let is_excused = |id| id != facts.id() && (facts.is_silent(id) || lacks_step(id));
-        let promised = view.voters_with_objects().filter_map(|voter| culprit_of(voter.id)).count();
-        if 2 * promised <= view.voters_with_objects().count()
-            || !with_objects(view).all(|id| culprit_of(id).is_some() || is_excused(id))
-        {
+        if facts.view().member(by).is_none() || attempt < undecided {
             return None;
         }
-        // Some worker has got past each of the earlier places.
-        let culprit = with_objects(view).filter_map(culprit_of).max_by_key(|it| it.place)?;
-        Some(Command::SkipUnit(*attempt, culprit.clone()))
+        let verdict = match culprit {
+            // The member has run the step.
+            None => Command::Keep(attempt),
+            // The step has failed at the member, and has not run here.
+            Some(culprit) if facts.machine.last_run() < attempt.step => {
+                self.failures.insert(by, FailedAttempt { attempt, culprit });
+                self.agreed_skip(facts)?
+            }
+            // The step has failed at the member, but has run here.
+            Some(_) => {
+                // This replica may have run an earlier attempt, which the log has ended by now.
+                let skips = if undecided.step == attempt.step { undecided.skips } else { 0 };
+                let attempt = Attempt { skips, ..attempt };
+                if !facts.is_serving_leader() {
+                    actions.send(by, PeerMessage::Step(StepReport { attempt, culprit: None }));
+                }
+                Command::Keep(attempt)
+            }
+        };
+        if !facts.is_serving_leader() {
+            return None;
+        }
+        Some(RecoveryAction::Propose(verdict.into()))
+    }
+
+    /// Returns the skip for the step at which this replica waits, if it has failed at enough members.
+    fn agreed_skip(&self, facts: Facts<'_>) -> Option<Command> {
+        let awaited = self.awaited.as_ref()?;
+        let attempt = awaited.report.attempt;
+        let index = facts.machine.steps().index_of(awaited.number)?;
+        let view = facts.view();
+        let has_failed = |id| self.culprit_at(id, attempt).is_some();
+
+        let failed_voters = view.voters_with_objects().filter(|voter| has_failed(voter.id)).count();
+        if 2 * failed_voters <= view.voters_with_objects().count() {
+            return None;
+        }
+
+        // Any other member may have run the step, so the skip waits for all that can answer.
+        let has_waited = awaited.since + ANSWER_TIME <= facts.now();
+        for id in with_objects(view).filter(|id| !has_failed(*id)) {
+            // A member that needs a snapshot waits for this worker, and so never gets the step.
+            let lacks_step = has_waited && facts.consensus.is_behind_log(id, index);
+            let can_answer = id == facts.id() || !(facts.is_silent(id) || lacks_step);
+            if can_answer {
+                return None;
+            }
+        }
+
+        // The last culprit counts, since some worker has got past each of the earlier places.
+        let culprits = with_objects(view).filter_map(|id| self.culprit_at(id, attempt));
+        let culprit = culprits.max_by_key(|culprit| culprit.place)?;
+        Some(Command::SkipUnit(attempt, culprit.clone()))
+    }
+
+    /// Returns the unit at which that attempt has failed at a member, if the member has reported that.
+    fn culprit_at(&self, member: ReplicaId, attempt: Attempt) -> Option<&Culprit> {
+        let failure = self.failures.get(&member)?;
+        if failure.attempt == attempt { Some(&failure.culprit) } else { None }
     }
 }
 
