@@ -331,9 +331,9 @@ impl Replica {
             }
             PeerMessage::ActiveSessions(sessions) => requests.handle_active_sessions(sessions, now),
             PeerMessage::Deadlines(deadlines) => {
-                deadlines
-                    .into_iter()
-                    .for_each(|(call, left)| requests.set_deadline(call, left, now));
+                for (call, left) in deadlines {
+                    requests.set_deadline(call, left, now);
+                }
             }
             PeerMessage::Read(number, index, call) => {
                 let follows =
@@ -345,7 +345,7 @@ impl Replica {
                 }
             }
             PeerMessage::ReadResult(number, call, outcome) => {
-                requests.handle_read_result((from, number, call), outcome, &base.machine, actions);
+                requests.handle_read_result(from, number, call, outcome, &base.machine, actions);
             }
             PeerMessage::ReadsDropped => requests.take_back_reads(from),
             PeerMessage::Join(member) => {

@@ -72,8 +72,8 @@ use self::gate::Gate;
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
 pub(crate) use self::proposing::Capacity;
-use self::reads::delegation::Delegation;
-use self::reads::hosted::{Asker, HostedReads};
+use self::reads::delegation::{ClientRead, DelegatedRead, Delegation};
+use self::reads::hosted::HostedReads;
 use self::reads::{ReadKind, Reads};
 use self::replies::ReplyBudget;
 use self::session_activity::SessionActivity;
@@ -86,7 +86,7 @@ use crate::replica::base::{Actions, Facts};
 use crate::replica::events::Action;
 use crate::replica::readiness::NotReady;
 
-/// So many deadlines of one turn fit into a message. Clients repeat them.
+/// At most this many deadlines of one turn go into a message. Clients repeat the others.
 const NEW_DEADLINES_MAX: usize = 10_000;
 
 /// The open requests of the clients that are connected to this replica. This state is not
@@ -108,25 +108,35 @@ pub(crate) struct Requests {
     parked: BTreeMap<CallId, ConnectionId>,
     reads: Reads,
     hosted_reads: HostedReads,
-    /// At a leader: the hosted reads for other members, and those that they have got.
-    to_delegate: Vec<(ConnectionId, Call)>,
+    /// At a leader: the hosted reads that other members should run.
+    to_delegate: Vec<ClientRead>,
+    /// At a leader: the reads that other members have got.
     delegation: Delegation,
-    /// At a member: such reads that wait for their index, and the last leader that has sent any.
-    delegated: VecDeque<(u64, Asker, Call)>,
+    /// At another member: the reads that a leader has delegated, until their index is applied.
+    delegated: VecDeque<DelegatedRead>,
+    /// The last leader that has delegated a read to this member.
     delegating_leader: Option<ReplicaId>,
     readers: Readers,
     activity: SessionActivity,
     timers: TimerTurns,
-    /// The last leader that the requests were submitted to, and its term.
-    leader: Option<(ReplicaId, u64)>,
-    /// The number of refusals for overload at the last tick, and when that has last grown.
-    refusals: (u64, Option<Duration>),
+    /// The last leader that the requests were submitted to.
+    leader: Option<LeaderInTerm>,
+    /// The number of refusals for overload at the last tick.
+    refused_at_last_tick: u64,
+    /// When that number has last grown.
+    last_refusal: Option<Duration>,
     /// When calls were last proposed.
     proposed_at: Duration,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct LeaderInTerm {
+    id: ReplicaId,
+    term: u64,
+}
+
 impl Requests {
-    /// Unread replies may take so many bytes.
+    /// `reply_bytes` limits the memory of the replies that clients have not read.
     pub(crate) fn new(reply_bytes: u64) -> Self {
         let mut this = Self::default();
         this.connections.budget = ReplyBudget::new(reply_bytes.try_into().unwrap_or(usize::MAX));
@@ -141,7 +151,7 @@ impl Requests {
         self.connections.set_version(connection, version);
     }
 
-    /// The client of that call waits for so much longer.
+    /// The client of that call gives up when the time `left` has passed.
     pub(crate) fn set_deadline(&mut self, call: CallId, left: Duration, now: Duration) {
         let at = now + left.min(DEADLINE_NOTICE);
         self.gate.waiting.set_deadline(call, at);
@@ -204,9 +214,11 @@ impl Requests {
                 Ok(())
             }
             Request::Events(number, poll) => {
-                return self.poll(ReaderId(connection, number), poll, facts.now(), actions);
+                return self.poll(ReaderId { connection, number }, poll, facts.now(), actions);
             }
-            Request::CancelEvents(number) => return self.cancel_poll(ReaderId(connection, number)),
+            Request::CancelEvents(number) => {
+                return self.cancel_poll(ReaderId { connection, number });
+            }
             // The replica or the server has answered these.
             Request::Status
             | Request::Disk
@@ -251,7 +263,7 @@ impl Requests {
             return Ok(());
         }
         self.renew_session(call.session, connection, facts);
-        // Acknowledgements of parked calls must reach the log, so a read with such uses it too.
+        // Acknowledgements of parked calls must reach the log, so a read that carries some is logged, too.
         let is_read = facts.machine.is_read_only(&call) && call.received.is_empty();
         let lacks_room = |client: &str| {
             self.gate.is_full_for(client) && self.costs.time_of(&call, facts.machine).is_some()
@@ -294,10 +306,11 @@ impl Requests {
     /// before, on this or another connection.
     fn add_pending(&mut self, connection: ConnectionId, command: Command) {
         let command = Arc::new(command);
-        if let Some(key) = RequestKey::of(&command)
-            && let Some(before) = self.pending.insert(key, connection, Arc::clone(&command))
-        {
-            self.connections.discharge(before.connection, before.bytes());
+        if let Some(key) = RequestKey::of(&command) {
+            let replaced = self.pending.insert(key, connection, Arc::clone(&command));
+            if let Some(replaced) = replaced {
+                self.connections.discharge(replaced.connection, replaced.bytes());
+            }
         }
         self.gate.add(command, None);
     }
@@ -371,9 +384,9 @@ impl Requests {
             self.queue.push_first(call);
         }
         self.queue.extend(others);
-        let (_, refused) = self.waiting_and_refused();
-        if refused > self.refusals.0 {
-            self.refusals = (refused, Some(facts.now()));
+        if self.refused_count() > self.refused_at_last_tick {
+            self.refused_at_last_tick = self.refused_count();
+            self.last_refusal = Some(facts.now());
         }
         self.gate.waiting.forget_deadlines(facts.now());
         self.hosted_reads.waiting.forget_deadlines(facts.now());
@@ -413,13 +426,14 @@ impl Requests {
     /// Submits all open requests again if there is a new leader or term. The sessions detect those
     /// that are committed already. Returns whether there is a new leader.
     pub(crate) fn follow_leader(&mut self, facts: Facts<'_>, actions: &mut Actions) -> bool {
-        let leader = facts.serving_leader().map(|leader| (leader, facts.consensus.term()));
-        if leader == self.leader || leader.is_none() {
+        let Some(id) = facts.serving_leader() else { return false };
+        let leader = LeaderInTerm { id, term: facts.consensus.term() };
+        if self.leader == Some(leader) {
             return false;
         }
-        self.leader = leader;
+        self.leader = Some(leader);
         self.resubmit_all();
-        if let Some(member) = leader.and_then(|(id, _)| facts.view().member(id)) {
+        if let Some(member) = facts.view().member(id) {
             let address = member.address.clone();
             self.send_to_all(&Answer::Leader(address), actions);
         }
@@ -436,7 +450,9 @@ impl Requests {
     pub(crate) fn resubmit_all(&mut self) {
         self.clear_queue();
         self.activity.forget_expirations();
-        self.pending.resubmit().for_each(|command| self.gate.add(command, None));
+        for command in self.pending.resubmit() {
+            self.gate.add(command, None);
+        }
         self.reads.resubmit_all();
     }
 
@@ -463,7 +479,8 @@ impl Requests {
 
     pub(crate) fn disconnected(&mut self, connection: ConnectionId) {
         self.abandoned += self.pending.disconnected(connection);
-        if self.connections.remove(connection) {
+        let had_parked_calls = self.connections.remove(connection);
+        if had_parked_calls {
             self.parked.retain(|_, parked| *parked != connection);
         }
         self.reads.disconnected(connection);
@@ -486,19 +503,27 @@ impl Requests {
         self.drop_reads(actions);
     }
 
-    /// Returns the number of commands that wait to be proposed, and that of parked calls.
-    pub(crate) fn queued_and_parked(&self) -> (usize, usize) {
-        (self.queue.len(), self.parked.len())
+    /// Returns the number of commands that wait to be proposed.
+    pub(crate) fn queued_count(&self) -> usize {
+        self.queue.len()
     }
 
-    /// Returns the number of calls that wait because the worker is busy, and of those refused so far.
-    pub(crate) fn waiting_and_refused(&self) -> (usize, u64) {
-        let Self { gate, hosted_reads, .. } = self;
-        (gate.waiting.len() + hosted_reads.waiting.len(), gate.refused + hosted_reads.refused)
+    pub(crate) fn parked_count(&self) -> usize {
+        self.parked.len()
+    }
+
+    /// Returns the number of calls that wait because the worker is busy.
+    pub(crate) fn waiting_count(&self) -> usize {
+        self.gate.waiting.len() + self.hosted_reads.waiting.len()
+    }
+
+    /// Returns the number of calls that were refused for overload so far.
+    pub(crate) const fn refused_count(&self) -> u64 {
+        self.gate.refused + self.hosted_reads.refused
     }
 
     pub(crate) const fn last_refusal(&self) -> Option<Duration> {
-        self.refusals.1
+        self.last_refusal
     }
 
     pub(crate) fn send_to_all(&self, answer: &Answer, actions: &mut Actions) {
@@ -528,7 +553,11 @@ impl Requests {
                 if let Ok(session) = result {
                     self.activity.opened(session, now);
                 }
-                if replica == me && self.pending.remove(RequestKey::Open(connection)).is_some() {
+                if replica != me {
+                    return;
+                }
+                let request = self.pending.remove(RequestKey::Open(connection));
+                if request.is_some() {
                     if let Ok(session) = result {
                         self.activity.opened_here(session, connection);
                     }
@@ -563,7 +592,9 @@ impl Requests {
             }
         };
         // The client has reconnected, and this replica can't tell which connection is alive.
-        if let Some(connection) = cancelled.filter(|_| cancelled != called) {
+        if let Some(connection) = cancelled
+            && cancelled != called
+        {
             send(connection, outcome.clone());
         }
         if let Some(connection) = called {
@@ -591,7 +622,9 @@ impl Requests {
     }
 
     fn unpark(&mut self, call: CallId) -> Option<ConnectionId> {
-        self.parked.remove(&call).inspect(|connection| self.connections.unpark(*connection))
+        let connection = self.parked.remove(&call)?;
+        self.connections.unpark(connection);
+        Some(connection)
     }
 
     /// Answers the request to end the session, or tells its client that it has expired. Forgets its
@@ -609,7 +642,8 @@ impl Requests {
         if let Some(connection) = self.end_request(RequestKey::Close(session)) {
             actions.push(Action::Answer(connection, Answer::Closed(session)));
         }
-        if let Some(connection) = self.activity.ended(session)
+        let last_connection = self.activity.ended(session);
+        if let Some(connection) = last_connection
             && ending == Ending::Expired
         {
             actions.push(Action::Answer(connection, Answer::Expired(session)));

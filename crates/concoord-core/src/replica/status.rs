@@ -193,28 +193,26 @@ impl Replica {
     #[must_use]
     pub fn queue_lengths(&self) -> [(&'static str, u64); 6] {
         let Base { consensus, machine, .. } = &self.base;
-        let (proposals, parked) = self.requests.queued_and_parked();
         [
-            ("admission", self.requests.waiting_and_refused().0 as u64),
-            ("proposals", proposals as u64),
+            ("admission", self.requests.waiting_count() as u64),
+            ("proposals", self.requests.queued_count() as u64),
             ("uncommitted", consensus.last_index().saturating_sub(consensus.commit_index())),
             ("unapplied", consensus.commit_index().saturating_sub(consensus.applied_index())),
             ("worker", machine.steps().count() as u64),
-            ("parked", parked as u64),
+            ("parked", self.requests.parked_count() as u64),
         ]
     }
 
     /// Returns the activity, as far as the core knows it.
     #[must_use]
     pub fn activity(&self) -> Activity {
-        let (state, (waiting, refused)) =
-            (self.base.machine.state(), self.requests.waiting_and_refused());
+        let state = self.base.machine.state();
         let sized = |it: &Interface| (it.class.clone(), self.snapshots.stored_bytes(&it.class));
         Activity {
             replica: self.base.config().member.address.to_string(),
             uptime: Duration::from_millis(self.base.clock.uptime_ms()),
-            waiting: waiting as u64,
-            refused,
+            waiting: self.requests.waiting_count() as u64,
+            refused: self.requests.refused_count(),
             restrictions: state.containment.restrictions.clone(),
             clock_ms: state.clock_ms,
             class_bytes: self.code().interfaces.iter().map(sized).collect(),

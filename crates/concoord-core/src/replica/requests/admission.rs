@@ -37,7 +37,9 @@ impl Requests {
         let is_resumed = hello.session.is_some_and(|(cluster, _)| cluster == view.cluster);
         // A session may use other classes, too. So it continues if the first one was removed. A
         // witness knows no classes, and only names the leader.
-        if let Some(wanted) = hello.class.as_ref().filter(|_| !is_resumed && !facts.is_witness())
+        let checks_class = !is_resumed && !facts.is_witness();
+        if checks_class
+            && let Some(wanted) = &hello.class
             && let Err(refusal) = interface_for_client(wanted, facts.machine)
         {
             // A replica that is cut off may have missed the upgrade that added the class.
@@ -80,16 +82,21 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
     if operation == Some(Operation::Transaction) {
         // Without this operation, its name is that of a private method, and is refused below.
         if machine.has_operation(Operation::Transaction) {
-            let inner = transaction::calls(call);
-            return inner.map_or_else(Some, |all| all.iter().find_map(|it| refusal(it, machine)));
+            return match transaction::calls(call) {
+                Ok(calls) => calls.iter().find_map(|inner| refusal(inner, machine)),
+                Err(malformed) => Some(malformed),
+            };
         }
     } else if let Some(operation) = operation {
         if operation.first_version() >= Version::V3 && !machine.has_operation(operation) {
             return Some(Refusal::NoSuchObject("this needs release 2.2 on all replicas".into()));
         }
         let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
-        let words = "this read must bypass the log, so it can't acknowledge replies";
-        return would_be_logged.then(|| Refusal::Malformed(words.into()));
+        if would_be_logged {
+            let words = "this read must bypass the log, so it can't acknowledge replies";
+            return Some(Refusal::Malformed(words.into()));
+        }
+        return None;
     }
     // This replica may not have applied the latest upgrade. So a call of an unknown class or method
     // enters the log, unless the class is a built-in one, and the state machine checks it.
@@ -98,10 +105,11 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
         Some(class) => class.interface.method(&call.method).is_some(),
         None => call.method.len() <= METHOD_BYTES_MAX,
     };
-    (!is_callable(&call.method) || !may_exist).then(|| {
-        let class = class.map_or(call.object.class.as_str(), |class| class.interface.class_name());
-        Refusal::NoSuchMethod { class: shorten(class), method: shorten(&call.method) }
-    })
+    if is_callable(&call.method) && may_exist {
+        return None;
+    }
+    let class = class.map_or(call.object.class.as_str(), |class| class.interface.class_name());
+    Some(Refusal::NoSuchMethod { class: shorten(class), method: shorten(&call.method) })
 }
 
 /// Answers a request for the names of the hosted and embedded classes.

@@ -19,7 +19,7 @@ pub(super) struct Connections {
     open: BTreeMap<ConnectionId, ClientConnection>,
     /// Bytes of the arguments of open calls, for each [`Origin::client_name`].
     client_bytes: BTreeMap<String, usize>,
-    /// Open polls for events, by the same names. All operators share the empty one.
+    /// Open polls for events, for each client name. All operators share the empty name.
     client_readers: BTreeMap<String, usize>,
     pub(super) budget: ReplyBudget,
 }
@@ -114,9 +114,10 @@ impl Connections {
         &Call { sequence, acked, .. }: &Call,
         lacks_room: impl FnOnce(&str) -> bool,
     ) -> bool {
-        let Some(connection) = self.open.get_mut(&id).filter(|it| it.takes_busy) else {
+        let Some(connection) = self.open.get_mut(&id) else { return false };
+        if !connection.takes_busy {
             return false;
-        };
+        }
         if !connection.busy.is_empty() {
             // The client does not send a call again that it has acknowledged.
             connection.busy.retain(|number| *number >= acked && *number != sequence);
@@ -157,7 +158,7 @@ impl Connections {
         }
         let is_within =
             connection.calls <= CONNECTION_CALLS_MAX && connection.bytes <= CONNECTION_BYTES_MAX;
-        is_within.then_some(()).ok_or(OverLimit)
+        if is_within { Ok(()) } else { Err(OverLimit) }
     }
 
     /// A request with that many bytes of arguments has ended.
@@ -175,7 +176,7 @@ impl Connections {
     pub(super) fn charge_session(&mut self, id: ConnectionId) -> Result<(), OverLimit> {
         let connection = self.open.entry(id).or_default();
         connection.sessions += 1;
-        (connection.sessions <= CONNECTION_SESSIONS_MAX).then_some(()).ok_or(OverLimit)
+        if connection.sessions <= CONNECTION_SESSIONS_MAX { Ok(()) } else { Err(OverLimit) }
     }
 
     /// Counts a poll for events. Returns false if the client has too many.
@@ -203,7 +204,7 @@ impl Connections {
     pub(super) fn park(&mut self, id: ConnectionId) -> Result<(), OverLimit> {
         let connection = self.open.entry(id).or_default();
         connection.parked += 1;
-        (connection.parked <= SESSION_PARKED_MAX).then_some(()).ok_or(OverLimit)
+        if connection.parked <= SESSION_PARKED_MAX { Ok(()) } else { Err(OverLimit) }
     }
 
     pub(super) fn unpark(&mut self, id: ConnectionId) {
@@ -219,7 +220,8 @@ mod tests {
 
     #[test]
     fn no_write_overtakes_one_that_was_answered_with_busy() {
-        let (mut connections, id) = (Connections::default(), ConnectionId(1));
+        let mut connections = Connections::default();
+        let id = ConnectionId(1);
         connections.set_version(id, Version::V3);
         let mut is_busy = |sequence, acked, is_full| {
             connections.check_busy(id, &Call { sequence, acked, ..Call::default() }, |_| is_full)

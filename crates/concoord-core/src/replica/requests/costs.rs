@@ -12,23 +12,23 @@ use concoord_protocol::unit::MethodName;
 
 use crate::machine::Machine;
 
-/// The worker gets logged calls for so long at once, and as many reads. Others wait where they can still
-/// be refused.
+/// The estimated time of the logged calls that a worker gets at once. Reads have a budget of the same size.
+/// Further calls wait where they can still be refused.
 pub(super) const BUDGET: Duration = Duration::from_millis(100);
 
 /// The estimate for a method that has not run yet.
 const UNKNOWN: Duration = Duration::from_millis(5);
 
-/// An estimate rises at once, and falls by this fraction of the difference for each call.
+/// An estimate rises at once, and with each call it falls by the difference divided by this number.
 const FALL_DIVISOR: u64 = 4;
 
 /// Approximate memory of a call besides its own size.
 const CALL_BYTES: usize = 256;
 
-/// A class may make up the names of its timers' methods.
+/// The most estimates for one class. A class may make up the names of its timers' methods.
 const METHODS_MAX: usize = 1000;
 
-/// What some calls take.
+/// The estimated cost of some calls.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cost {
     pub(super) time: Duration,
@@ -62,15 +62,17 @@ impl SubAssign for Cost {
     }
 }
 
-/// The times of calls by class and method.
 #[derive(Default)]
-pub(super) struct Costs(BTreeMap<String, BTreeMap<String, Duration>>);
+pub(super) struct Costs {
+    /// The estimated time of a call, by class and method.
+    times: BTreeMap<String, BTreeMap<String, Duration>>,
+}
 
 impl Costs {
     pub(super) fn learn(&mut self, report: &WorkerReport) {
         for (MethodName { class, method }, time) in &report.methods {
-            let (methods, mean) =
-                (self.0.entry(class.clone()).or_default(), time.mean().unwrap_or_default());
+            let methods = self.times.entry(class.clone()).or_default();
+            let mean = time.mean().unwrap_or_default();
             if methods.len() > METHODS_MAX {
                 methods.clear();
             }
@@ -82,13 +84,18 @@ impl Costs {
 
     /// Returns the time of a read in the worker, which may also be a search.
     pub(super) fn time_of_read(&self, call: &Call, machine: &Machine) -> Duration {
-        let search = machine.state().has_containment().then_some(UNKNOWN);
-        self.estimate(call, machine).or(search).unwrap_or_default()
+        match self.estimate(call, machine) {
+            Some(time) => time,
+            // A search of an index has no method, and so no estimate.
+            None if machine.state().has_containment() => UNKNOWN,
+            None => Duration::ZERO,
+        }
     }
 
     /// Returns the time of a call; `None` if it runs no hosted method, or the cluster version refuses none.
     pub(super) fn time_of(&self, call: &Call, machine: &Machine) -> Option<Duration> {
-        self.estimate(call, machine).filter(|_| machine.state().would_run(call))
+        let time = self.estimate(call, machine)?;
+        if machine.state().would_run(call) { Some(time) } else { None }
     }
 
     fn estimate(&self, call: &Call, machine: &Machine) -> Option<Duration> {
@@ -107,9 +114,10 @@ impl Costs {
             Some(_) => return None,
         }
         let class = machine.class(&call.object.class).filter(|class| class.is_hosted())?.name();
-        let is_blocked =
-            state.containment.restrictions.is_blocked(class, &call.object.name, &call.method);
-        let known = self.0.get(class).and_then(|methods| methods.get(&call.method));
-        (!is_blocked).then_some(known.copied().unwrap_or(UNKNOWN))
+        if state.containment.restrictions.is_blocked(class, &call.object.name, &call.method) {
+            return None;
+        }
+        let known = self.times.get(class).and_then(|methods| methods.get(&call.method));
+        Some(known.copied().unwrap_or(UNKNOWN))
     }
 }

@@ -9,8 +9,8 @@
 //! poll ─▶ due ─ events, or they are lost ─▶ answer
 //!        ▲ │ ├─ none yet ─────────────────▶ waiting ─ an event, or the end of the wait ─┐
 //!        │ │ ├─ the state may be too old ─▶ read index ─▶ the worker catches up ────────┤
-//!        │ │ └─ the object is not on ─────▶ `Command::Publish`, waiting ────────────────┤
-//!        │ └─ the client does not read ───▶ blocked ─ `Drained` ────────────────────────┤
+//!        │ │ └─ no events are published ──▶ `Command::Publish`, waiting ────────────────┤
+//!        │ └─ the client does not read ───▶ congested ─ `Drained` ──────────────────────┤
 //!        └──────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
@@ -41,7 +41,7 @@ use concoord_protocol::message::{
 use concoord_protocol::value::Exception;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::waiting::{ReaderId, WaitingReaders};
+use self::waiting::{EndedWait, ReaderId, WaitingReaders};
 use super::Requests;
 use super::reads::ReadKind;
 use crate::format::entry::Command;
@@ -50,14 +50,14 @@ use crate::machine::event_state::NoEvents;
 use crate::replica::base::{Actions, Facts};
 use crate::replica::events::Action;
 
-/// Maximum different searches of one turn. Further readers wait for the next one, so that calls run
+/// The most different searches in one turn. Further readers wait for the next turn, so that calls run
 /// in between.
 const SEARCHES_MAX: usize = 512;
 
 /// Time after which a replica proposes [`Command::Publish`] again: the proposal may be lost.
 const PUBLISH_DELAY: Duration = Duration::from_millis(400);
 
-/// Queued commands from which on it does not, since nothing else limits these.
+/// A replica with this many queued commands proposes no [`Command::Publish`]. Nothing else limits these.
 const QUEUED_MAX: usize = 4096;
 
 const EXCEPTIONS: &str = "concoord.exception";
@@ -65,15 +65,21 @@ const EXCEPTIONS: &str = "concoord.exception";
 #[derive(Default)]
 pub(super) struct Readers {
     all: BTreeMap<ReaderId, Reader>,
-    /// The readers to serve in this turn. Like the next two, it may name some that have disconnected.
+    /// The readers to serve in this turn. This list and the next two may name readers that have gone.
     due: VecDeque<ReaderId>,
-    /// Those that wait until the worker has finished the entry with this index.
-    behind_worker: VecDeque<(u64, ReaderId)>,
-    /// Those that wait until their connection has room.
-    blocked: BTreeMap<ConnectionId, Vec<ReaderId>>,
+    /// The readers that wait for the worker, in the order of their indexes.
+    behind_worker: VecDeque<BehindWorker>,
+    /// The readers that wait until their connection has room.
+    congested: BTreeMap<ConnectionId, Vec<ReaderId>>,
     waiting: WaitingReaders,
     /// When each object was last proposed to publish, within [`PUBLISH_DELAY`].
     proposed_at: BTreeMap<ObjectName, Duration>,
+}
+
+/// A reader that waits until the worker has finished the entry with this index.
+struct BehindWorker {
+    index: u64,
+    id: ReaderId,
 }
 
 struct Reader {
@@ -87,14 +93,23 @@ struct Reader {
 /// What a replica does with a reader.
 enum Decision {
     Answer(Outcome),
-    /// It has all events up to this cursor.
+    /// The reader has all events up to this cursor, and waits for the next one.
     Wait(u64),
+    /// The answer needs a read index.
     Confirm,
+    /// The object publishes no events yet, so the replica proposes that it does.
     Publish,
 }
 
 /// The results of the searches of one turn.
-type Searches = BTreeMap<(ObjectName, EventFilter, u64), Result<Found, NoEvents>>;
+type Searches = BTreeMap<Search, Result<Found, NoEvents>>;
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Search {
+    object: ObjectName,
+    filter: EventFilter,
+    after: u64,
+}
 
 struct Found {
     page: Outcome,
@@ -103,9 +118,9 @@ struct Found {
 }
 
 impl Readers {
-    /// These readers no longer wait. Each has all events up to its cursor here.
-    fn resume(&mut self, readers: impl IntoIterator<Item = (ReaderId, u64)>) {
-        for (id, cursor) in readers {
+    /// Makes readers due whose waits have ended, and advances their cursors.
+    fn resume(&mut self, readers: Vec<EndedWait>) {
+        for EndedWait { id, cursor } in readers {
             let poll = &mut self.all.get_mut(&id).expect("a reader that waits is open").poll;
             poll.after = poll.after.map(|after| after.max(cursor));
             self.due.push_back(id);
@@ -120,26 +135,30 @@ impl Readers {
         let EventPoll { object, after, filter, wait_ms } = &reader.poll;
         let has_cursor = machine.event_cursor(object, filter).is_ok_and(|end| *after <= Some(end));
         let may_lag = *wait_ms > 0 && after.is_some() && has_cursor;
-        if !may_lag && machine.class(&object.class).is_some_and(|class| class.is_hosted()) {
-            self.behind_worker.push_back((applied, id));
+        let is_hosted = machine.class(&object.class).is_some_and(|class| class.is_hosted());
+        if is_hosted && !may_lag {
+            self.behind_worker.push_back(BehindWorker { index: applied, id });
         } else {
             self.due.push_back(id);
         }
     }
 
     pub(super) fn drained(&mut self, connection: ConnectionId) {
-        self.due.extend(self.blocked.remove(&connection).into_iter().flatten());
+        if let Some(readers) = self.congested.remove(&connection) {
+            self.due.extend(readers);
+        }
     }
 
     pub(super) fn disconnected(&mut self, connection: ConnectionId) {
-        let of_connection = ReaderId(connection, 0)..=ReaderId(connection, u64::MAX);
-        for (id, _) in self.all.extract_if(of_connection, |_, _| true) {
+        let first = ReaderId { connection, number: 0 };
+        let last = ReaderId { connection, number: u64::MAX };
+        for (id, _) in self.all.extract_if(first..=last, |_, _| true) {
             self.waiting.remove(id);
         }
-        self.blocked.remove(&connection);
+        self.congested.remove(&connection);
         // A worker may stand still while clients come and go.
         if self.behind_worker.len() > 2 * self.all.len() {
-            self.behind_worker.retain(|(_, id)| self.all.contains_key(id));
+            self.behind_worker.retain(|reader| self.all.contains_key(&reader.id));
         }
     }
 }
@@ -151,7 +170,7 @@ impl Requests {
 
     /// Takes a poll. The turn serves it.
     pub(super) fn poll(&mut self, id: ReaderId, poll: EventPoll, now: Duration, to: &mut Actions) {
-        let ReaderId(connection, number) = id;
+        let ReaderId { connection, number } = id;
         if self.readers.all.contains_key(&id) {
             return to.push(Action::Disconnect(connection));
         }
@@ -171,9 +190,10 @@ impl Requests {
         self.readers.due.push_back(id);
     }
 
-    /// The client no longer wants the answer to a poll. Unless that waits, it ends soon anyway.
+    /// The client no longer wants the answer to a poll. A poll that does not wait ends soon anyway.
     pub(super) fn cancel_poll(&mut self, id: ReaderId) {
-        if self.readers.waiting.remove(id).is_some() {
+        let was_waiting = self.readers.waiting.remove(id).is_some();
+        if was_waiting {
             self.end_poll(id);
         } else if let Some(reader) = self.readers.all.get_mut(&id) {
             reader.until = Duration::ZERO;
@@ -189,7 +209,7 @@ impl Requests {
 
     fn end_poll(&mut self, id: ReaderId) {
         self.readers.all.remove(&id);
-        self.connections.remove_reader(id.0);
+        self.connections.remove_reader(id.connection);
     }
 
     /// Serves the readers that are new, or for which something has happened. Returns whether that has
@@ -204,39 +224,42 @@ impl Requests {
             self.readers.due.clear();
             return false;
         }
-        let (machine, now) = (facts.machine, facts.now());
+        let machine = facts.machine;
+        let now = facts.now();
         let woken = self.readers.waiting.take_woken(machine);
         self.readers.resume(woken);
         let Readers { due, behind_worker, .. } = &mut self.readers;
         let finished = machine.steps().finished(applied);
-        let count = behind_worker.partition_point(|(index, _)| *index <= finished);
-        due.extend(behind_worker.drain(..count).map(|(_, id)| id));
+        while let Some(reader) = behind_worker.pop_front_if(|reader| reader.index <= finished) {
+            due.push_back(reader.id);
+        }
 
-        let (mut searches, mut has_queued) = (Searches::new(), false);
+        let mut searches = Searches::new();
+        let mut has_queued = false;
         while searches.len() < SEARCHES_MAX
-            && let Some(id @ ReaderId(connection, number)) = self.readers.due.pop_front()
+            && let Some(id) = self.readers.due.pop_front()
         {
-            let Readers { all, blocked, waiting, proposed_at, .. } = &mut self.readers;
-            let (Some(reader), Some(mut replies)) =
-                (all.get_mut(&id), self.connections.replies(connection))
-            else {
-                continue;
-            };
-            if replies.is_blocked() {
-                blocked.entry(connection).or_default().push(id);
+            let ReaderId { connection, number } = id;
+            let Readers { all, congested, waiting, proposed_at, .. } = &mut self.readers;
+            let Some(reader) = all.get_mut(&id) else { continue };
+            let Some(mut replies) = self.connections.replies(connection) else { continue };
+            if replies.is_congested() {
+                congested.entry(connection).or_default().push(id);
                 continue;
             }
             match reader.decide(machine, now, &mut searches) {
-                Decision::Answer(outcome) if !replies.accept(&outcome) => {
-                    blocked.entry(connection).or_default().push(id);
-                }
                 Decision::Answer(outcome) => {
-                    replies.send_events(number, outcome, to);
-                    self.end_poll(id);
+                    if replies.accept(&outcome) {
+                        replies.send_events(number, outcome, to);
+                        self.end_poll(id);
+                    } else {
+                        congested.entry(connection).or_default().push(id);
+                    }
                 }
                 Decision::Wait(cursor) => {
+                    reader.poll.after = Some(cursor);
                     // The answer at the end of the wait needs a read index of that time.
-                    (reader.poll.after, reader.is_confirmed) = (Some(cursor), false);
+                    reader.is_confirmed = false;
                     waiting.add(id, &reader.poll, reader.until, machine);
                 }
                 Decision::Confirm => {
@@ -264,8 +287,11 @@ impl Reader {
     fn decide(&self, machine: &Machine, now: Duration, searches: &mut Searches) -> Decision {
         let EventPoll { object, after, filter, .. } = &self.poll;
         let Some(after) = *after else {
+            // A new reader starts at the present cursor, so it needs a recent state.
+            if !self.is_confirmed {
+                return Decision::Confirm;
+            }
             return match machine.event_cursor(object, filter) {
-                _ if !self.is_confirmed => Decision::Confirm,
                 Ok(cursor) => {
                     Decision::Answer(answered_poll(&EventPage { events: vec![], cursor }, false))
                 }
@@ -273,7 +299,8 @@ impl Reader {
                 Err(why) => Decision::Answer(failure(&why, object, machine)),
             };
         };
-        let search = searches.entry((object.clone(), filter.clone(), after));
+        let search =
+            searches.entry(Search { object: object.clone(), filter: filter.clone(), after });
         match search.or_insert_with(|| find(&self.poll, after, machine)) {
             Ok(Found { end: Some(cursor), .. }) if now < self.until => Decision::Wait(*cursor),
             Ok(Found { page, end }) if end.is_none() || self.is_confirmed => {
@@ -290,7 +317,8 @@ impl Reader {
 fn find(poll: &EventPoll, after: u64, machine: &Machine) -> Result<Found, NoEvents> {
     let page = machine.read_events(&poll.object, &poll.filter, after, EVENT_PAGE_BYTES)?;
     let has_more = page.cursor < machine.event_cursor(&poll.object, &poll.filter)?;
-    let end = (page.events.is_empty() && !has_more).then_some(page.cursor);
+    let is_at_end = page.events.is_empty() && !has_more;
+    let end = if is_at_end { Some(page.cursor) } else { None };
     Ok(Found { page: answered_poll(&page, has_more), end })
 }
 
@@ -301,8 +329,11 @@ fn refusal(EventPoll { object, filter, .. }: &EventPoll) -> Option<Outcome> {
         return Some(Outcome::Refused(Refusal::NoSuchObject(words)));
     }
     let (EventFilter::Key(key) | EventFilter::Prefix(key)) = filter else { return None };
-    let (bytes, max) = (key.len() as u64, POLL_KEY_BYTES_MAX as u64);
-    (bytes > max).then_some(Outcome::Refused(Refusal::TooLarge { bytes, max }))
+    if key.len() > POLL_KEY_BYTES_MAX {
+        let refusal = Refusal::TooLarge { bytes: key.len() as u64, max: POLL_KEY_BYTES_MAX as u64 };
+        return Some(Outcome::Refused(refusal));
+    }
+    None
 }
 
 fn failure(why: &NoEvents, object: &ObjectName, machine: &Machine) -> Outcome {

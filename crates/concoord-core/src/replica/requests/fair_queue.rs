@@ -1,7 +1,7 @@
 //! The calls that wait for the worker, and their deadlines.
 //!
-//! The next call is one of the token that has had the least time. The sessions of a token take turns, and
-//! the calls of a session keep their order.
+//! The client that has had the least of the worker's time comes next. A client is the name in a token. Its
+//! sessions take turns, and the calls of a session keep their order.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,13 +12,14 @@ use concoord_protocol::call::{CallId, SessionId};
 /// The time for a commit, and for the way of the reply or the refusal to the client.
 const REPLY_TIME: Duration = Duration::from_millis(150);
 
-/// A deadline may come before its call, or without one. So they have a limit of their own.
+/// A deadline may come before its call, or without one. So deadlines have a limit of their own.
 const DEADLINES_MAX: usize = 100_000;
+
+/// How long the queue remembers a deadline that has passed.
 const DEADLINE_KEPT: Duration = Duration::from_secs(2);
 
 pub(super) struct FairQueue<T> {
-    /// Each with its size.
-    calls: BTreeMap<CallId, (T, usize)>,
+    calls: BTreeMap<CallId, SizedCall<T>>,
     bytes: usize,
     /// By the names in their tokens.
     clients: BTreeMap<String, Client>,
@@ -29,8 +30,14 @@ pub(super) struct FairQueue<T> {
     by_deadline: BTreeSet<(Duration, CallId)>,
 }
 
+struct SizedCall<T> {
+    call: T,
+    bytes: usize,
+}
+
 #[derive(Default)]
 struct Client {
+    /// The estimated time of its calls that have left the queue to run.
     served: Duration,
     bytes: usize,
     turns: VecDeque<SessionId>,
@@ -39,16 +46,29 @@ struct Client {
 /// What becomes of a call that leaves the queue.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// It takes about so long.
+    /// It runs, and takes about this time.
     Run(Duration),
     /// It would end after its deadline.
     Refuse,
 }
 
+/// A call that leaves the queue.
+pub(super) struct Popped<T> {
+    pub(super) id: CallId,
+    pub(super) call: T,
+    pub(super) turn: Turn,
+}
+
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        let (calls, bytes, clients, sessions, deadlines, by_deadline) = Default::default();
-        Self { calls, bytes, clients, sessions, deadlines, by_deadline }
+        Self {
+            calls: BTreeMap::new(),
+            bytes: 0,
+            clients: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            deadlines: BTreeMap::new(),
+            by_deadline: BTreeSet::new(),
+        }
     }
 }
 
@@ -71,36 +91,39 @@ impl<T> FairQueue<T> {
     }
 
     pub(super) fn get(&self, id: CallId) -> Option<&T> {
-        self.calls.get(&id).map(|(call, _)| call)
+        self.calls.get(&id).map(|sized| &sized.call)
     }
 
     pub(super) fn first_of(&self, session: SessionId) -> Option<CallId> {
         let (first, _) = self.calls.range(CallId { session, sequence: 0 }..).next()?;
-        (first.session == session).then_some(*first)
+        if first.session == session { Some(*first) } else { None }
     }
 
     pub(super) fn find(&self, is_wanted: impl Fn(&T) -> bool) -> Vec<CallId> {
-        self.calls.iter().filter(|(_, (call, _))| is_wanted(call)).map(|(id, _)| *id).collect()
+        self.calls.iter().filter(|(_, sized)| is_wanted(&sized.call)).map(|(id, _)| *id).collect()
     }
 
     /// Replaces any earlier copy of the call.
     pub(super) fn push(&mut self, id: CallId, client: &str, call: T, bytes: usize) {
         self.remove(id);
         if let Entry::Vacant(session) = self.sessions.entry(id.session) {
-            // Time without calls is no credit.
+            // A new client starts level with the least served one, so it gains nothing from being idle.
             let served = self.clients.values().map(|it| it.served).min().unwrap_or_default();
             let new = || Client { served, ..Client::default() };
-            self.clients.entry(client.into()).or_insert_with(new).turns.push_back(id.session);
+            let owner = self.clients.entry(client.into()).or_insert_with(new);
+            owner.turns.push_back(id.session);
             session.insert(client.into());
         }
         self.client_of(id).bytes += bytes;
         self.bytes += bytes;
-        self.calls.insert(id, (call, bytes));
-        self.by_deadline.extend(self.deadlines.get(&id).map(|at| (*at, id)));
+        self.calls.insert(id, SizedCall { call, bytes });
+        if let Some(at) = self.deadlines.get(&id) {
+            self.by_deadline.insert((*at, id));
+        }
     }
 
     pub(super) fn remove(&mut self, id: CallId) -> Option<T> {
-        let (call, bytes) = self.calls.remove(&id)?;
+        let SizedCall { call, bytes } = self.calls.remove(&id)?;
         self.client_of(id).bytes -= bytes;
         self.bytes -= bytes;
         if let Some(at) = self.deadlines.get(&id) {
@@ -119,37 +142,43 @@ impl<T> FairQueue<T> {
         &mut self,
         start: Duration,
         time_of: impl FnOnce(&T) -> Duration,
-    ) -> Option<(CallId, T, Turn)> {
+    ) -> Option<Popped<T>> {
         let id = loop {
             let client = self.clients.values_mut().min_by_key(|client| client.served)?;
             let Some(session) = client.turns.pop_front() else {
                 self.clients.retain(|_, client| !client.turns.is_empty());
                 continue;
             };
-            match self.first_of(session) {
-                Some(id) => break id,
-                None => self.sessions.remove(&session),
-            };
+            if let Some(id) = self.first_of(session) {
+                break id;
+            }
+            self.sessions.remove(&session);
         };
         let call = self.remove(id)?;
         let time = time_of(&call);
-        if self.deadlines.get(&id).is_some_and(|at| start + time + REPLY_TIME > *at) {
+        let reply_at = start + time + REPLY_TIME;
+        if self.deadlines.get(&id).is_some_and(|deadline| reply_at > *deadline) {
             self.client_of(id).turns.push_front(id.session);
-            return Some((id, call, Turn::Refuse));
+            return Some(Popped { id, call, turn: Turn::Refuse });
         }
         let client = self.client_of(id);
         client.served += time;
         client.turns.push_back(id.session);
-        Some((id, call, Turn::Run(time)))
+        Some(Popped { id, call, turn: Turn::Run(time) })
     }
 
     pub(super) fn set_deadline(&mut self, id: CallId, at: Duration) {
-        let has_room = self.deadlines.len() < DEADLINES_MAX || self.calls.contains_key(&id);
-        if has_room && self.deadlines.get(&id).is_none_or(|known| at < *known) {
-            if let Some(later) = self.deadlines.insert(id, at) {
-                self.by_deadline.remove(&(later, id));
-            }
-            self.by_deadline.extend(self.calls.contains_key(&id).then_some((at, id)));
+        let is_queued = self.calls.contains_key(&id);
+        let has_room = is_queued || self.deadlines.len() < DEADLINES_MAX;
+        let is_earlier = self.deadlines.get(&id).is_none_or(|known| at < *known);
+        if !has_room || !is_earlier {
+            return;
+        }
+        if let Some(later) = self.deadlines.insert(id, at) {
+            self.by_deadline.remove(&(later, id));
+        }
+        if is_queued {
+            self.by_deadline.insert((at, id));
         }
     }
 
@@ -159,8 +188,12 @@ impl<T> FairQueue<T> {
 
     /// Returns a call whose refusal must be sent now to arrive in time. Each is returned once.
     pub(super) fn next_overdue(&mut self, now: Duration) -> Option<CallId> {
-        self.by_deadline.first().filter(|(at, _)| *at <= now + REPLY_TIME)?;
-        self.by_deadline.pop_first().map(|(_, id)| id)
+        let &(deadline, id) = self.by_deadline.first()?;
+        if deadline > now + REPLY_TIME {
+            return None;
+        }
+        self.by_deadline.pop_first();
+        Some(id)
     }
 
     pub(super) fn forget_deadlines(&mut self, now: Duration) {
@@ -193,7 +226,8 @@ mod tests {
         }
         assert_eq!((queue.bytes(), queue.bytes_of("b")), (90, 30));
         let order = std::iter::from_fn(|| queue.pop(Duration::ZERO, |time| *time));
-        let order: Vec<_> = order.map(|(id, ..)| 10 * id.session.0 + id.sequence).collect();
+        let order: Vec<_> =
+            order.map(|Popped { id, .. }| 10 * id.session.0 + id.sequence).collect();
         assert_eq!(order, [11, 31, 32, 33, 21, 12, 22, 13, 23]);
         assert!(queue.bytes() == 0 && queue.sessions.is_empty() && queue.clients.is_empty());
     }
@@ -206,7 +240,7 @@ mod tests {
             queue.push(id(1, sequence), "", (), 0);
         }
         assert_eq!([(); 2].map(|()| queue.next_overdue(SECOND)), [Some(id(1, 3)), None]);
-        let turns = [(); 2].map(|()| queue.pop(SECOND, |()| SECOND).unwrap().2);
+        let turns = [(); 2].map(|()| queue.pop(SECOND, |()| SECOND).unwrap().turn);
         assert_eq!(turns, [Turn::Refuse, Turn::Run(SECOND)]);
     }
 }

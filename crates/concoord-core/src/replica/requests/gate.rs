@@ -3,7 +3,7 @@
 //! # Problem
 //!
 //! A call in the log must run. If more arrive than the worker can run, each one waits until its client has
-//! given up, and runs for nobody. The backlog also fills the memory, and then stops the log for locks.
+//! given up, and its result is lost. The backlog also fills the memory, and then stops the log for locks.
 //!
 //! # Steps
 //!
@@ -29,7 +29,7 @@ use concoord_protocol::limits::{
 use concoord_protocol::view::ReplicaId;
 
 use super::costs::{BUDGET, Cost, Costs};
-use super::fair_queue::{FairQueue, Turn};
+use super::fair_queue::{FairQueue, Popped, Turn};
 use super::proposal_queue::{ProposalQueue, Queued};
 use crate::format::entry::Command;
 use crate::machine::Machine;
@@ -45,7 +45,7 @@ const WINDOW_TIME: Duration = Duration::from_secs(1);
 pub(super) struct Gate {
     /// How many calls may be unfinished.
     calls_max: usize,
-    /// When that falls back to [`FIRST_WINDOW`].
+    /// When `calls_max` falls back to [`FIRST_WINDOW`].
     calls_max_until: Duration,
     /// The commands of clients since the last turn.
     arrived: VecDeque<Queued>,
@@ -54,10 +54,18 @@ pub(super) struct Gate {
     changed: Vec<SessionId>,
     /// The calls that have passed, and are not proposed or forwarded yet.
     queued: Cost,
-    /// The proposed calls that the worker has not finished: by their last entry, and together.
-    entries: VecDeque<(u64, Cost)>,
+    /// The proposed calls that the worker has not finished, in the order of the log.
+    batches: VecDeque<Batch>,
+    /// The sum of these batches.
     pub(super) logged: Cost,
     pub(super) refused: u64,
+}
+
+/// The calls that were proposed in one turn.
+struct Batch {
+    /// The last entry with one of them.
+    last_index: u64,
+    cost: Cost,
 }
 
 /// What the gate needs in a turn.
@@ -100,39 +108,50 @@ impl Gate {
         own > CLIENT_WAITING_BYTES_MAX || own > 0 && self.waiting.bytes() > WAITING_BYTES_MAX
     }
 
-    /// Moves all that need not wait to the queue of proposals.
+    /// Moves the commands that need not wait to the queue of proposals.
     pub(super) fn pass(&mut self, applied: u64, mut parts: Passing<'_>) {
-        let (finished, parts) = (parts.machine.steps().finished(applied), &mut parts);
-        while let Some((_, cost)) = self.entries.pop_front_if(|(index, _)| *index <= finished) {
-            let window = self.window(parts.now);
-            if 2 * self.logged.calls >= window {
-                self.calls_max = 2 * self.logged.calls.min(window);
-                self.calls_max_until = parts.now + WINDOW_TIME;
-            }
-            self.logged -= cost;
-        }
+        let parts = &mut parts;
+        self.end_batches(parts.machine.steps().finished(applied), parts.now);
         while let Some(queued) = self.arrived.pop_front() {
             self.sort(queued, parts);
         }
         while let Some(id) = self.waiting.next_overdue(parts.now) {
-            if self.waiting.get(id).is_some_and(|it| parts.time_of(it).is_some()) {
+            let needs_worker =
+                self.waiting.get(id).is_some_and(|queued| parts.time_of(queued).is_some());
+            if needs_worker {
                 self.refuse(id, parts);
             }
         }
         while !self.waiting.is_unused() {
             self.pass_built_in(parts);
+            if !self.is_open(parts) {
+                return;
+            }
             let start = parts.now + parts.reads + self.logged.time + self.queued.time;
-            let time_of = |it: &Queued| parts.time_of(it).unwrap_or_default();
-            match self.is_open(parts).then(|| self.waiting.pop(start, time_of)).flatten() {
-                None => return,
-                Some((id, _, Turn::Refuse)) => self.refuse(id, parts),
-                Some((id, queued, Turn::Run(time))) => {
-                    self.release(queued, Some(time), parts);
+            let time_of = |queued: &Queued| parts.time_of(queued).unwrap_or_default();
+            let Some(Popped { id, call, turn }) = self.waiting.pop(start, time_of) else { return };
+            match turn {
+                Turn::Refuse => self.refuse(id, parts),
+                Turn::Run(time) => {
+                    self.release(call, Some(time), parts);
                     self.changed.push(id.session);
                 }
             }
         }
         self.changed.clear();
+    }
+
+    /// Forgets the batches up to the entry that the worker has `finished`, and widens the window.
+    fn end_batches(&mut self, finished: u64, now: Duration) {
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.last_index <= finished) {
+            let window = self.window(now);
+            let is_half_used = 2 * self.logged.calls >= window;
+            if is_half_used {
+                self.calls_max = 2 * self.logged.calls.min(window);
+                self.calls_max_until = now + WINDOW_TIME;
+            }
+            self.logged -= batch.cost;
+        }
     }
 
     pub(super) const fn close_window(&mut self) {
@@ -163,53 +182,65 @@ impl Gate {
     fn sort(&mut self, queued: Queued, parts: &mut Passing<'_>) {
         let time = parts.time_of(&queued);
         if let Some(call) = call_of(&queued) {
-            let lacks_room = time.is_some() && (self.waiting.len() > 0 || !self.is_open(parts));
-            if lacks_room || self.waiting.first_of(call.session).is_some() {
-                let (id, bytes) = (call.id(), Cost::of(call, Duration::ZERO).bytes);
+            let id = call.id();
+            let needs_worker = time.is_some();
+            let lacks_room = needs_worker && (self.waiting.len() > 0 || !self.is_open(parts));
+            let follows_waiting_call = self.waiting.first_of(id.session).is_some();
+            if lacks_room || follows_waiting_call {
                 let client = parts.machine.state().client_name(call);
-                // Followers forward few bytes at a time, so most of these have lost their connections.
+                // Followers forward few bytes at a time, so most calls of such a flood have lost their
+                // connections.
                 let is_flooded = self.waiting.bytes_of(client) > 2 * WAITING_BYTES_MAX;
-                if is_flooded
-                    && lacks_room
-                    && queued.from.is_some()
-                    && self.waiting.get(id).is_none()
-                {
+                let is_forwarded = queued.from.is_some();
+                if lacks_room && is_flooded && is_forwarded && self.waiting.get(id).is_none() {
                     return self.refuse(id, parts);
                 }
-                self.changed.extend(time.is_none().then_some(id.session));
+                if !needs_worker {
+                    self.changed.push(id.session);
+                }
+                let bytes = Cost::of(call, Duration::ZERO).bytes;
                 return self.waiting.push(id, client, queued, bytes);
             }
         } else if let Command::Cancel(id) = *queued.command {
             self.remove(id);
         } else if let Command::Close(session) = *queued.command {
-            // A client need not await its calls before it closes. Its locks must not wait for them.
-            while let Some(id) = self.waiting.first_of(session) {
-                match self.waiting.remove(id).filter(|_| !self.waiting.has_deadline(id)) {
-                    Some(call) => {
-                        let time = parts.time_of(&call);
-                        self.release(call, time, parts);
-                    }
-                    None => self.refuse(id, parts),
-                }
-            }
+            self.flush_session(session, parts);
         }
         self.release(queued, time, parts);
+    }
+
+    /// Releases the waiting calls of a session that closes, and refuses those that have a deadline. A
+    /// client need not await its calls before it closes, and its locks must not wait for them.
+    fn flush_session(&mut self, session: SessionId, parts: &mut Passing<'_>) {
+        while let Some(id) = self.waiting.first_of(session) {
+            if self.waiting.has_deadline(id) {
+                self.refuse(id, parts);
+            } else {
+                let call = self.waiting.remove(id).expect("the call waits");
+                let time = parts.time_of(&call);
+                self.release(call, time, parts);
+            }
+        }
     }
 
     /// Releases the calls that have waited only for earlier ones of their sessions.
     fn pass_built_in(&mut self, parts: &mut Passing<'_>) {
         while let Some(session) = self.changed.pop() {
-            while let Some(id) = self.waiting.first_of(session)
-                && self.waiting.get(id).is_some_and(|it| parts.time_of(it).is_none())
-                && let Some(queued) = self.waiting.remove(id)
-            {
-                self.release(queued, None, parts);
+            while let Some(id) = self.waiting.first_of(session) {
+                let call = self.waiting.get(id).expect("the call waits");
+                if parts.time_of(call).is_some() {
+                    break;
+                }
+                let call = self.waiting.remove(id).expect("the call waits");
+                self.release(call, None, parts);
             }
         }
     }
 
     fn release(&mut self, queued: Queued, time: Option<Duration>, parts: &mut Passing<'_>) {
-        if let Some((call, time)) = call_of(&queued).zip(time) {
+        if let Some(call) = call_of(&queued)
+            && let Some(time) = time
+        {
             self.queued += Cost::of(call, time);
         }
         parts.queue.push_queued(queued);
@@ -226,27 +257,34 @@ impl Gate {
         self.changed.push(id.session);
     }
 
-    /// The calls that have passed are in the log up to this index, or else are forwarded.
-    pub(super) fn queue_taken(&mut self, index: Option<u64>) {
+    /// The calls that have passed are in the log up to this index.
+    pub(super) fn queue_proposed(&mut self, last_index: u64) {
         let cost = std::mem::take(&mut self.queued);
-        if let Some(index) = index.filter(|_| cost.bytes > 0) {
+        if cost.bytes > 0 {
             self.logged += cost;
-            self.entries.push_back((index, cost));
+            self.batches.push_back(Batch { last_index, cost });
         }
+    }
+
+    /// The calls that have passed are on their way to the leader.
+    pub(super) fn queue_forwarded(&mut self) {
+        self.queued = Cost::default();
     }
 
     /// Removes commands of this replica, unless `stays` returns true.
     pub(super) fn retain_own(&mut self, stays: impl Fn(&Command) -> bool) {
         let stays = |it: &Queued| it.from.is_some() || stays(&it.command);
         self.arrived.retain(stays);
-        self.waiting.find(|it| !stays(it)).into_iter().for_each(|id| self.remove(id));
+        for id in self.waiting.find(|it| !stays(it)) {
+            self.remove(id);
+        }
     }
 
     /// Drops all commands. Their replicas submit them again to the next leader.
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
-        let (waiting, refused) = (std::mem::take(&mut self.waiting), self.refused);
-        *self = Self { waiting, refused, ..Self::default() };
+        let waiting = std::mem::take(&mut self.waiting);
+        *self = Self { waiting, refused: self.refused, ..Self::default() };
     }
 }
 

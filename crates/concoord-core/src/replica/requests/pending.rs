@@ -15,8 +15,8 @@ use crate::format::entry::Command;
 /// lost. The delay doubles each time, so that a slow leader gets less work.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Maximum of this delay. A leader drops forwarded calls while its queue is full, and they should
-/// not wait long once there is room.
+/// The longest delay before a request is forwarded again. A leader drops forwarded calls while its
+/// queue is full, and they should not wait long once there is room.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(16);
 
 /// Identifies a request. Requests are submitted again in this order.
@@ -78,19 +78,15 @@ impl PendingRequest {
         if let Command::Call(call) = &*self.command { call.arguments.len() } else { 0 }
     }
 
-    /// Returns by how much this request counts while it is on its way to the leader. Only calls do:
-    /// the answer to a cancellation may never come.
+    /// Returns the bytes that count as sent while this request is on its way to the leader. Only calls
+    /// count: the answer to a cancellation may never come.
     fn sent_size(&self) -> usize {
         if let Command::Call(call) = &*self.command { call.size() } else { 0 }
     }
 
     /// Whether the request must be forwarded again now.
-    fn is_overdue(&mut self, now: Duration) -> bool {
-        let overdue = self.forwarded_at.take_if(|at| *at + self.retry_delay <= now).is_some();
-        if overdue {
-            self.retry_delay = RETRY_DELAY_MAX.min(self.retry_delay * 2);
-        }
-        overdue
+    fn is_overdue(&self, now: Duration) -> bool {
+        self.forwarded_at.is_some_and(|at| at + self.retry_delay <= now)
     }
 }
 
@@ -109,16 +105,20 @@ impl PendingRequests {
         connection: ConnectionId,
         command: Arc<Command>,
     ) -> Option<PendingRequest> {
-        let replaced = self.requests.insert(key, PendingRequest::new(connection, command));
-        replaced.inspect(|replaced| self.ended(replaced))
+        let replaced = self.requests.insert(key, PendingRequest::new(connection, command))?;
+        self.ended(&replaced);
+        Some(replaced)
     }
 
     pub(super) fn remove(&mut self, key: RequestKey) -> Option<PendingRequest> {
         // Each reply looks for a cancellation, whose key would follow those of all calls.
-        if *self.requests.last_key_value()?.0 < key {
+        let (last_key, _) = self.requests.last_key_value()?;
+        if *last_key < key {
             return None;
         }
-        self.requests.remove(&key).inspect(|ended| self.ended(ended))
+        let request = self.requests.remove(&key)?;
+        self.ended(&request);
+        Some(request)
     }
 
     pub(super) fn contains(&self, key: RequestKey) -> bool {
@@ -173,7 +173,9 @@ impl PendingRequests {
     /// The command is being forwarded to the leader.
     pub(super) fn forward(&mut self, command: &Command, now: Duration) {
         let request = RequestKey::of(command).and_then(|key| self.requests.get_mut(&key));
-        if let Some(request) = request.filter(|request| request.forwarded_at.is_none()) {
+        if let Some(request) = request
+            && request.forwarded_at.is_none()
+        {
             request.forwarded_at = Some(now);
             self.sent_bytes += request.sent_size();
         }
@@ -184,8 +186,9 @@ impl PendingRequests {
         // A leader forwards nothing, so it needs no look-up for each call.
         if self.sent_bytes > 0
             && let Some(request) = self.requests.get_mut(&RequestKey::Call(call))
-            && request.forwarded_at.take().is_some()
+            && request.forwarded_at.is_some()
         {
+            request.forwarded_at = None;
             self.sent_bytes -= request.sent_size();
         }
     }
@@ -199,13 +202,14 @@ impl PendingRequests {
 
     /// Returns the commands that must be forwarded again now.
     pub(super) fn overdue(&mut self, now: Duration) -> Vec<Arc<Command>> {
-        let overdue = self.requests.values_mut().filter_map(|request| {
-            request.is_overdue(now).then(|| {
-                self.sent_bytes -= request.sent_size();
-                Arc::clone(&request.command)
-            })
-        });
-        overdue.collect()
+        let mut commands = Vec::new();
+        for request in self.requests.values_mut().filter(|request| request.is_overdue(now)) {
+            request.forwarded_at = None;
+            request.retry_delay = RETRY_DELAY_MAX.min(request.retry_delay * 2);
+            self.sent_bytes -= request.sent_size();
+            commands.push(Arc::clone(&request.command));
+        }
+        commands
     }
 
     /// Returns the commands of all requests, for a new leader.
@@ -244,6 +248,7 @@ mod tests {
         pending.remove(key);
         assert_eq!(pending.sent_bytes(), 0);
     }
+
     /// A client may send two different calls with the same number in one packet. Both are queued,
     /// and only the last one is pending.
     #[test]
@@ -251,8 +256,8 @@ mod tests {
         for sizes in [[0, 1000], [1000, 0]] {
             let mut pending = PendingRequests::default();
             let calls = sizes.map(|bytes| {
-                let (sequence, arguments) = (1, vec![0; bytes].into());
-                Command::Call(Call { sequence, arguments, ..Call::default() })
+                let arguments = vec![0; bytes].into();
+                Command::Call(Call { sequence: 1, arguments, ..Call::default() })
             });
             let key = RequestKey::Call(CallId { sequence: 1, ..CallId::default() });
             for call in &calls {

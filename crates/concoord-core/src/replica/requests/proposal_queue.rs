@@ -40,10 +40,16 @@ impl ProposalQueue {
         self.expirations > 0
     }
 
-    /// Whether the queue fills an entry.
+    /// Whether the queue has more commands than one entry takes.
     pub(super) fn fills_entry(&self) -> bool {
-        let mut sizes = self.iter().map(Command::size);
-        sizes.try_fold(0, |sum, size| (sum < ENTRY_FULL_BYTES).then_some(sum + size)).is_none()
+        let mut bytes = 0;
+        for command in self.iter() {
+            if bytes >= ENTRY_FULL_BYTES {
+                return true;
+            }
+            bytes += command.size();
+        }
+        false
     }
 
     pub(super) fn push(&mut self, command: impl Into<Arc<Command>>) {
@@ -68,7 +74,7 @@ impl ProposalQueue {
     }
 
     /// Adds the command of a client. Drops a forwarded one if its replica already has too many here:
-    /// that forwards the command again.
+    /// that replica forwards the command again later.
     pub(super) fn push_queued(&mut self, Queued { command, from }: Queued) {
         let Some(from) = from else { return self.push(command) };
         let bytes = self.received.get(&from).copied().unwrap_or_default();
@@ -113,13 +119,17 @@ impl ProposalQueue {
     /// Counts a command. Returns false if the queue already opens a session for that connection: a
     /// second one would be superfluous.
     fn register(&mut self, command: &Command) -> bool {
-        self.expirations += usize::from(matches!(command, Command::Expire(_)));
+        if let Command::Expire(_) = command {
+            self.expirations += 1;
+        }
         let Command::Open(replica, connection, _) = command else { return true };
         self.opens.insert((*replica, *connection))
     }
 
     fn unregister(&mut self, command: &Command) {
-        self.expirations -= usize::from(matches!(command, Command::Expire(_)));
+        if let Command::Expire(_) = command {
+            self.expirations -= 1;
+        }
         if let Command::Open(replica, connection, _) = command {
             self.opens.remove(&(*replica, *connection));
         }

@@ -44,7 +44,7 @@ impl Requests {
                 for commands in in_parts(self.take_to_forward(parts.clock.now())) {
                     parts.actions.send(leader, PeerMessage::Forward(commands));
                 }
-                self.gate.queue_taken(None);
+                self.gate.queue_forwarded();
             }
             Leader::Unknown => {
                 // All open requests stay in `pending`, and are submitted again when there is a leader.
@@ -63,9 +63,12 @@ impl Requests {
             parts.actions.send_to_each(self.delegation.busy_members().chain(leader), &message);
         }
         // The queue may have calls that are forwarded again.
-        let forwarded = leader.map(|_| {
-            self.pending.sent_bytes() + self.queue.iter().map(Command::size).sum::<usize>()
-        });
+        let forwarded = if leader.is_some() {
+            let queued: usize = self.queue.iter().map(Command::size).sum();
+            Some(self.pending.sent_bytes() + queued)
+        } else {
+            None
+        };
         let passing = Passing {
             machine: parts.machine,
             costs: &self.costs,
@@ -107,7 +110,9 @@ impl Requests {
         );
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if capacity == Capacity::Any {
-            self.queue.extend(self.timers.next(times.clock_ms, parts));
+            if let Some(command) = self.timers.next(times.clock_ms, parts) {
+                self.queue.push(command);
+            }
             self.drop_abandoned();
         }
         let most = match capacity {
@@ -122,7 +127,11 @@ impl Requests {
         for (entry, commands) in pack(times, self.queue.iter().take(most)) {
             // The consensus refuses entries while too many are uncommitted. The rest stays in the
             // queue.
-            if parts.consensus.uncommitted_bytes() > bytes_max || !parts.consensus.propose(entry) {
+            if parts.consensus.uncommitted_bytes() > bytes_max {
+                break;
+            }
+            let is_accepted = parts.consensus.propose(entry);
+            if !is_accepted {
                 break;
             }
             proposed += commands;
@@ -131,8 +140,10 @@ impl Requests {
             self.proposed_at = parts.clock.now();
         }
         let index = parts.consensus.last_index();
-        if proposed == self.queue.len() || proposed > 0 && capacity == Capacity::Any {
-            self.gate.queue_taken(Some(index));
+        let empties_queue = proposed == self.queue.len();
+        let may_include_calls = proposed > 0 && capacity == Capacity::Any;
+        if empties_queue || may_include_calls {
+            self.gate.queue_proposed(index);
         }
         let Self { queue, activity, timers, .. } = self;
         queue.take(proposed, |command| {
@@ -164,21 +175,30 @@ impl Requests {
     /// Removes calls of closed connections from the queue, and sessions for them. The calls of a
     /// session that is closing stay, since nobody will send them again.
     pub(super) fn drop_abandoned(&mut self) {
-        if std::mem::take(&mut self.abandoned) > 0 {
-            let Self { queue, gate, pending, .. } = self;
-            let closed = |it: &Command| if let Command::Close(id) = it { Some(*id) } else { None };
-            let closing: BTreeSet<_> =
-                queue.iter().chain(gate.arrived()).filter_map(closed).collect();
-            let stays = |command: &Command| match RequestKey::of(command) {
-                // The call may be that of another replica's client.
-                _ if matches!(command, Command::Refuse(_)) => true,
+        if self.abandoned == 0 {
+            return;
+        }
+        self.abandoned = 0;
+        let Self { queue, gate, pending, .. } = self;
+        let mut closing = BTreeSet::new();
+        for command in queue.iter().chain(gate.arrived()) {
+            if let Command::Close(session) = command {
+                closing.insert(*session);
+            }
+        }
+        let stays = |command: &Command| {
+            // A refusal may be for the client of another replica.
+            if matches!(command, Command::Refuse(_)) {
+                return true;
+            }
+            match RequestKey::of(command) {
                 Some(RequestKey::Call(call)) if closing.contains(&call.session) => true,
                 Some(key @ (RequestKey::Open(_) | RequestKey::Call(_))) => pending.contains(key),
                 Some(RequestKey::Cancel(_) | RequestKey::Close(_)) | None => true,
-            };
-            queue.retain_own(stays);
-            gate.retain_own(stays);
-        }
+            }
+        };
+        queue.retain_own(stays);
+        gate.retain_own(stays);
     }
 
     /// Queues a command of this replica.

@@ -45,10 +45,16 @@ pub(super) struct Reads {
     queued: Vec<Read>,
     /// The tick in which the last index was requested.
     last_request_tick: u64,
-    /// Reads that wait for their index, by the number of the request, with its time.
-    unconfirmed: BTreeMap<u64, (Duration, Vec<Read>)>,
+    /// Reads that wait for their index, by the number of the request.
+    unconfirmed: BTreeMap<u64, IndexRequest>,
     /// Reads that run once this index is applied.
     confirmed: BTreeMap<u64, Vec<Read>>,
+}
+
+/// A request for a read index.
+struct IndexRequest {
+    sent_at: Duration,
+    reads: Vec<Read>,
 }
 
 pub(super) struct Read {
@@ -98,39 +104,39 @@ impl Reads {
 
     /// These reads wait for the read index with that request number.
     pub(super) fn await_index(&mut self, number: u64, now: Duration, reads: Vec<Read>) {
-        let earlier = self.unconfirmed.insert(number, (now, reads));
+        let earlier = self.unconfirmed.insert(number, IndexRequest { sent_at: now, reads });
         assert!(earlier.is_none(), "each request for a read index has its own number");
     }
 
     /// There is a new leader: requests the index again.
     pub(super) fn resubmit_all(&mut self) {
         let unconfirmed = std::mem::take(&mut self.unconfirmed);
-        self.queued.extend(unconfirmed.into_values().flat_map(|(_, reads)| reads));
+        self.queued.extend(unconfirmed.into_values().flat_map(|request| request.reads));
     }
 
     pub(super) fn requeue_overdue(&mut self, now: Duration) {
         let overdue =
-            self.unconfirmed.extract_if(.., |_, (since, _)| *since + INDEX_TIMEOUT <= now);
-        self.queued.extend(overdue.flat_map(|(_, (_, reads))| reads));
+            self.unconfirmed.extract_if(.., |_, request| request.sent_at + INDEX_TIMEOUT <= now);
+        self.queued.extend(overdue.flat_map(|(_, request)| request.reads));
     }
 
-    /// These requests got their read index.
+    /// Takes the numbers of requests, each with its read index.
     pub(super) fn confirm(&mut self, confirmed: Vec<(u64, u64)>) {
         for (number, index) in confirmed {
-            if let Some((_, reads)) = self.unconfirmed.remove(&number) {
-                self.confirmed.entry(index).or_default().extend(reads);
+            if let Some(request) = self.unconfirmed.remove(&number) {
+                self.confirmed.entry(index).or_default().extend(request.reads);
             }
         }
     }
 
     /// Takes reads whose index is applied.
     pub(super) fn take_confirmed(&mut self, applied: u64) -> Option<Vec<Read>> {
-        let due = self.confirmed.first_entry().filter(|due| *due.key() <= applied)?;
-        Some(due.remove())
+        let first = self.confirmed.first_entry()?;
+        if *first.key() <= applied { Some(first.remove()) } else { None }
     }
 
     pub(super) fn disconnected(&mut self, connection: ConnectionId) {
-        let unconfirmed = self.unconfirmed.values_mut().map(|(_, reads)| reads);
+        let unconfirmed = self.unconfirmed.values_mut().map(|request| &mut request.reads);
         for reads in unconfirmed.chain(self.confirmed.values_mut()).chain([&mut self.queued]) {
             reads.retain(|read| read.connection != connection);
         }

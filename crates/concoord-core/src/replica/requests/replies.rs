@@ -65,7 +65,11 @@ impl ReplyBudget {
 
     /// Returns the connection whose turn it is, if there is room.
     pub(super) fn next_turn(&mut self) -> Option<ConnectionId> {
-        self.queue.pop_front_if(|_| self.used <= self.limit)
+        if self.has_room() { self.queue.pop_front() } else { None }
+    }
+
+    const fn has_room(&self) -> bool {
+        self.used <= self.limit
     }
 
     const fn is_half_used(&self) -> bool {
@@ -85,9 +89,9 @@ pub(super) struct Window {
     unread: usize,
     /// Whether the window is full: replies wait until [`Event::Drained`](crate::replica::events::Event::Drained).
     is_full: bool,
-    /// Replies that wait for that event, with the numbers of their calls and their bytes in the budget.
-    waiting: VecDeque<(u64, Outcome, usize)>,
-    /// Those bytes, and those of a full window.
+    /// Replies that wait for that event.
+    waiting: VecDeque<WaitingReply>,
+    /// The bytes that count against the budget: those of waiting results, and those of a full window.
     charged: usize,
     turn: Turn,
     /// Reads that have not run yet.
@@ -96,6 +100,14 @@ pub(super) struct Window {
     hosted: usize,
 }
 
+struct WaitingReply {
+    sequence: u64,
+    outcome: Outcome,
+    /// The bytes that it counts against the budget.
+    charged: usize,
+}
+
+/// The place of a connection in the queue for the budget.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Turn {
     #[default]
@@ -118,19 +130,20 @@ impl Replies<'_> {
     /// Sends the reply of a logged call, now or once the connection has room.
     pub(super) fn send(&mut self, sequence: u64, outcome: Outcome, actions: &mut Actions) {
         if self.window.is_full {
-            return self.window.waiting.push_back((sequence, outcome, 0));
+            return self.window.waiting.push_back(WaitingReply { sequence, outcome, charged: 0 });
         }
         self.push(outcome.size(), Answer::Reply { sequence, outcome }, actions);
     }
 
-    /// The same for the result of a read. It shares no bytes with the session table.
+    /// Sends the result of a read, now or once the connection has room. A waiting result counts against
+    /// the budget, since it shares no bytes with the session table.
     pub(super) fn send_result(&mut self, sequence: u64, result: Outcome, actions: &mut Actions) {
         if !self.window.is_full {
             return self.send(sequence, result, actions);
         }
         let bytes = result.size();
         self.charge(bytes);
-        self.window.waiting.push_back((sequence, result, bytes));
+        self.window.waiting.push_back(WaitingReply { sequence, outcome: result, charged: bytes });
     }
 
     /// Sends the answer to a poll.
@@ -139,22 +152,25 @@ impl Replies<'_> {
     }
 
     /// Whether reads and polls must wait.
-    pub(super) fn is_blocked(&self) -> bool {
+    pub(super) fn is_congested(&self) -> bool {
         self.window.is_full || self.window.turn == Turn::Awaited
     }
 
     /// Returns whether the budget has room for this result of a read or poll. If not, it must run again.
     pub(super) fn accept(&mut self, result: &Outcome) -> bool {
-        let (turn, budget) = (&mut self.window.turn, &mut *self.budget);
+        let turn = &mut self.window.turn;
+        let budget = &mut *self.budget;
         if self.window.is_full && budget.is_half_used() {
             // The other half is for the clients that keep up. This read runs again when its window drains.
-            *turn = if *turn == Turn::NotNeeded { Turn::Limited } else { *turn };
+            if *turn == Turn::NotNeeded {
+                *turn = Turn::Limited;
+            }
             return false;
         }
         if result.size() <= UNREAD_REPLY_BYTES {
             return true;
         }
-        let has_room = budget.used <= budget.limit;
+        let has_room = budget.has_room();
         match *turn {
             Turn::Granted if has_room => *turn = Turn::Limited,
             Turn::NotNeeded | Turn::Limited if has_room && budget.queue.is_empty() => {}
@@ -199,22 +215,24 @@ impl Replies<'_> {
 
     /// The connection has taken everything that was sent.
     pub(super) fn drained(&mut self, actions: &mut Actions) {
-        let unread = std::mem::take(&mut self.window.unread);
-        if std::mem::take(&mut self.window.is_full) {
-            self.discharge(unread);
+        if self.window.is_full {
+            self.discharge(self.window.unread);
         }
+        self.window.is_full = false;
+        self.window.unread = 0;
         // Waiting replies may fill the window again.
         while !self.window.is_full
-            && let Some((sequence, outcome, bytes)) = self.window.waiting.pop_front()
+            && let Some(WaitingReply { sequence, outcome, charged }) =
+                self.window.waiting.pop_front()
         {
-            self.discharge(bytes);
+            self.discharge(charged);
             self.send(sequence, outcome, actions);
         }
     }
 
     /// Returns the read if it may run now; otherwise queues it.
     pub(super) fn admit(&mut self, read: Call) -> Option<Call> {
-        if self.is_blocked() {
+        if self.is_congested() {
             self.window.reads.push_back(read);
             return None;
         }
@@ -250,7 +268,7 @@ impl Replies<'_> {
 
     /// Takes the next read from the queue if it may run now.
     pub(super) fn next_read(&mut self) -> Option<Call> {
-        let may_run = !self.is_blocked() && self.has_room_in_worker();
+        let may_run = !self.is_congested() && self.has_room_in_worker();
         if may_run { self.window.reads.pop_front() } else { None }
     }
 }

@@ -1,6 +1,6 @@
-//! When a leader proposes an entry for timers, and how many of the worker's that fires.
+//! When a leader proposes an entry for timers, and how many hosted timers that entry fires.
 //!
-//! Each entry fires a few hosted timers that are due. If more are, they fire only in *turns*. The log has
+//! Each entry fires a few hosted timers that are due. Any further ones fire only in *turns*. The log has
 //! one unfinished turn at a time, so calls run between them.
 
 use std::time::Duration;
@@ -13,16 +13,28 @@ use crate::replica::base::Proposing;
 /// A turn should take this long.
 const TURN_TIME: Duration = Duration::from_millis(50);
 
-/// The next timers may be slower than the last ones. So the first turn has so many, and each further
-/// one at most so many times as many.
+/// The first turn fires at most this many timers, and each further turn grows at most by this factor.
+/// The next timers may be slower than the last ones.
 const GROWTH: u32 = 8;
+
+/// No turn fires more timers.
 const COUNT_MAX: u32 = 500;
+
+/// Where the unfinished turn is.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum OpenTurn {
+    #[default]
+    None,
+    /// In the queue of proposals.
+    Queued,
+    /// In the log, in an entry up to this index.
+    Proposed(u64),
+}
 
 #[derive(Default)]
 pub(super) struct TimerTurns {
-    /// The entry of the unfinished turn; [`u64::MAX`] while that is in the queue.
-    open: Option<u64>,
-    /// The term of that entry. One of an earlier term may never be committed.
+    open: OpenTurn,
+    /// The term of the open turn. An entry of an earlier term may never be committed.
     term: u64,
     /// The size of the last turn, if timers have been due ever since.
     last_count: Option<u32>,
@@ -37,38 +49,55 @@ impl TimerTurns {
 
     /// Returns a command for an entry with that log time, if timers need one.
     pub(super) fn next(&mut self, entry_ms: u64, parts: &mut Proposing<'_>) -> Option<Command> {
-        let (machine, applied_ms) = (parts.machine, parts.machine.state().clock_ms);
+        let machine = parts.machine;
+        let applied_ms = machine.state().clock_ms;
         if !machine.state().has_containment() {
-            return parts
-                .clock
-                .must_wake(machine.due(), applied_ms, entry_ms)
-                .then_some(Command::Wake);
+            let must_wake = parts.clock.must_wake(machine.due(), applied_ms, entry_ms);
+            return if must_wake { Some(Command::Wake) } else { None };
         }
+
+        // The open turn ends when the worker has run it, or with its term.
         let finished = machine.steps().finished(parts.consensus.applied_index());
-        let is_new_term = std::mem::replace(&mut self.term, parts.consensus.term()) != self.term;
-        self.open.take_if(|index| is_new_term || *index <= finished);
-        let worker_due = machine.worker_due().filter(|_| self.open.is_none());
+        let has_run = matches!(self.open, OpenTurn::Proposed(index) if index <= finished);
+        if has_run || self.term != parts.consensus.term() {
+            self.open = OpenTurn::None;
+        }
+        self.term = parts.consensus.term();
+
+        let may_begin_turn = self.open == OpenTurn::None;
+        let worker_due = if may_begin_turn { machine.worker_due() } else { None };
         if worker_due.is_some_and(|due| due <= entry_ms) {
-            let most = COUNT_MAX.min(GROWTH * self.last_count.unwrap_or(1));
-            let count = (TURN_TIME.div_duration_f32(self.cost) as u32).clamp(1, most);
-            (self.open, self.last_count) = (Some(u64::MAX), Some(count));
-            return Some(Command::Fire(count));
+            return Some(self.begin_turn());
         }
         // A worker with overdue timers asks for the next millisecond.
-        if self.open.is_none() && worker_due.is_none_or(|due| due > entry_ms + 1) {
+        let has_overdue_timers = worker_due.is_some_and(|due| due <= entry_ms + 1);
+        if may_begin_turn && !has_overdue_timers {
             self.last_count = None;
         }
+
         let keys_due = machine.keys_due().filter(|due| *due <= entry_ms);
-        let due = worker_due.into_iter().chain(machine.own_due()).chain(keys_due).min();
-        parts.clock.must_wake(due, applied_ms, entry_ms).then_some(Command::Fire(0))
+        let due = [worker_due, machine.own_due(), keys_due].into_iter().flatten().min();
+        let must_wake = parts.clock.must_wake(due, applied_ms, entry_ms);
+        if must_wake { Some(Command::Fire(0)) } else { None }
+    }
+
+    fn begin_turn(&mut self) -> Command {
+        let fitting = TURN_TIME.div_duration_f32(self.cost) as u32;
+        let most = COUNT_MAX.min(GROWTH * self.last_count.unwrap_or(1));
+        let count = fitting.clamp(1, most);
+        self.open = OpenTurn::Queued;
+        self.last_count = Some(count);
+        Command::Fire(count)
     }
 
     pub(super) const fn proposed(&mut self, index: u64) {
-        self.open = Some(index);
+        self.open = OpenTurn::Proposed(index);
     }
 
     pub(super) fn queue_cleared(&mut self) {
-        self.open.take_if(|index| *index == u64::MAX);
+        if self.open == OpenTurn::Queued {
+            self.open = OpenTurn::None;
+        }
     }
 
     /// A test expects its timers to have fired once it has moved the clock.

@@ -40,7 +40,7 @@ const MARGIN_MAX: u64 = 256 << 20;
 const CHECKPOINT_DIVISOR: u64 = 32;
 const CHECKPOINT_BYTES_MIN: u64 = 4 << 20;
 
-/// A migration of so many bytes fits into the margin. It may bring the method that deletes data.
+/// A migration of up to this size fits into the margin. It may bring the method that deletes data.
 const SMALL_COPY_BYTES: u64 = 4 << 20;
 
 /// A page of the store. Deleting a record rewrites one, however large the record is.
@@ -53,14 +53,22 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 pub(crate) struct Disks {
     /// The last measurement; `None` without a data folder.
     own: Option<DiskSpace>,
-    /// What the other voters have asked for, and when.
-    reports: BTreeMap<ReplicaId, (Refusing, Duration)>,
-    /// The last report and the last proposal of this replica, with their times.
-    reported: (Refusing, Duration),
-    proposed: (Refusing, Duration),
+    /// The last report of each other voter.
+    reports: BTreeMap<ReplicaId, Need>,
+    /// The last report of this replica.
+    reported: Need,
+    /// The last proposal of this replica.
+    proposed: Need,
     /// When other members have last reported that their log is too long.
     long_logs: BTreeMap<ReplicaId, Duration>,
     is_log_too_long: bool,
+}
+
+/// The refusal that a replica has asked for, and when.
+#[derive(Default)]
+struct Need {
+    refusing: Refusing,
+    at: Duration,
 }
 
 impl Disks {
@@ -70,7 +78,7 @@ impl Disks {
 
     /// That member's disk would fill unless these calls are refused.
     pub(crate) fn handle_report(&mut self, from: ReplicaId, refusing: Refusing, now: Duration) {
-        self.reports.insert(from, (refusing, now));
+        self.reports.insert(from, Need { refusing, at: now });
     }
 
     /// That member needs the rest of its disk for verdicts.
@@ -116,12 +124,12 @@ impl Disks {
         let present = facts.machine.state().quotas.disks;
         self.check_log(store.log_behind_worker as u64, facts, actions);
         let own = self.status(store).map(|it| it.needs).unwrap_or_default();
-        self.reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
+        self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {
             let is_due =
-                own.max(present) > Refusing::Nothing && now > self.reported.1 + REPORT_INTERVAL;
-            if is_due || own != self.reported.0 {
-                self.reported = (own, now);
+                own.max(present) > Refusing::Nothing && now > self.reported.at + REPORT_INTERVAL;
+            if is_due || own != self.reported.refusing {
+                self.reported = Need { refusing: own, at: now };
                 // Any of them may be the next leader.
                 actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::Disk(own));
             }
@@ -131,17 +139,17 @@ impl Disks {
         let others = others.filter(|it| facts.is_reachable(it.id)).map(|voter| {
             // A witness does not know what the cluster refuses, so it reports only a lack of space.
             let unknown = if voter.witness { Refusing::Nothing } else { present };
-            self.reports.get(&voter.id).map_or(unknown, |report| report.0)
+            self.reports.get(&voter.id).map_or(unknown, |report| report.refusing)
         });
         let mut needs = Vec::from_iter(others.chain([own]));
         needs.sort_unstable();
         let needed = *needs.get(facts.view().voters().count() / 2)?;
         if needed == present
-            || self.proposed.0 == needed && now < self.proposed.1 + PROPOSAL_TIMEOUT
+            || self.proposed.refusing == needed && now < self.proposed.at + PROPOSAL_TIMEOUT
         {
             return None;
         }
-        self.proposed = (needed, now);
+        self.proposed = Need { refusing: needed, at: now };
         Some(Command::Disks(needed))
     }
 }

@@ -48,7 +48,7 @@ const RECORD_BYTES: u64 = 550;
 /// Memory of a record in a store without a data folder, besides its bytes.
 const MEMORY_STORE_RECORD_BYTES: u64 = 250;
 
-/// Such a store shares the values of containers with them, but copies keys of up to this size.
+/// A store without a data folder shares the values of containers with them, but copies keys of up to this size.
 const COPIED_BYTES_MAX: u64 = 300;
 
 /// How many times the size of its pickle a Python object takes, if it consists of small values:
@@ -61,10 +61,10 @@ const OVERSHOOT_DIVISOR: u64 = 16;
 /// The longest time from an entry to a checkpoint while calls are refused.
 const REFUSING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The same above half of a quota, so that alerts follow the usage.
+/// The longest time from an entry to a checkpoint above half of a quota. Alerts then follow the usage.
 const HALF_FULL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The same below half of a quota.
+/// The longest time from an entry to a checkpoint below half of a quota.
 const INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
@@ -162,9 +162,11 @@ impl UsageMeter {
         let Some(limits) = quotas.limits else { return store.stored_index.is_none() };
         let age = facts.now().saturating_sub(self.measured);
         let is_due = |quota| {
-            let (used, limit) = (usage.of(quota), limits.of(quota));
-            bytes as u64 * EXPANSION > limit.saturating_sub(used).max(limit / OVERSHOOT_DIVISOR)
-                || age >= if used > limit / 2 { HALF_FULL_INTERVAL } else { INTERVAL }
+            let used = usage.of(quota);
+            let limit = limits.of(quota);
+            let allowed_growth = limit.saturating_sub(used).max(limit / OVERSHOOT_DIVISOR);
+            let interval = if used > limit / 2 { HALF_FULL_INTERVAL } else { INTERVAL };
+            bytes as u64 * EXPANSION > allowed_growth || age >= interval
         };
         let is_refusing = quotas.excess().is_some();
         bytes > 0 && (is_refusing && age >= REFUSING_INTERVAL || Quota::ALL.into_iter().any(is_due))
@@ -177,16 +179,8 @@ impl UsageMeter {
         let excess = quotas.excess();
         let refusing = excess.map_or(Refusing::Nothing, |excess| excess.refusing);
         let before = self.noted.replace(refusing);
-        for quota in Quota::ALL.into_iter().filter(|_| before.is_none()) {
-            let (option, limit) = (quota.option(), limits.of(quota));
-            if facts.config.quotas.chosen.of(quota).is_some_and(|chosen| chosen != limit) {
-                let text = format!(
-                    "{option} has no effect, since the cluster has a quota of {}: change it with \
-                     `concoord quota {option} SIZE`",
-                    Size(limit)
-                );
-                actions.note(Level::WARN, text);
-            }
+        if before.is_none() {
+            warn_of_ignored_options(limits, facts, actions);
         }
         if refusing != before.unwrap_or(Refusing::Nothing) {
             let (level, text) = match excess {
@@ -194,6 +188,22 @@ impl UsageMeter {
                 None => (Level::INFO, "the cluster is within its quotas again".into()),
             };
             actions.note(level, text);
+        }
+    }
+}
+
+/// Warns if this replica was started with other quotas than the `limits` of its cluster.
+fn warn_of_ignored_options(limits: PerQuota, facts: Facts<'_>, actions: &mut Actions) {
+    for quota in Quota::ALL {
+        let option = quota.option();
+        let limit = limits.of(quota);
+        if facts.config.quotas.chosen.of(quota).is_some_and(|chosen| chosen != limit) {
+            let text = format!(
+                "{option} has no effect, since the cluster has a quota of {}: change it with \
+                 `concoord quota {option} SIZE`",
+                Size(limit)
+            );
+            actions.note(Level::WARN, text);
         }
     }
 }
@@ -227,9 +237,12 @@ fn usage_to_report(
 
 /// Returns the quotas and the usage; `None` if the cluster has no quotas.
 pub(crate) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaStatus> {
+    if !facts.phase.has_joined() || facts.is_witness() {
+        return None;
+    }
     let quotas = &facts.machine.state().quotas;
     Some(QuotaStatus {
-        limits: quotas.limits.filter(|_| facts.phase.has_joined() && !facts.is_witness())?,
+        limits: quotas.limits?,
         usage: usage(summaries, facts),
         records: summaries.0.values().map(|table| table.records).sum(),
         refusing: quotas.excess().map_or(Refusing::Nothing, |excess| excess.refusing),

@@ -18,11 +18,20 @@ use crate::builtin::map::{KeyFilter, topics_of};
 use crate::machine::event_state::EventMarks;
 use crate::machine::{Catalog, Machine};
 
-/// A connection, and the client's number of the poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ReaderId(pub(crate) ConnectionId, pub(crate) u64);
+pub(crate) struct ReaderId {
+    pub(crate) connection: ConnectionId,
+    /// The client's number of the poll.
+    pub(crate) number: u64,
+}
 
-/// The readers of one object, by their [topic](KeyFilter::topic). It is empty for all events.
+/// A reader that no longer waits. It has all events up to `cursor` that it wants.
+pub(crate) struct EndedWait {
+    pub(crate) id: ReaderId,
+    pub(crate) cursor: u64,
+}
+
+/// The readers of one object, by their [topic](KeyFilter::topic). The empty topic stands for all events.
 type Topics = BTreeMap<Vec<u8>, BTreeSet<ReaderId>>;
 
 #[derive(Default)]
@@ -31,8 +40,9 @@ pub(crate) struct WaitingReaders {
     /// By the hash of the object's name. A collision only wakes readers in vain.
     objects: BTreeMap<u64, Topics>,
     ends: BTreeSet<(Duration, ReaderId)>,
-    /// The last events that were checked, and the names of the classes at that time.
+    /// The last events that were checked.
     marks: EventMarks,
+    /// The classes at that check.
     catalog: Option<Arc<Catalog>>,
 }
 
@@ -54,11 +64,15 @@ impl WaitingReaders {
     ) {
         debug_assert_eq!(self.marks, machine.event_marks());
         let class = machine.class(&poll.object.class).expect("the machine has checked the poll");
-        let object =
-            hash(class.name(), (poll.filter != EventFilter::Class).then_some(&poll.object.name));
+        let object = if poll.filter == EventFilter::Class {
+            class_hash(class.name())
+        } else {
+            object_hash(class.name(), &poll.object.name)
+        };
         let topic = KeyFilter::of(&poll.filter).ok().flatten().map(KeyFilter::topic);
         let topic = topic.unwrap_or_default();
-        self.objects.entry(object).or_default().entry(topic.clone()).or_default().insert(id);
+        let topics = self.objects.entry(object).or_default();
+        topics.entry(topic.clone()).or_default().insert(id);
         self.ends.insert((until, id));
         self.waits.insert(id, Wait { object, topic, is_hosted: class.is_hosted(), until });
     }
@@ -80,14 +94,14 @@ impl WaitingReaders {
     }
 
     /// Removes the readers whose time is over, and returns them with their cursors.
-    pub(crate) fn take_ended(&mut self, now: Duration) -> Vec<(ReaderId, u64)> {
+    pub(crate) fn take_ended(&mut self, now: Duration) -> Vec<EndedWait> {
         let ended = self.ends.iter().take_while(|(until, _)| *until <= now);
         self.remove_all(ended.map(|(_, id)| *id).collect())
     }
 
     /// Removes the readers that may want one of the events since the last call, and returns them with
     /// their cursors.
-    pub(crate) fn take_woken(&mut self, machine: &Machine) -> Vec<(ReaderId, u64)> {
+    pub(crate) fn take_woken(&mut self, machine: &Machine) -> Vec<EndedWait> {
         let has_same_classes =
             self.catalog.as_ref().is_some_and(|it| Arc::ptr_eq(it, machine.catalog()));
         let marks = machine.event_marks();
@@ -95,43 +109,51 @@ impl WaitingReaders {
             return Vec::new();
         }
         let concerned =
-            (has_same_classes && !self.waits.is_empty()).then(|| self.concerned(machine));
-        let woken = concerned.flatten().unwrap_or_else(|| self.waits.keys().copied().collect());
+            if has_same_classes && !self.waits.is_empty() { self.concerned(machine) } else { None };
+        let woken = concerned.unwrap_or_else(|| self.waits.keys().copied().collect());
         let woken = self.remove_all(woken);
-        (self.marks, self.catalog) = (marks, Some(Arc::clone(machine.catalog())));
+        self.marks = marks;
+        self.catalog = Some(Arc::clone(machine.catalog()));
         woken
     }
 
-    /// Returns the readers of the events after the marks; `None` if that may be any.
+    /// Returns the readers of the events after the marks; `None` if any reader may want one of them.
     fn concerned(&self, machine: &Machine) -> Option<Vec<ReaderId>> {
-        // Many events may have the same readers.
+        // Many events may have the same readers, so collect each object and topic once.
         let mut found = BTreeMap::<(u64, &[u8]), &BTreeSet<ReaderId>>::new();
-        let events = machine.events_after(self.marks)?;
-        for (object, change) in events.flat_map(|(class, name, change)| {
-            [Some(name), None].map(|it| (hash(class, it), change))
-        }) {
-            let Some(topics) = self.objects.get(&object) else { continue };
-            let has_keys = topics.last_key_value().is_some_and(|(topic, _)| !topic.is_empty());
-            let matching: Vec<_> = match change.filter(|_| has_keys) {
-                Some(change) => {
+        for (class, name, change) in machine.events_after(self.marks)? {
+            for object in [object_hash(class, name), class_hash(class)] {
+                let Some(topics) = self.objects.get(&object) else { continue };
+                let has_keys = topics.last_key_value().is_some_and(|(topic, _)| !topic.is_empty());
+                let matching: Vec<_> = if has_keys && let Some(change) = change {
                     topics_of(change).iter().flat_map(|topic| prefixes(topics, topic)).collect()
+                } else {
+                    topics.iter().collect()
+                };
+                for (topic, readers) in matching {
+                    found.insert((object, topic.as_slice()), readers);
                 }
-                None => topics.iter().collect(),
-            };
-            found.extend(matching.into_iter().map(|(topic, it)| ((object, &topic[..]), it)));
+            }
         }
         Some(found.into_values().flatten().copied().collect())
     }
 
-    fn remove_all(&mut self, readers: Vec<ReaderId>) -> Vec<(ReaderId, u64)> {
-        readers.into_iter().filter_map(|id| Some((id, self.remove(id)?))).collect()
+    fn remove_all(&mut self, readers: Vec<ReaderId>) -> Vec<EndedWait> {
+        readers
+            .into_iter()
+            .filter_map(|id| Some(EndedWait { id, cursor: self.remove(id)? }))
+            .collect()
     }
 }
 
-/// Without a name, it stands for all objects of the class.
-fn hash(class: &str, name: Option<&str>) -> u64 {
-    let class = xxh3_64(class.as_bytes());
-    name.map_or(class, |name| xxh3_64_with_seed(name.as_bytes(), class))
+/// Returns the key for the readers of all objects of a class.
+fn class_hash(class: &str) -> u64 {
+    xxh3_64(class.as_bytes())
+}
+
+/// Returns the key for the readers of one object.
+fn object_hash(class: &str, name: &str) -> u64 {
+    xxh3_64_with_seed(name.as_bytes(), class_hash(class))
 }
 
 /// Returns the entries whose keys are prefixes of `text`, without looking at most others.
@@ -147,7 +169,7 @@ fn prefixes<'a, T>(map: &'a BTreeMap<Vec<u8>, T>, mut text: &[u8]) -> Vec<(&'a V
             let Some(shorter) = length.checked_sub(1) else { break };
             length = shorter;
         }
-        text = text.split_at(length).0;
+        (text, _) = text.split_at(length);
     }
     found
 }
@@ -165,7 +187,8 @@ mod tests {
         for _ in 0..1000 {
             let map: BTreeMap<_, _> = (0..20).map(|_| (word(), ())).collect();
             let text = word();
-            let expected: Vec<_> = map.iter().rev().filter(|it| text.starts_with(it.0)).collect();
+            let expected: Vec<_> =
+                map.iter().rev().filter(|(key, ())| text.starts_with(key)).collect();
             assert_eq!(prefixes(&map, &text), expected);
         }
     }

@@ -12,7 +12,9 @@ use concoord_protocol::call::{Call, CallId, ConnectionId};
 use concoord_protocol::limits::FORWARDED_BYTES_MAX;
 use concoord_protocol::view::ReplicaId;
 
-/// A member whose first read is older gets further ones only if all are as slow.
+use super::hosted::OpenRead;
+
+/// A member whose oldest read has taken longer is slow. It gets further reads only if all members are slow.
 const SLOW: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -22,49 +24,77 @@ pub(crate) struct Delegation {
     last_number: u64,
 }
 
+/// A read of a client that is connected to this replica.
+pub(crate) struct ClientRead {
+    pub(crate) connection: ConnectionId,
+    pub(crate) call: Call,
+}
+
+/// A read that this replica runs for the leader, once it has applied the entries up to `index`.
+pub(crate) struct DelegatedRead {
+    pub(crate) index: u64,
+    pub(crate) read: OpenRead,
+}
+
+/// The member that must run a read, and the number of the read in the messages.
+pub(crate) struct Assignment {
+    pub(crate) member: ReplicaId,
+    pub(crate) number: u64,
+}
+
 #[derive(Default)]
 struct Member {
-    /// By their numbers, each with the time when it was sent.
-    reads: BTreeMap<u64, (ConnectionId, Call, Duration)>,
+    /// The reads that it has not answered, by their numbers.
+    reads: BTreeMap<u64, SentRead>,
     bytes: usize,
     last_number: u64,
 }
 
+struct SentRead {
+    read: ClientRead,
+    sent_at: Duration,
+}
+
 impl Member {
+    /// Whether its oldest read has taken longer than `time`.
     fn has_waited(&self, now: Duration, time: Duration) -> bool {
-        self.reads.first_key_value().is_some_and(|(_, (.., since))| *since + time < now)
+        self.reads.values().next().is_some_and(|oldest| oldest.sent_at + time < now)
     }
 }
 
 impl Delegation {
-    /// Chooses a member for a read. Returns it, and the number of the read.
+    /// Chooses a member for a read, if any has room.
     pub(crate) fn assign(
         &mut self,
         connection: ConnectionId,
         call: &Call,
         now: Duration,
-    ) -> Option<(ReplicaId, u64)> {
-        let able = self.members.iter_mut().filter(|(_, it)| it.bytes < FORWARDED_BYTES_MAX);
-        let (id, member) =
-            able.min_by_key(|(_, it)| (it.has_waited(now, SLOW), it.reads.len(), it.last_number))?;
+    ) -> Option<Assignment> {
+        let able = self.members.iter_mut().filter(|(_, member)| member.bytes < FORWARDED_BYTES_MAX);
+        // Prefer a member that is not slow, then the one with the fewest reads, then the one that was
+        // used least recently.
+        let (id, member) = able.min_by_key(|(_, member)| {
+            (member.has_waited(now, SLOW), member.reads.len(), member.last_number)
+        })?;
         self.last_number += 1;
-        (member.last_number, member.bytes) = (self.last_number, member.bytes + call.size());
-        member.reads.insert(self.last_number, (connection, call.clone(), now));
-        Some((*id, self.last_number))
+        let number = self.last_number;
+        member.last_number = number;
+        member.bytes += call.size();
+        let read = ClientRead { connection, call: call.clone() };
+        member.reads.insert(number, SentRead { read, sent_at: now });
+        Some(Assignment { member: *id, number })
     }
 
-    /// Returns the read that a member has answered. An earlier process may have used the same number.
-    pub(crate) fn end(
-        &mut self,
-        by: ReplicaId,
-        number: u64,
-        id: CallId,
-    ) -> Option<(ConnectionId, Call)> {
+    /// Returns the read that a member has answered.
+    pub(crate) fn end(&mut self, by: ReplicaId, number: u64, id: CallId) -> Option<ClientRead> {
         let member = self.members.get_mut(&by)?;
-        member.reads.get(&number).filter(|(_, call, _)| call.id() == id)?;
-        let (connection, call, _) = member.reads.remove(&number)?;
-        member.bytes -= call.size();
-        Some((connection, call))
+        // An earlier process of this replica may have used the same number for another read.
+        if member.reads.get(&number)?.read.call.id() != id {
+            return None;
+        }
+        let read = member.reads.remove(&number)?.read;
+        member.bytes -= read.call.size();
+        Some(read)
     }
 
     pub(crate) fn busy_members(&self) -> impl Iterator<Item = ReplicaId> {
@@ -87,11 +117,8 @@ impl Delegation {
     }
 
     /// Takes back the reads of a member.
-    pub(crate) fn remove(
-        &mut self,
-        id: ReplicaId,
-    ) -> impl Iterator<Item = (ConnectionId, Call)> + use<> {
+    pub(crate) fn remove(&mut self, id: ReplicaId) -> impl Iterator<Item = ClientRead> + use<> {
         let reads = self.members.remove(&id).unwrap_or_default().reads;
-        reads.into_values().map(|(connection, call, _)| (connection, call))
+        reads.into_values().map(|sent| sent.read)
     }
 }

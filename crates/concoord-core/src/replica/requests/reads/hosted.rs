@@ -11,7 +11,7 @@ use concoord_protocol::view::ReplicaId;
 
 use crate::machine::Machine;
 use crate::replica::requests::costs::{BUDGET, Cost, Costs};
-use crate::replica::requests::fair_queue::{FairQueue, Turn};
+use crate::replica::requests::fair_queue::{FairQueue, Popped, Turn};
 
 /// Who gets the result of a read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,61 +22,90 @@ pub(crate) enum Asker {
 }
 
 /// A read that has no answer yet.
-pub(crate) type OpenRead = (Asker, Call);
+pub(crate) struct OpenRead {
+    pub(crate) asker: Asker,
+    pub(crate) call: Call,
+}
+
+impl OpenRead {
+    pub(crate) const fn of_client(connection: ConnectionId, call: Call) -> Self {
+        Self { asker: Asker::Client(connection), call }
+    }
+}
+
+struct RunningRead {
+    read: OpenRead,
+    cost: Cost,
+}
+
+/// The reads that leave the queue in one turn.
+#[derive(Default)]
+pub(crate) struct Dequeued {
+    /// The worker must run these now.
+    pub(crate) to_run: Vec<HostedCall>,
+    /// These would end after their deadlines.
+    pub(crate) to_refuse: Vec<OpenRead>,
+}
 
 #[derive(Default)]
 pub(crate) struct HostedReads {
     arrived: VecDeque<OpenRead>,
     pub(crate) waiting: FairQueue<OpenRead>,
     /// Reads in the worker, by their number there. They stay if their client disconnects.
-    running: BTreeMap<u64, (OpenRead, Cost)>,
+    running: BTreeMap<u64, RunningRead>,
     pub(crate) cost: Cost,
     pub(crate) refused: u64,
 }
 
 impl HostedReads {
-    pub(crate) fn add(&mut self, asker: Asker, call: Call) {
-        self.arrived.push_back((asker, call));
+    pub(crate) fn add(&mut self, read: OpenRead) {
+        self.arrived.push_back(read);
     }
 
     pub(crate) fn has_work(&self) -> bool {
         !self.arrived.is_empty() || !self.waiting.is_unused()
     }
 
-    /// Returns the reads that the worker must run now, and those to refuse. It has `logged` calls, too.
+    /// Takes the reads that need not wait. `logged` is the time of the logged calls in the worker.
     pub(crate) fn take(
         &mut self,
         machine: &mut Machine,
         costs: &Costs,
         now: Duration,
         logged: Duration,
-    ) -> (Vec<HostedCall>, Vec<OpenRead>) {
-        let (mut calls, mut late) = (Vec::new(), Vec::new());
-        for (asker, call) in std::mem::take(&mut self.arrived) {
+    ) -> Dequeued {
+        let mut taken = Dequeued::default();
+        for read in std::mem::take(&mut self.arrived) {
+            let id = read.call.id();
             if self.waiting.len() == 0 && self.has_room(machine) {
-                let time = costs.time_of_read(&call, machine);
-                calls.push(self.start((asker, call), time, machine));
-            } else if self.waiting.get(call.id()).is_some() {
-                // Each copy needs its answer, so this one waits for the place of the first.
-                self.arrived.push_back((asker, call));
+                let time = costs.time_of_read(&read.call, machine);
+                taken.to_run.push(self.start(read, time, machine));
+            } else if self.waiting.get(id).is_some() {
+                // Each copy of a read needs its answer. This one enters the queue when the first has left.
+                self.arrived.push_back(read);
             } else {
-                let (id, client) = (call.id(), machine.state().client_name(&call));
-                self.waiting.push(id, client, (asker, call), 0);
+                let client = machine.state().client_name(&read.call);
+                self.waiting.push(id, client, read, 0);
             }
         }
         while let Some(id) = self.waiting.next_overdue(now) {
-            late.extend(self.waiting.remove(id));
-        }
-        while self.has_room(machine) {
-            let time_of = |(_, call): &_| costs.time_of_read(call, machine);
-            match self.waiting.pop(now + logged + self.cost.time, time_of) {
-                None => break,
-                Some((_, read, Turn::Refuse)) => late.push(read),
-                Some((_, read, Turn::Run(time))) => calls.push(self.start(read, time, machine)),
+            if let Some(read) = self.waiting.remove(id) {
+                taken.to_refuse.push(read);
             }
         }
-        self.refused += late.len() as u64;
-        (calls, late)
+        while self.has_room(machine) {
+            let start = now + logged + self.cost.time;
+            let time_of = |read: &OpenRead| costs.time_of_read(&read.call, machine);
+            let Some(Popped { call: read, turn, .. }) = self.waiting.pop(start, time_of) else {
+                break;
+            };
+            match turn {
+                Turn::Refuse => taken.to_refuse.push(read),
+                Turn::Run(time) => taken.to_run.push(self.start(read, time, machine)),
+            }
+        }
+        self.refused += taken.to_refuse.len() as u64;
+        taken
     }
 
     /// Reads wait during the pause of an upgrade, since they must see the effects of the deferred calls.
@@ -88,20 +117,21 @@ impl HostedReads {
 
     fn start(
         &mut self,
-        (asker, call): OpenRead,
+        OpenRead { asker, call }: OpenRead,
         time: Duration,
         machine: &mut Machine,
     ) -> HostedCall {
-        let (open, cost) = ((asker, call.clone()), Cost::of(&call, time));
-        let read = machine.hosted_read(call);
+        let cost = Cost::of(&call, time);
+        let read = OpenRead { asker, call: call.clone() };
+        let numbered = machine.hosted_read(call);
         self.cost += cost;
-        self.running.insert(read.number, (open, cost));
-        read
+        self.running.insert(numbered.number, RunningRead { read, cost });
+        numbered
     }
 
     /// The worker has run the read with that number. Returns `None` if no read has this number.
     pub(crate) fn end(&mut self, number: u64) -> Option<OpenRead> {
-        let (read, cost) = self.running.remove(&number)?;
+        let RunningRead { read, cost } = self.running.remove(&number)?;
         self.cost -= cost;
         Some(read)
     }
@@ -112,9 +142,11 @@ impl HostedReads {
     }
 
     pub(crate) fn disconnected(&mut self, connection: ConnectionId) {
-        let is_gone = |(asker, _): &OpenRead| *asker == Asker::Client(connection);
+        let is_gone = |read: &OpenRead| read.asker == Asker::Client(connection);
         self.arrived.retain(|read| !is_gone(read));
-        self.waiting.find(is_gone).into_iter().for_each(|id| drop(self.waiting.remove(id)));
+        for id in self.waiting.find(is_gone) {
+            self.waiting.remove(id);
+        }
     }
 
     pub(crate) fn clear(&mut self) {

@@ -5,10 +5,11 @@ use std::time::Duration;
 use concoord_protocol::call::{Call, CallId, ConnectionId, Outcome, Refusal};
 use concoord_protocol::message::Answer;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::view::ReplicaId;
+use concoord_protocol::view::{Member, ReplicaId};
 
-use super::hosted::{Asker, OpenRead};
-use super::{Read, ReadKind};
+use super::delegation::{Assignment, ClientRead, DelegatedRead, Delegation};
+use super::hosted::{Asker, Dequeued, OpenRead};
+use super::{Read, ReadKind, Reads};
 use crate::machine::Machine;
 use crate::peer::PeerMessage;
 use crate::replica::base::{Actions, Facts, Leader, Proposing};
@@ -78,17 +79,17 @@ impl Requests {
                     }
                     ReadKind::Backup => backups.push(connection),
                     ReadKind::Events(number) => {
-                        self.readers.confirmed(ReaderId(connection, number), applied, machine);
+                        self.readers.confirmed(ReaderId { connection, number }, applied, machine);
                     }
                 }
             }
         }
-        while let Some((_, asker, call)) = self.delegated.pop_front_if(|it| it.0 <= applied) {
-            match machine.read(&call) {
-                Some(outcome) => {
-                    self.end_read((asker, call), outcome, machine, actions);
-                }
-                None => self.hosted_reads.add(asker, call),
+        while let Some(DelegatedRead { read, .. }) =
+            self.delegated.pop_front_if(|delegated| delegated.index <= applied)
+        {
+            match machine.read(&read.call) {
+                Some(outcome) => self.end_read(read, outcome, machine, actions),
+                None => self.hosted_reads.add(read),
             }
         }
         backups
@@ -107,22 +108,24 @@ impl Requests {
             return false;
         }
         let mut has_delegated = false;
-        for (connection, call) in self.to_delegate.drain(..) {
-            let assigned = self.delegation.assign(connection, &call, now);
-            has_delegated |= assigned.is_some();
-            match assigned {
-                Some((to, number)) => actions.send(to, PeerMessage::Read(number, applied, call)),
-                None => self.hosted_reads.add(Asker::Client(connection), call),
+        for ClientRead { connection, call } in self.to_delegate.drain(..) {
+            match self.delegation.assign(connection, &call, now) {
+                Some(Assignment { member, number }) => {
+                    actions.send(member, PeerMessage::Read(number, applied, call));
+                    has_delegated = true;
+                }
+                None => self.hosted_reads.add(OpenRead::of_client(connection, call)),
             }
         }
-        let (calls, refused) =
+        let Dequeued { to_run, to_refuse } =
             self.hosted_reads.take(machine, &self.costs, now, self.gate.logged.time);
-        for read in refused {
+        for read in to_refuse {
             self.end_read(read, Outcome::Refused(Refusal::Cancelled), machine, actions);
         }
-        if !calls.is_empty() {
-            let (time_ms, version) = (machine.state().time_ms, machine.state().view.version);
-            actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls }));
+        if !to_run.is_empty() {
+            let time_ms = machine.state().time_ms;
+            let version = machine.state().view.version;
+            actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls: to_run }));
         }
         has_delegated
     }
@@ -136,45 +139,45 @@ impl Requests {
         call: Call,
     ) {
         self.delegating_leader = Some(from);
-        self.delegated.push_back((index, Asker::Leader(from, number), call));
+        let read = OpenRead { asker: Asker::Leader(from, number), call };
+        self.delegated.push_back(DelegatedRead { index, read });
     }
 
     /// A member has run the read that it got under that number.
     pub(crate) fn handle_read_result(
         &mut self,
-        (from, number, id): (ReplicaId, u64, CallId),
+        from: ReplicaId,
+        number: u64,
+        id: CallId,
         outcome: Outcome,
         machine: &Machine,
         actions: &mut Actions,
     ) {
-        if let Some((connection, call)) = self.delegation.end(from, number, id) {
-            self.end_read((Asker::Client(connection), call), outcome, machine, actions);
+        if let Some(ClientRead { connection, call }) = self.delegation.end(from, number, id) {
+            self.end_read(OpenRead::of_client(connection, call), outcome, machine, actions);
         }
     }
 
     /// Chooses the members that get reads. Call it at each tick.
     pub(crate) fn choose_read_members(&mut self, problems: &ReportedProblems, facts: Facts<'_>) {
-        let delegates = facts.is_serving_leader() && facts.machine.state().has_containment();
-        let is_able = |id: &ReplicaId| {
-            let (matched, applied) =
-                (facts.consensus.matched(*id), facts.consensus.applied_index());
-            let keeps_up = matched > 0 && applied <= matched + LAG_ENTRIES_MAX;
-            *id != facts.id()
-                && keeps_up
-                && facts.is_reachable(*id)
-                && problems.of(*id, facts.now()).is_none()
-        };
-        let members = facts.view().members.iter().filter(|(it, _)| delegates && !it.witness);
-        let able: Vec<_> = members.map(|(member, _)| member.id).filter(is_able).collect();
-        for id in self.delegation.follow(&able, facts.now(), facts.config.worker_timeout / 3) {
+        let mut able = Vec::new();
+        if facts.is_serving_leader() && facts.machine.state().has_containment() {
+            for (member, _) in &facts.view().members {
+                if can_run_reads(member, problems, facts) {
+                    able.push(member.id);
+                }
+            }
+        }
+        let answer_timeout = facts.config.worker_timeout / 3;
+        for id in self.delegation.follow(&able, facts.now(), answer_timeout) {
             self.take_back_reads(id);
         }
     }
 
     /// That member may never answer its reads, so this replica runs them.
     pub(crate) fn take_back_reads(&mut self, id: ReplicaId) {
-        for (connection, call) in self.delegation.remove(id) {
-            self.hosted_reads.add(Asker::Client(connection), call);
+        for ClientRead { connection, call } in self.delegation.remove(id) {
+            self.hosted_reads.add(OpenRead::of_client(connection, call));
         }
     }
 
@@ -183,7 +186,10 @@ impl Requests {
         if let Some(leader) = self.delegating_leader.take() {
             actions.send(leader, PeerMessage::ReadsDropped);
         }
-        (self.reads, self.delegation, self.to_delegate, self.delegated) = Default::default();
+        self.reads = Reads::default();
+        self.delegation = Delegation::default();
+        self.to_delegate.clear();
+        self.delegated.clear();
         self.hosted_reads.clear();
     }
 
@@ -201,9 +207,9 @@ impl Requests {
             self.send_result(connection, call, outcome, actions);
         } else if let Some(call) = replies.admit_to_worker(call) {
             if self.connections.reads_at_followers(connection) {
-                self.to_delegate.push((connection, call));
+                self.to_delegate.push(ClientRead { connection, call });
             } else {
-                self.hosted_reads.add(Asker::Client(connection), call);
+                self.hosted_reads.add(OpenRead::of_client(connection, call));
             }
         }
     }
@@ -219,7 +225,7 @@ impl Requests {
         let Some(read) = self.hosted_reads.end(number) else { return };
         // These results list sessions, whose origins the worker does not know.
         let is_description = matches!(
-            Operation::of(&read.1.method),
+            Operation::of(&read.call.method),
             Some(Operation::Describe | Operation::ListHeldHosted)
         );
         let outcome = if is_description { machine.name_parties(outcome) } else { outcome };
@@ -228,7 +234,7 @@ impl Requests {
 
     fn end_read(
         &mut self,
-        (asker, call): OpenRead,
+        OpenRead { asker, call }: OpenRead,
         outcome: Outcome,
         machine: &Machine,
         actions: &mut Actions,
@@ -306,4 +312,15 @@ impl Requests {
     pub(crate) fn oldest_hosted_read(&self) -> Option<u64> {
         self.hosted_reads.oldest()
     }
+}
+
+/// Whether this leader may delegate reads to that member.
+fn can_run_reads(member: &Member, problems: &ReportedProblems, facts: Facts<'_>) -> bool {
+    if member.witness || member.id == facts.id() {
+        return false;
+    }
+    let matched = facts.consensus.matched(member.id);
+    let keeps_up = matched > 0 && facts.consensus.applied_index() <= matched + LAG_ENTRIES_MAX;
+    let is_healthy = problems.of(member.id, facts.now()).is_none();
+    keeps_up && is_healthy && facts.is_reachable(member.id)
 }
