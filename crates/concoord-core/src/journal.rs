@@ -29,9 +29,9 @@
 //! A unit gets `--apply-timeout`, which includes its guard, its constructor and the objects that it
 //! loads, but no waits for the disk. The constants below change that for some units.
 //!
-//! - A unit hangs, or crashes the worker or the whole replica: its [mark](Mark)
-//!   names it. Once `crash_record` has barred it, new workers stop before its step, and the journal
-//!   asks for a verdict ([`Event::VerdictNeeded`]). A read is simply refused.
+//! - A unit hangs, or crashes the worker or the whole replica: the worker's last [mark](Mark) names it.
+//!   Once `crash_record` has quarantined it, new workers stop before its step, and the journal asks for a
+//!   verdict ([`Event::VerdictNeeded`]). A read is simply refused.
 //! - A step is slow, so it may time out elsewhere: its results wait for a verdict, too.
 //! - Two workers crash at a checkpoint: the journal reports that, too ([`Event::CheckpointCrashed`]).
 //! - Two workers crash while they write a snapshot or restore a state: that fails.
@@ -58,24 +58,24 @@ use concoord_protocol::unit::{Culprit, Mark, Place, SkippedUnit, UnitKind};
 use concoord_protocol::version::Version;
 
 pub use self::checkpoint_progress::CheckpointProgress;
+use self::crash_record::{Cause, WorkId, WorkerEnd};
 pub use self::crash_record::{CrashRecord, Evidence, EvidenceWriter};
-use self::crash_record::{WorkId, WorkerEnd};
 pub use self::progress::UnexpectedAnswer;
 use self::progress::{Awaited, Progress};
-use self::request_list::{RequestList, state_id};
+use self::request_list::{LoggedStep, RequestList, state_id};
 use self::version1::BlockSchedule;
 use crate::peer::StepReport;
 use crate::replica::{Event, SavedChanges, WorkerAction};
 
-/// The limit of a method that has had a timeout.
+/// The time limit of a method that has had a timeout before.
 const SHORT_LIMIT: Duration = Duration::from_secs(2);
 
-/// A step that takes more than this fraction of the short limit waits for a verdict. So the speeds of
-/// replicas may differ by this factor.
+/// A step that takes longer than the short limit divided by this factor waits for a verdict. So the
+/// speeds of replicas may differ by this factor.
 const SPEED_FACTOR: u32 = 10;
 
-/// A step that can't be skipped any more gets so many times the usual limit.
-const SETTLED_FACTOR: u32 = 4;
+/// The limit of a step that can't be skipped any more, as a multiple of the usual limit.
+const FINAL_STEP_FACTOR: u32 = 4;
 
 /// The requests for one worker, and for the processes that replace it.
 #[derive(Default)]
@@ -98,7 +98,7 @@ pub struct Journal {
     blocks: BlockSchedule,
     /// The last work on the state at which a worker has crashed.
     crashed_work: Option<StateWork>,
-    /// The place of the object whose saving has hung there.
+    /// The place of the object whose saving has hung in `crashed_work`.
     hung_object: Option<Place>,
     /// The object that the last worker was saving when it ended.
     crashed_object: Option<concoord_protocol::call::ObjectName>,
@@ -107,8 +107,9 @@ pub struct Journal {
     failed: bool,
     /// When the next timer of the worker is due, according to its last answer.
     wake_at: Option<u64>,
-    /// The number of the last export, and its result until that is taken.
+    /// The number of the last export.
     last_export: u64,
+    /// The result of that export, until the server takes it.
     exported: Option<Result<Bytes, ExternalError>>,
     progress: Progress,
 }
@@ -116,7 +117,7 @@ pub struct Journal {
 /// The state that a new worker starts from.
 #[derive(Default)]
 enum StartingState {
-    /// The one that it has when it has loaded its classes.
+    /// The state of a worker that has only loaded its classes.
     #[default]
     Loaded,
     Block(Bytes),
@@ -138,7 +139,8 @@ impl Journal {
 
     /// Starts the journal of a worker that has migrated this block, or its tables.
     pub fn start_from(&mut self, block: Option<Bytes>) {
-        // Otherwise it opens the tables again: the old worker has changed those that were not migrated.
+        // Without a block, the worker opens the tables again: the old worker has changed those that
+        // were not migrated.
         self.progress.has_saved_state = block.is_some();
         self.saved_state = block.map_or(StartingState::Store, StartingState::Block);
         self.is_used = true;
@@ -209,8 +211,10 @@ impl Journal {
         // The running worker restores the state, too, and then gets all requests that are left.
         self.requests.keep_reads();
         self.progress.has_saved_state = false;
-        // It must not reveal a step that has no verdict.
-        self.progress.is_invalid |= self.is_holding();
+        // The worker must not externalize a step that has no verdict.
+        if self.is_holding() {
+            self.progress.is_invalid = true;
+        }
         self.is_restoring = true;
         self.blocks.cancel();
 
@@ -221,22 +225,28 @@ impl Journal {
 
     /// Skips a unit, or the whole step of version 1 or 2.
     fn skip(&mut self, number: u64, unit: Option<SkippedUnit>) -> Option<Event> {
-        let Some((attempt, _)) = self.requests.attempt_at(number) else {
+        let Some(LoggedStep { attempt, .. }) = self.requests.step(number) else {
             tracing::error!("call {number} can't be skipped: the saved state already includes it");
             return None;
         };
-        // The log of such a version may skip a step twice.
+        // The log of version 1 or 2 may skip a step twice.
         if self.requests.is_skipped(number) {
             return None;
         }
-        self.record.borrow_mut().bar(attempt);
+        self.record.borrow_mut().quarantine(attempt);
         self.failed = false;
-        self.progress.is_invalid |= self.requests.is_sent(number);
+        if self.requests.is_sent(number) {
+            self.progress.is_invalid = true;
+        }
         let whole = SkippedUnit { place: Place::Own, blocks: Vec::new() };
         self.requests.skip(number, unit.unwrap_or(whole));
+
+        // A step ends if its own call is skipped. The replica learns that only once.
+        if !self.requests.is_skipped(number) || number <= self.delivered {
+            return None;
+        }
         let ended = StepProgress::Ended(number, Outcome::Refused(Refusal::ObjectCrashed));
-        let has_ended = self.requests.is_skipped(number) && number > self.delivered;
-        has_ended.then(|| Event::Done(vec![ended], self.wake_at))
+        Some(Event::Done(vec![ended], self.wake_at))
     }
 
     /// Returns earlier saved states, to be freed by another thread.
@@ -268,12 +278,22 @@ pub enum NextMessage {
     RestoreState(Bytes),
 }
 
-/// What a worker gets next: the saved state, then the requests up to a barred step.
+/// A step or read that the worker must not get.
+struct QuarantinedCall {
+    /// Its position among the unsent calls of its request.
+    position: usize,
+    id: WorkId,
+    culprit: Culprit,
+}
+
+/// What a worker gets next: the saved state, then the requests up to a quarantined step.
 impl Journal {
     /// Returns what to send next to the worker. Writes a frame to `to`.
     pub fn send(&mut self, to: &mut BytesMut) -> NextMessage {
         let next = self.next_message(to);
-        self.is_used |= !self.progress.awaited.is_empty();
+        if !self.progress.awaited.is_empty() {
+            self.is_used = true;
+        }
         next
     }
 
@@ -285,7 +305,8 @@ impl Journal {
         if !self.progress.has_saved_state && self.checkpoints.is_unstored() {
             return NextMessage::Nothing;
         }
-        if !std::mem::replace(&mut self.progress.has_saved_state, true) {
+        if !self.progress.has_saved_state {
+            self.progress.has_saved_state = true;
             match &self.saved_state {
                 StartingState::Loaded => {}
                 StartingState::Block(block) => {
@@ -301,7 +322,9 @@ impl Journal {
             }
         }
         let stored = self.checkpoints.stored;
-        if std::mem::replace(&mut self.progress.stored, stored) < stored {
+        let is_news = self.progress.stored < stored;
+        self.progress.stored = stored;
+        if is_news {
             write_frame(&ToWorker::Stored(stored), to);
             return NextMessage::Frame;
         }
@@ -317,41 +340,64 @@ impl Journal {
             }
             return NextMessage::SaveState(request, id);
         }
-        let read = matches!(request, ToWorker::Read { .. });
+        let is_read = matches!(request, ToWorker::Read { .. });
+        self.refuse_blocked_reads();
+        let count = self.first_quarantined().map_or(usize::MAX, |quarantined| quarantined.position);
+        let Some(numbers) = self.requests.write_calls(count, to) else {
+            return NextMessage::Nothing;
+        };
+        let (first, last) = numbers.into_inner();
+        self.progress.awaited.push_back(Awaited::Calls { first, last, is_read });
+        NextMessage::Frame
+    }
+
+    /// Refuses the reads of blocked methods in the next request.
+    fn refuse_blocked_reads(&mut self) {
         let record = self.record.borrow();
         self.requests.refuse_reads(|MethodCall { object, method, .. }| {
             record.restrictions().is_blocked(&object.class, &object.name, method)
         });
-        drop(record);
-        let count = self.first_barred().map_or(usize::MAX, |(at, ..)| at);
-        let Some((first, last)) = self.requests.write_calls(count, to) else {
-            return NextMessage::Nothing;
-        };
-        self.progress.awaited.push_back(Awaited::Calls { first, last, read });
-        NextMessage::Frame
     }
 
-    /// Returns the first unsent call of the next request that must not run, and its position among these.
-    fn first_barred(&self) -> Option<(usize, WorkId, Culprit)> {
+    /// Returns the first unsent call of the next request that must not run.
+    fn first_quarantined(&self) -> Option<QuarantinedCall> {
         let is_read = matches!(self.requests.next()?, ToWorker::Read { .. });
-        let (calls, mut record) = (self.requests.unsent_calls(), self.record.borrow_mut());
-        if !record.has_suspects(Some(calls.first()?.first_token).filter(|_| !is_read)) {
+        let calls = self.requests.unsent_calls();
+        let first_step = calls.first()?.first_token;
+        let mut record = self.record.borrow_mut();
+        let has_suspects = if is_read {
+            record.suspects_a_read()
+        } else {
+            record.suspects_a_step_from(first_step)
+        };
+        if !has_suspects {
             return None;
         }
-        calls.iter().enumerate().find_map(|(at, call)| {
-            let step = WorkId::Step(self.requests.attempt(call));
-            let id = if is_read { WorkId::Read(call.step.call()?.id) } else { step };
-            record.check(id, call.number).map(|culprit| (at, id, culprit))
-        })
+        for (position, call) in calls.iter().enumerate() {
+            let id = if is_read {
+                // A read that is already refused has no call.
+                let Some(read) = call.step.call() else { continue };
+                WorkId::Read(read.id)
+            } else {
+                WorkId::Step(self.requests.attempt(call))
+            };
+            if let Some(culprit) = record.check(id, call.number) {
+                return Some(QuarantinedCall { position, id, culprit });
+            }
+        }
+        None
     }
 
     /// Returns an event for the replica if the worker is idle, and its next call must not run. Call it
     /// when there is nothing to send.
-    pub fn report_barred(&mut self) -> Option<Event> {
+    pub fn report_quarantined(&mut self) -> Option<Event> {
         if !self.progress.awaited.is_empty() || self.failed {
             return None;
         }
-        let (0, id, culprit) = self.first_barred()? else { return None };
+        let QuarantinedCall { position, id, culprit } = self.first_quarantined()?;
+        if position > 0 {
+            return None;
+        }
         let number = self.requests.unsent_calls().first()?.number;
         match id {
             // A read does not change the state, so this replica can refuse it alone.
@@ -360,13 +406,14 @@ impl Journal {
                 self.record.borrow_mut().forget_read(read);
                 Some(Event::ReadFailed(culprit))
             }
-            WorkId::Step(attempt) if self.progress.reported.replace(attempt) == Some(attempt) => {
-                None
-            }
-            WorkId::Step(_) if self.requests.attempt_at(number)?.1 < Version::V3 => {
-                Some(Event::CallCrashed(number))
-            }
             WorkId::Step(attempt) => {
+                if self.progress.reported == Some(attempt) {
+                    return None;
+                }
+                self.progress.reported = Some(attempt);
+                if !self.requests.step(number)?.has_verdicts() {
+                    return Some(Event::CallCrashed(number));
+                }
                 Some(Event::VerdictNeeded(number, StepReport { attempt, culprit: Some(culprit) }))
             }
         }
@@ -394,7 +441,11 @@ impl Journal {
                     return Ok(None);
                 }
                 self.failed = result.is_err();
-                Ok(std::mem::take(&mut self.is_restoring).then_some(Event::Restored(result)))
+                if !self.is_restoring {
+                    return Ok(None);
+                }
+                self.is_restoring = false;
+                Ok(Some(Event::Restored(result)))
             }
             FromWorker::Checkpointed(id, result) => {
                 self.progress.answered(Awaited::Checkpointed(id))?;
@@ -412,15 +463,17 @@ impl Journal {
         }
     }
 
-    /// Holds back the answers from a slow step on, if the others may still skip that.
+    /// Holds back the answers from a slow step on, if the other replicas may still skip that step.
     fn hold(&mut self, number: u64) -> Option<Event> {
-        let (attempt, version) = self.requests.attempt_at(number)?;
-        if version < Version::V3 || number <= self.delivered || self.requests.is_skipped(number) {
+        let step = self.requests.step(number)?;
+        if !step.has_verdicts() || number <= self.delivered || self.requests.is_skipped(number) {
             return None;
         }
-        self.progress.held = Some(attempt.step);
-        let report = StepReport { attempt, culprit: None };
-        self.is_holding().then_some(Event::VerdictNeeded(number, report))
+        self.progress.held = Some(step.attempt.step);
+        if !self.is_holding() {
+            return None;
+        }
+        Some(Event::VerdictNeeded(number, StepReport { attempt: step.attempt, culprit: None }))
     }
 
     fn receive_done(
@@ -428,9 +481,10 @@ impl Journal {
         done: Vec<StepProgress>,
         wake_at: Option<u64>,
     ) -> Result<Option<Event>, UnexpectedAnswer> {
-        let (mut new, mut answered) = (Vec::with_capacity(done.len()), None);
+        let mut new = Vec::with_capacity(done.len());
+        let mut answered = None;
         for done in done {
-            let Some(Awaited::Calls { first, last, read }) = self.progress.awaited.front_mut()
+            let Some(Awaited::Calls { first, last, is_read }) = self.progress.awaited.front_mut()
             else {
                 return Err(UnexpectedAnswer);
             };
@@ -445,7 +499,7 @@ impl Journal {
                 if number < *last {
                     *first = number + 1;
                 } else {
-                    if *read {
+                    if *is_read {
                         self.requests.remove_read(number);
                     }
                     self.progress.awaited.pop_front();
@@ -464,16 +518,20 @@ impl Journal {
             self.progress.has_answered = true;
             self.record.borrow_mut().answered(number);
         }
-        let is_news = !new.is_empty() || wake_at != self.wake_at;
+        if new.is_empty() && wake_at == self.wake_at {
+            return Ok(None);
+        }
         self.wake_at = wake_at;
-        Ok(is_news.then_some(Event::Done(new, wake_at)))
+        Ok(Some(Event::Done(new, wake_at)))
     }
 
     /// Returns whether the worker has finished the calls before the request for that state, so that
     /// it must now be writing the state.
     pub fn is_saving(&self, id: SnapshotId) -> bool {
+        if self.is_holding() {
+            return false;
+        }
         match self.progress.awaited.front() {
-            _ if self.is_holding() => false,
             None => true,
             Some(Awaited::Calls { first, .. }) => {
                 self.requests.last_call_before_state(id).is_none_or(|last| last < *first)
@@ -486,15 +544,20 @@ impl Journal {
 
 /// How long a worker may take for one unit.
 impl Journal {
-    /// Takes the present mark of the worker, which has had the time `passed` since the last one.
-    /// Returns whether it has exceeded its limit, and must be killed.
+    /// Takes the present mark of the worker, and the time that has `passed` since the last call.
+    /// Returns whether the worker has exceeded its limit, and must be killed.
     pub fn observe(&mut self, mark: Option<Mark>, passed: Duration) -> bool {
         let is_running = !self.is_holding() && !self.progress.awaited.is_empty();
         let progress = &mut self.progress;
-        let count = |mark: &Option<Mark>| mark.as_ref().map(|it| it.count);
-        let is_same =
-            !std::mem::take(&mut progress.has_answered) && count(&mark) == count(&progress.mark);
-        progress.age = if is_same && is_running { progress.age + passed } else { Duration::ZERO };
+        let old_count = progress.mark.as_ref().map(|mark| mark.count);
+        let new_count = mark.as_ref().map(|mark| mark.count);
+        let is_same_unit = !progress.has_answered && new_count == old_count;
+        if is_running && is_same_unit {
+            progress.age += passed;
+        } else {
+            progress.age = Duration::ZERO;
+        }
+        progress.has_answered = false;
         progress.mark = mark;
         self.has_timed_out()
     }
@@ -511,7 +574,7 @@ impl Journal {
 
     /// Whether the next answers belong to a slow step that has no verdict yet. They must not be read.
     pub fn is_holding(&self) -> bool {
-        self.progress.held.is_some_and(|step| !self.record.borrow().is_settled(step))
+        self.progress.held.is_some_and(|step| !self.record.borrow().is_final(step))
     }
 
     fn short_limit(&self) -> Duration {
@@ -524,17 +587,19 @@ impl Journal {
     }
 
     fn limit(&self) -> Duration {
+        let Some(mark) = &self.progress.mark else {
+            let runs_calls = matches!(self.progress.awaited.front(), Some(Awaited::Calls { .. }));
+            return if runs_calls { self.apply_timeout } else { self.load_timeout };
+        };
         let record = self.record.borrow();
-        match (&self.progress.mark, self.progress.awaited.front()) {
-            (Some(mark), _) if mark.unit.kind == UnitKind::Saving => self.load_timeout,
-            (Some(mark), _) if mark.attempt.is_some_and(|it| record.is_settled(it.step)) => {
-                self.apply_timeout.saturating_mul(SETTLED_FACTOR)
-            }
-            (Some(mark), _) if record.restrictions().has_short_limit(&mark.unit) => {
-                self.short_limit()
-            }
-            (Some(_), _) | (None, Some(Awaited::Calls { .. })) => self.apply_timeout,
-            (None, _) => self.load_timeout,
+        if mark.unit.kind == UnitKind::Saving {
+            self.load_timeout
+        } else if record.is_in_final_step(mark) {
+            self.apply_timeout.saturating_mul(FINAL_STEP_FACTOR)
+        } else if record.restrictions().has_short_limit(&mark.unit) {
+            self.short_limit()
+        } else {
+            self.apply_timeout
         }
     }
 }
@@ -550,7 +615,7 @@ pub struct SavedState {
 
 /// What a worker writes to pipes: the changes of a checkpoint, an export, or a block.
 impl Journal {
-    /// Returns the number of the checkpoint whose changes have that id, if they are such.
+    /// Returns the number of the checkpoint whose changes have that id; `None` for any other state.
     pub fn checkpoint_of(&self, id: SnapshotId) -> Option<u64> {
         let ToWorker::SaveChanges(number, _) = self.requests.sent_state_request(id)? else {
             return None;
@@ -571,21 +636,27 @@ impl Journal {
             return None;
         }
         if let SavedChanges::Complete(_, changes) = &mut saved {
-            let own = std::mem::replace(changes, std::mem::take(&mut self.progress.carried));
-            changes.merge(own);
+            // The carried changes are older, so those of this checkpoint overwrite them.
+            let mut all = std::mem::take(&mut self.progress.carried);
+            all.merge(std::mem::take(changes));
+            *changes = all;
             self.set_saved_state(StartingState::Store);
             self.requests.remove_until_state(SnapshotId::Core(number));
         }
         Some(self.checkpoints.report(number, saved))
     }
 
-    /// Requests a page of objects for a migration, or the block of all after the calls so far. That
-    /// needs no checkpoint, even if it contains sets. Earlier exports are dropped.
+    /// Requests a page of objects for a migration, or else the block of all objects after the calls so far. An
+    /// export needs no checkpoint, even if it contains sets. Earlier exports are dropped.
     pub fn export(&mut self, page: Option<ExportPage>) {
         self.exported = None;
         self.last_export += 1;
         let id = SnapshotId::Export(self.last_export);
-        self.requests.push(page.map_or(ToWorker::Snapshot(id), |it| ToWorker::ExportPage(id, it)));
+        let request = match page {
+            Some(page) => ToWorker::ExportPage(id, page),
+            None => ToWorker::Snapshot(id),
+        };
+        self.requests.push(request);
     }
 
     /// Returns the result of the last export, once.
@@ -601,7 +672,9 @@ impl Journal {
         result: Result<SavedState, ExternalError>,
     ) -> Option<Event> {
         // The state may have been restored since. Then nobody needs this one.
-        self.requests.sent_state_request(id).filter(|_| !self.progress.is_invalid)?;
+        if self.requests.sent_state_request(id).is_none() || self.progress.is_invalid {
+            return None;
+        }
         self.end_state(id, result)
     }
 
@@ -634,75 +707,104 @@ impl Journal {
     /// Handles the end of the worker, whose last mark was [observed](Journal::observe). Returns an event
     /// for the replica if there is one. The next worker starts from the saved state.
     pub fn worker_ended(&mut self) -> Option<Event> {
-        let event = match self.progress.mark.clone() {
-            _ if self.progress.is_invalid || self.failed => None,
-            // The next steps have run on a state that a verdict may still change.
-            _ if self.is_holding() => None,
-            Some(mark) if mark.unit.kind == UnitKind::Saving => self.ended_in_checkpoint(&mark),
-            Some(mark) => self.ended_in_unit(&mark),
-            None => self.state_work().and_then(|work| self.ended_in_work(work)),
-        };
-        self.progress = Default::default();
+        let event = self.find_cause();
+        self.progress = Progress::default();
         self.requests.rewind();
         event
     }
 
+    /// Counts the end of the worker against the work that it was doing.
+    fn find_cause(&mut self) -> Option<Event> {
+        if self.progress.is_invalid || self.failed {
+            return None;
+        }
+        // The later steps have run on a state that a verdict may still change.
+        if self.is_holding() {
+            return None;
+        }
+        match self.progress.mark.clone() {
+            Some(mark) if mark.unit.kind == UnitKind::Saving => self.ended_in_checkpoint(&mark),
+            Some(mark) => self.ended_in_unit(&mark),
+            None => {
+                let work = self.state_work()?;
+                self.ended_in_work(work)
+            }
+        }
+    }
+
     fn ended_in_unit(&mut self, mark: &Mark) -> Option<Event> {
-        let is_settled =
-            mark.attempt.is_some_and(|attempt| self.record.borrow().is_settled(attempt.step));
+        let is_final = self.record.borrow().is_in_final_step(mark);
+        let is_read = mark.attempt.is_none();
         // The step is gone if a state was restored since.
-        let has_verdicts =
-            mark.attempt.is_none() || self.requests.attempt_at(mark.number)?.1 >= Version::V3;
-        // Otherwise the replica may have to discard its state, so one timeout is not enough.
-        let is_proof = self.has_timed_out() && has_verdicts && !is_settled;
+        let can_skip_unit = is_read || self.requests.step(mark.number)?.has_verdicts();
+        // If the unit can't be skipped, the replica may have to discard its state. One timeout is not
+        // enough for that, so it counts like a crash.
+        let is_proof = self.has_timed_out() && can_skip_unit && !is_final;
         let ending = if is_proof { WorkerEnd::Timeout } else { WorkerEnd::Crash };
         let was_slow = self.progress.age > self.short_limit();
-        self.failed = self.record.borrow_mut().count_end(mark, ending, was_slow) && is_settled;
-        self.failed.then_some(Event::WorkerStuck)
+        let cause = self.record.borrow_mut().count_end(mark, ending, was_slow);
+        if cause == Cause::Proven && is_final {
+            self.failed = true;
+            return Some(Event::WorkerStuck);
+        }
+        None
     }
 
     fn ended_in_checkpoint(&mut self, mark: &Mark) -> Option<Event> {
         let work = StateWork::Checkpoint(mark.number);
         let request = self.requests.sent_state_request(SnapshotId::Core(mark.number))?;
-        let can_skip_object = matches!(request, ToWorker::SaveChanges(_, it) if *it >= Version::V3);
-        self.crashed_object = (mark.place != Place::Own).then(|| mark.unit.object.clone());
-        if can_skip_object && mark.place != Place::Own && self.has_timed_out() {
+        let can_skip_object =
+            matches!(request, ToWorker::SaveChanges(_, version) if *version >= Version::V3);
+        let was_saving_object = mark.place != Place::Own;
+        self.crashed_object = if was_saving_object { Some(mark.unit.object.clone()) } else { None };
+        if can_skip_object && was_saving_object && self.has_timed_out() {
             self.hung_object = Some(mark.place);
-            return self.blame_work(work);
+            return self.give_up(work);
         }
         self.ended_in_work(work)
     }
 
     fn ended_in_work(&mut self, work: StateWork) -> Option<Event> {
         self.hung_object = None;
-        let is_repeated = self.crashed_work.replace(work) == Some(work);
-        if is_repeated { self.blame_work(work) } else { None }
+        if self.crashed_work == Some(work) {
+            return self.give_up(work);
+        }
+        self.crashed_work = Some(work);
+        None
     }
 
     /// Returns what the worker does with its state, if it runs no unit.
     fn state_work(&self) -> Option<StateWork> {
-        // A forked process may hang at one, and keep the worker from beginning the next.
-        let forked = self.requests.sent_checkpoints().find(|it| !self.checkpoints.is_reported(*it));
-        match self.progress.awaited.iter().find(|it| !matches!(it, Awaited::Calls { .. })) {
+        // A forked process may hang at a checkpoint, and keep the worker from beginning the next one.
+        let unreported =
+            self.requests.sent_checkpoints().find(|number| !self.checkpoints.is_reported(*number));
+        let awaited =
+            self.progress.awaited.iter().find(|awaited| !matches!(awaited, Awaited::Calls { .. }));
+        match awaited {
             Some(Awaited::Restored) => Some(StateWork::Restore),
-            Some(&Awaited::Checkpointed(id)) => Some(match self.checkpoint_of(id) {
-                Some(number) => StateWork::Checkpoint(number.min(forked.unwrap_or(number))),
-                None => StateWork::Reload(id),
-            }),
-            Some(Awaited::Calls { .. }) | None => forked
-                .map(StateWork::Checkpoint)
-                .or_else(|| self.requests.unfinished_snapshot().map(StateWork::Snapshot)),
+            Some(&Awaited::Checkpointed(id)) => {
+                let Some(number) = self.checkpoint_of(id) else {
+                    return Some(StateWork::Reload(id));
+                };
+                let oldest = unreported.map_or(number, |unreported| unreported.min(number));
+                Some(StateWork::Checkpoint(oldest))
+            }
+            Some(Awaited::Calls { .. }) | None => match unreported {
+                Some(number) => Some(StateWork::Checkpoint(number)),
+                None => self.requests.unfinished_snapshot().map(StateWork::Snapshot),
+            },
         }
     }
 
-    /// Handles work that is known to crash workers.
-    fn blame_work(&mut self, work: StateWork) -> Option<Event> {
+    /// Gives up work that is known to crash workers.
+    fn give_up(&mut self, work: StateWork) -> Option<Event> {
         let reason = match work {
             StateWork::Snapshot(id) => {
                 return self
                     .end_state(id, Err("the worker crashes when it saves its state".into()));
             }
-            // Without it, sets would iterate differently from those of replicas that complete it.
+            // The replica must decide: without this checkpoint, its sets would iterate differently from
+            // those of replicas that complete it.
             StateWork::Checkpoint(number) => {
                 self.failed = true;
                 return Some(Event::CheckpointCrashed(number));
@@ -716,21 +818,25 @@ impl Journal {
         Some(Event::Restored(Err(reason.into())))
     }
 
-    /// Gives up a checkpoint at which workers crash. The objects stay in memory, and the log stays.
+    /// Skips a checkpoint at which workers crash. The objects stay in memory, and the log stays.
     fn skip_checkpoint(&mut self, number: u64) -> Option<Event> {
         self.failed = false;
         // If a skipped call has let a new worker start, that one may have received this checkpoint.
-        self.progress.is_invalid |= self.checkpoint_of(SnapshotId::Core(number)).is_some();
+        if self.checkpoint_of(SnapshotId::Core(number)).is_some() {
+            self.progress.is_invalid = true;
+        }
         if let Some(place) = self.hung_object.take() {
             // The checkpoint fails all the same. But the worker learns what to leave out of later ones.
             self.requests.skip(number, SkippedUnit { place, blocks: Vec::new() });
             return None;
         }
         self.requests.remove_state(SnapshotId::Core(number));
-        let object = self.crashed_object.take().map(|it| format!(", at {it}")).unwrap_or_default();
-        let failed = SavedChanges::Failed(
-            format!("the worker crashes when it saves its objects{object}").into(),
-        );
-        (!self.checkpoints.is_reported(number)).then(|| self.checkpoints.report(number, failed))
+        let object = self.crashed_object.take();
+        if self.checkpoints.is_reported(number) {
+            return None;
+        }
+        let place = object.map(|object| format!(", at {object}")).unwrap_or_default();
+        let reason = format!("the worker crashes when it saves its objects{place}");
+        Some(self.checkpoints.report(number, SavedChanges::Failed(reason.into())))
     }
 }

@@ -1,4 +1,4 @@
-//! Units: the pieces of user code that have a time limit and a blame of their own.
+//! Units: the pieces of user code that have a time limit of their own, and that a verdict can skip.
 //!
 //! A step of the worker runs the timers and hooks that are late, and then its own call. Each of these
 //! is a unit. So is a read, and the saving of one object.

@@ -211,6 +211,71 @@ fn no_module_is_included_by_path() {
     }
 }
 
+/// The modules in which each statement states one fact. A name covers its file and its folder.
+const PLAIN_MODULES: &[&str] = &[
+    "crates/concoord-core/src/journal",
+    "crates/concoord-core/src/replica/health",
+    "crates/concoord-core/src/replica/requests",
+    "crates/concoord-core/src/replica/space",
+];
+
+/// Returns the statements that assign several values at once, or hide a condition in an `Option`.
+fn packed_statements(source: &str) -> Vec<String> {
+    let code: Vec<_> = source.lines().map(|line| line.split("//").next().unwrap()).collect();
+    let code = code.join("\n");
+    let mut packed = Vec::new();
+    for statement in code.split(';') {
+        // Without white space, a pattern is found even if it takes several lines.
+        let dense: String = statement.split_whitespace().collect();
+        let hides_condition = [".filter(|_|", ".then_some("].iter().any(|it| dense.contains(it));
+        if hides_condition || assigns_tuple(&dense) {
+            packed.push(statement.trim().to_owned());
+        }
+    }
+    packed
+}
+
+/// Whether code without white space has `(a,b)=(x,y)` or `(a,b)=Default::default()`.
+fn assigns_tuple(dense: &str) -> bool {
+    dense.match_indices(")=").any(|(at, _)| {
+        let value = &dense[at + 2..];
+        let is_packed = value.starts_with('(') || value.starts_with("Default::default()");
+        let is_pair = dense[..at].rsplit(['=', '{']).next().unwrap().contains(',');
+        is_packed && is_pair
+    })
+}
+
+#[test]
+fn packed_statements_are_recognized() {
+    for packed in [
+        "let (a, mut b) =\n    (x, y);",
+        "(self.a, self.b) = (x, y);",
+        "let (a, b) = Default::default();",
+        "let a = b\n    .filter(|_| c);",
+        "a.extend(b.then_some(c));",
+    ] {
+        assert_eq!(packed_statements(packed).len(), 1, "{packed}");
+    }
+    for plain in ["let (a, b) = pair();", "if f(a, b) == (x, y) {}", "a.filter(|(_, b)| *b);"] {
+        assert!(packed_statements(plain).is_empty(), "{plain}");
+    }
+}
+
+#[test]
+fn each_statement_states_one_fact() {
+    for module in PLAIN_MODULES {
+        let mut sources = files(&[module], ".rs");
+        sources.push(format!("{module}.rs"));
+        for file in sources.iter().filter(|file| root().join(file).exists()) {
+            let packed = packed_statements(&text(file));
+            assert!(
+                packed.is_empty(),
+                "{file}: use `if`, and one `let` for each value: {packed:#?}"
+            );
+        }
+    }
+}
+
 #[test]
 fn exit_codes_are_documented() {
     let page = text("docs/reference/conventions.md");

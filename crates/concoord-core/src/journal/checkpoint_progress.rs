@@ -7,14 +7,15 @@ use crate::replica::{Event, SavedChanges};
 /// The last checkpoint at each stage, by its number.
 #[derive(Clone, Default)]
 pub struct CheckpointProgress {
-    /// The last one that the replica has requested.
+    /// The last checkpoint that the replica has requested.
     pub requested: u64,
-    /// The last one whose result the replica has.
+    /// The last checkpoint whose result the replica has.
     reported: u64,
+    /// The last checkpoint that the worker has completed.
     complete: u64,
-    /// The last one that the store has.
+    /// The last checkpoint that the store has.
     pub stored: u64,
-    /// The last one and the reason, if that has failed.
+    /// The number of the last reported checkpoint and the reason, if that checkpoint has failed.
     pub failure: Option<(u64, ExternalError)>,
 }
 

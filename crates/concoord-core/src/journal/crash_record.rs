@@ -1,18 +1,24 @@
-//! The units at which workers have ended, and the promises that follow from that.
+//! The units at which workers have ended, and those that must not run again.
+//!
+//! A unit that was running when a worker ended is a *suspect*. After one timeout, or several crashes in a
+//! row, it is the *culprit*. The replica then *quarantines* the attempt at its step: no worker gets it
+//! until the log has a verdict.
 //!
 //! A durable replica keeps this record across restarts. If a call exhausts the memory, Kubernetes kills
 //! all processes of the container, and the replica would otherwise run the call again, for ever.
 //!
 //! # Invariants
 //!
-//! - A unit that has run to its end is no suspect any more. So other crashes must hit it in a row.
-//! - There is no promise for a *settled* step: one that this replica has revealed, or that the log keeps.
-//! - A promise outlives the skip. After a restart, the replica may not know yet that this is committed.
+//! - A unit that has run to its end is no suspect any more. So only crashes in a row count against it.
+//! - A *final* step is never quarantined. A step is final once this replica has externalized it, or the
+//!   log has decided to keep it.
+//! - A quarantine outlasts the skip. After a restart, the replica may not know yet that the skip is
+//!   committed.
 
 use std::time::Duration;
 
 use concoord_protocol::call::CallId;
-use concoord_protocol::unit::{Attempt, Culprit, Mark, Restrictions};
+use concoord_protocol::unit::{Attempt, Culprit, Mark, Place, Restrictions};
 use serde::{Deserialize, Serialize};
 
 use crate::replica::Limits;
@@ -31,7 +37,7 @@ pub(super) enum WorkerEnd {
 }
 
 impl WorkerEnd {
-    /// So many ends in a row prove that the unit is their cause.
+    /// Returns how many ends of this kind in a row prove that the unit is their cause.
     const fn needed(self) -> u8 {
         match self {
             Self::Timeout => 1,
@@ -39,6 +45,13 @@ impl WorkerEnd {
             Self::WithReplica => 3,
         }
     }
+}
+
+/// Whether a unit is the cause of the ends of workers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Suspected,
+    Proven,
 }
 
 /// Identifies a step or a read across restarts, which its number in the journal does not.
@@ -53,16 +66,29 @@ struct Suspect {
     id: WorkId,
     culprit: Culprit,
     ends: u8,
-    /// Whether it must not run again. For a step, this is the promise.
-    is_barred: bool,
+    /// Whether it must not run again. The file keeps the name that release 2.2 has given this field.
+    #[serde(rename = "is_barred")]
+    is_quarantined: bool,
     /// Its number in the journal, once a worker has got it.
     #[serde(skip)]
     number: Option<u64>,
 }
 
-/// Keeps a [`CrashRecord`] for the next process. The replica can do without, so nothing fails.
+impl Suspect {
+    /// Returns the attempt at its step; `None` for a read.
+    const fn attempt(&self) -> Option<Attempt> {
+        match self.id {
+            WorkId::Step(attempt) => Some(attempt),
+            WorkId::Read(_) => None,
+        }
+    }
+}
+
+/// Keeps a [`CrashRecord`] for the next process. The replica works without the record, so no method
+/// returns an error.
 pub trait EvidenceWriter {
-    /// Writes the evidence. It must outlive the process when this returns, and with `sync` the host.
+    /// Writes the evidence. On return, it survives the end of the process. With `sync`, it also survives
+    /// a loss of power.
     fn write(&self, evidence: &Evidence, sync: bool);
 
     /// Starts to persist that the worker has finished all steps up to this one. Returns false if the
@@ -84,30 +110,33 @@ pub struct Evidence {
 pub struct CrashRecord {
     file: Option<Box<dyn EvidenceWriter>>,
     evidence: Evidence,
-    /// The last step that this replica has revealed.
-    revealed: u64,
+    /// The last step that this replica has externalized.
+    externalized: u64,
     limits: Limits,
-    /// The progress that was last written, and when.
+    /// The last step that was written to the disk as finished.
     progress: u64,
+    /// The time of that write.
     progress_at: Option<Duration>,
 }
 
 impl CrashRecord {
     /// Continues from what the last process has left: its evidence, the last step that it has
-    /// `revealed`, and the last `mark` of its worker.
+    /// `externalized`, and the last `mark` of its worker.
     #[must_use]
     pub fn open(
         file: Box<dyn EvidenceWriter>,
         evidence: Evidence,
-        revealed: u64,
+        externalized: u64,
         mark: Option<Mark>,
     ) -> Self {
-        let mut this = Self { file: Some(file), evidence, revealed, ..Self::default() };
-        if !std::mem::take(&mut this.evidence.has_stopped)
-            && let Some(mark) = mark
-            && this.count_end(&mark, WorkerEnd::WithReplica, false)
-        {
-            tracing::warn!("this replica was killed three times in a row during {}", mark.unit);
+        let mut this = Self { file: Some(file), evidence, externalized, ..Self::default() };
+        let was_killed = !this.evidence.has_stopped;
+        this.evidence.has_stopped = false;
+        if was_killed && let Some(mark) = mark {
+            let cause = this.count_end(&mark, WorkerEnd::WithReplica, false);
+            if cause == Cause::Proven {
+                tracing::warn!("this replica was killed three times in a row during {}", mark.unit);
+            }
         }
         this.save(false);
         this
@@ -120,15 +149,15 @@ impl CrashRecord {
         self.file = None;
     }
 
-    /// Records that the replica reveals all steps up to this one. Call it in each turn.
+    /// Records that the replica externalizes all steps up to this one. Call it in each turn.
     pub fn record_progress(&mut self, step: u64, now: Duration) {
-        self.revealed = self.revealed.max(step);
-        if let Some(file) = &self.file
-            && self.revealed > self.progress
-            && self.progress_at.is_none_or(|at| now >= at + PROGRESS_INTERVAL)
-            && file.write_progress(self.revealed)
-        {
-            (self.progress, self.progress_at) = (self.revealed, Some(now));
+        self.externalized = self.externalized.max(step);
+        let Some(file) = &self.file else { return };
+        let is_news = self.externalized > self.progress;
+        let is_due = self.progress_at.is_none_or(|at| now >= at + PROGRESS_INTERVAL);
+        if is_news && is_due && file.write_progress(self.externalized) {
+            self.progress = self.externalized;
+            self.progress_at = Some(now);
         }
     }
 
@@ -140,49 +169,80 @@ impl CrashRecord {
         &self.limits.restrictions
     }
 
-    pub(super) fn is_settled(&self, step: u64) -> bool {
-        step <= self.revealed.max(self.limits.settled)
+    /// Whether that step can't be skipped any more.
+    pub(super) fn is_final(&self, step: u64) -> bool {
+        step <= self.externalized.max(self.limits.decided)
     }
 
-    /// Counts the end of a worker in that unit. Returns whether the unit is proven to be the cause.
-    pub(super) fn count_end(&mut self, mark: &Mark, ending: WorkerEnd, was_slow: bool) -> bool {
-        let Mark { attempt, call, place, ref unit, .. } = *mark;
-        let id = attempt.map_or(WorkId::Read(call), WorkId::Step);
-        let is_same = |it: &mut Suspect| !it.is_barred && it.id == id && it.culprit.place == place;
-        let ends =
-            self.evidence.suspects.extract_if(.., is_same).next().map_or(1, |it| it.ends + 1);
+    /// Whether the marked unit belongs to a step that can't be skipped any more.
+    pub(super) fn is_in_final_step(&self, mark: &Mark) -> bool {
+        mark.attempt.is_some_and(|attempt| self.is_final(attempt.step))
+    }
+
+    /// Counts the end of a worker against the marked unit.
+    pub(super) fn count_end(&mut self, mark: &Mark, ending: WorkerEnd, was_slow: bool) -> Cause {
+        let id = match mark.attempt {
+            Some(attempt) => WorkId::Step(attempt),
+            None => WorkId::Read(mark.call),
+        };
+        let earlier = self.take_suspect(id, mark.place);
+        let ends = earlier.map_or(1, |suspect| suspect.ends + 1);
         let is_proven = ends >= ending.needed();
-        if !(is_proven && attempt.is_some_and(|it| self.is_settled(it.step))) {
-            let method = Some(unit.method_name()).filter(|it| !it.method.is_empty());
-            let culprit = Culprit { place, method, was_slow };
-            self.add(Suspect { id, culprit, ends, is_barred: is_proven, number: None });
+
+        let is_exempt = is_proven && self.is_in_final_step(mark);
+        if !is_exempt {
+            let has_method = !mark.unit.method.is_empty();
+            let method = if has_method { Some(mark.unit.method_name()) } else { None };
+            let culprit = Culprit { place: mark.place, method, was_slow };
+            self.add(Suspect { id, culprit, ends, is_quarantined: is_proven, number: None });
         }
+        // A quarantine must survive a loss of power.
         self.save(is_proven);
-        is_proven
+        if is_proven { Cause::Proven } else { Cause::Suspected }
     }
 
-    /// The log has ended this attempt, perhaps without a promise of this replica.
-    pub(super) fn bar(&mut self, attempt: Attempt) {
-        let (id, culprit) = (WorkId::Step(attempt), Culprit::default());
-        if !self.evidence.suspects.iter().any(|it| it.id == id && it.is_barred) {
-            self.add(Suspect { id, culprit, ends: 0, is_barred: true, number: None });
+    /// Removes the suspect at that place, unless it is quarantined.
+    fn take_suspect(&mut self, id: WorkId, place: Place) -> Option<Suspect> {
+        let suspects = &mut self.evidence.suspects;
+        let at = suspects
+            .iter()
+            .position(|it| !it.is_quarantined && it.id == id && it.culprit.place == place)?;
+        Some(suspects.remove(at))
+    }
+
+    /// Quarantines an attempt that the log has ended. It need not have failed at this replica.
+    pub(super) fn quarantine(&mut self, attempt: Attempt) {
+        let id = WorkId::Step(attempt);
+        let is_known = self.evidence.suspects.iter().any(|it| it.id == id && it.is_quarantined);
+        if !is_known {
+            self.add(Suspect {
+                id,
+                culprit: Culprit::default(),
+                ends: 0,
+                is_quarantined: true,
+                number: None,
+            });
             self.save(false);
         }
     }
 
-    /// Whether any read, or any step from that one on, is a suspect.
-    pub(super) fn has_suspects(&self, first_step: Option<u64>) -> bool {
-        self.evidence.suspects.iter().any(|suspect| match suspect.id {
-            WorkId::Step(attempt) => first_step.is_some_and(|first| first <= attempt.step),
-            WorkId::Read(_) => first_step.is_none(),
-        })
+    /// Whether any read is a suspect.
+    pub(super) fn suspects_a_read(&self) -> bool {
+        self.evidence.suspects.iter().any(|suspect| matches!(suspect.id, WorkId::Read(_)))
     }
 
-    /// The worker is about to get the step or read with that number. Returns the culprit if it must not.
+    /// Whether that step or a later one has a suspect.
+    pub(super) fn suspects_a_step_from(&self, first: u64) -> bool {
+        let mut attempts = self.evidence.suspects.iter().filter_map(Suspect::attempt);
+        attempts.any(|attempt| attempt.step >= first)
+    }
+
+    /// The worker is about to get the step or read with that number. Returns the culprit if that
+    /// step or read is quarantined.
     pub(super) fn check(&mut self, id: WorkId, number: u64) -> Option<Culprit> {
-        let is_kept = matches!(id, WorkId::Step(it) if it.step <= self.limits.settled);
+        let is_kept = matches!(id, WorkId::Step(attempt) if attempt.step <= self.limits.decided);
         for suspect in self.evidence.suspects.iter_mut().filter(|it| it.id == id) {
-            if suspect.is_barred && !is_kept {
+            if suspect.is_quarantined && !is_kept {
                 return Some(suspect.culprit.clone());
             }
             suspect.number = Some(number);
@@ -200,7 +260,8 @@ impl CrashRecord {
     }
 
     fn forget(&mut self, is_over: impl FnMut(&mut Suspect) -> bool) {
-        if self.evidence.suspects.extract_if(.., is_over).count() > 0 {
+        let forgotten = self.evidence.suspects.extract_if(.., is_over).count();
+        if forgotten > 0 {
             self.save(false);
         }
     }
@@ -208,13 +269,12 @@ impl CrashRecord {
     fn add(&mut self, suspect: Suspect) {
         let suspects = &mut self.evidence.suspects;
         if suspects.len() >= SUSPECTS_MAX {
-            // The promise for the latest step may still count.
-            let rank = |it: &Suspect| match it.id {
-                WorkId::Step(attempt) => Some(attempt),
-                WorkId::Read(_) => None,
-            };
-            let first = suspects.iter().enumerate().min_by_key(|(_, it)| (rank(it), it.is_barred));
-            suspects.remove(first.map_or(0, |(at, _)| at));
+            // Drop a read, or else the earliest step: the quarantine of the latest step may still count.
+            let ranked = suspects.iter().enumerate();
+            let least_needed =
+                ranked.min_by_key(|(_, suspect)| (suspect.attempt(), suspect.is_quarantined));
+            let (at, _) = least_needed.expect("the list is full");
+            suspects.remove(at);
         }
         suspects.push(suspect);
     }

@@ -18,14 +18,15 @@ pub(super) struct Progress {
     /// core together with it. Otherwise, if the worker crashed before, the next one would wake them
     /// a second time.
     pub(super) woken: Vec<StepProgress>,
-    /// The last mark that was observed, and for how long it has been the same.
+    /// The last mark that was observed.
     pub(super) mark: Option<Mark>,
+    /// How long that mark has been the same.
     pub(super) age: Duration,
-    /// Whether the worker has answered a request since then.
+    /// Whether the worker has answered a request since that observation.
     pub(super) has_answered: bool,
     /// The last slow step that needed a verdict.
     pub(super) held: Option<u64>,
-    /// The last barred attempt that was reported.
+    /// The last quarantined attempt that was reported.
     pub(super) reported: Option<Attempt>,
     /// The last checkpoint that the worker knows to be stored.
     pub(super) stored: u64,
@@ -39,7 +40,7 @@ pub(super) struct Progress {
 pub(super) enum Awaited {
     Restored,
     Checkpointed(SnapshotId),
-    Calls { first: u64, last: u64, read: bool },
+    Calls { first: u64, last: u64, is_read: bool },
 }
 
 /// The worker sent an answer that does not match its requests.
@@ -51,6 +52,10 @@ impl Progress {
     /// The worker has answered the first request, which must be this one.
     pub(super) fn answered(&mut self, awaited: Awaited) -> Result<(), UnexpectedAnswer> {
         self.has_answered = true;
-        self.awaited.pop_front_if(|first| *first == awaited).map(drop).ok_or(UnexpectedAnswer)
+        if self.awaited.front() != Some(&awaited) {
+            return Err(UnexpectedAnswer);
+        }
+        self.awaited.pop_front();
+        Ok(())
     }
 }

@@ -17,7 +17,8 @@ use crate::replica::WorkerAction;
 /// Normally the replica requests one earlier, which serves as well.
 const JOURNAL_BYTES_MAX: usize = 4 * LOG_BYTES_MAX;
 
-/// Number of calls since the saved state, after which the same happens. Replaying them takes a second.
+/// Number of calls since the saved state, after which the journal requests a newer one. Replaying them
+/// takes a second.
 pub(super) const JOURNAL_CALLS_MAX: usize = 256 << 10;
 
 /// Memory that a call takes besides its arguments, in bytes.
@@ -35,8 +36,23 @@ pub(super) struct RequestList {
     skipped: BTreeMap<u64, Vec<SkippedUnit>>,
     /// How many requests the worker has received completely.
     sent: usize,
-    /// How many calls of the next request it has received. A barred one stops the rest.
+    /// How many calls of the next request it has received. A quarantined one stops the rest.
     calls_sent: usize,
+}
+
+/// A step of the log, as the worker would run it now.
+#[derive(Clone, Copy)]
+pub(super) struct LoggedStep {
+    pub(super) attempt: Attempt,
+    /// The cluster version at its entry.
+    version: Version,
+}
+
+impl LoggedStep {
+    /// Whether the replicas decide about its units by verdicts. Older versions skip only whole steps.
+    pub(super) fn has_verdicts(self) -> bool {
+        self.version >= Version::V3
+    }
 }
 
 impl RequestList {
@@ -64,7 +80,8 @@ impl RequestList {
         self.next().and_then(|request| calls_of(request).get(self.calls_sent..)).unwrap_or_default()
     }
 
-    /// Replaces those of them that are such reads by stand-ins, which the worker refuses.
+    /// If the next request has reads, marks those as skipped for which `is_refused` returns true. The
+    /// worker answers them with a refusal.
     pub(super) fn refuse_reads(&mut self, is_refused: impl Fn(&MethodCall) -> bool) {
         let Some(ToWorker::Read { calls, .. }) = self.all.get_mut(self.sent) else { return };
         for call in calls.iter_mut().filter(|it| it.step.call().is_some_and(&is_refused)) {
@@ -78,17 +95,21 @@ impl RequestList {
         self.calls_sent = 0;
     }
 
-    /// Writes at most `count` of the remaining calls of the next request. Returns the numbers of the
-    /// first and the last one.
+    /// Writes at most `count` of the remaining calls of the next request. Returns their numbers.
     ///
-    /// Replaces each skipped call by its stand-in. The worker still needs the entry, since its timers
+    /// Replaces each skipped call by a placeholder. The worker still needs the entry, since its timers
     /// must fire.
-    pub(super) fn write_calls(&mut self, count: usize, to: &mut BytesMut) -> Option<(u64, u64)> {
+    pub(super) fn write_calls(
+        &mut self,
+        count: usize,
+        to: &mut BytesMut,
+    ) -> Option<RangeInclusive<u64>> {
         let request = self.all.get(self.sent)?;
-        let (all, rest) = (calls_of(request), self.unsent_calls());
+        let all = calls_of(request);
+        let rest = self.unsent_calls();
         let calls = rest.get(..count).unwrap_or(rest);
-        let numbers = (calls.first()?.number, calls.last()?.number);
-        let has_skipped = self.write_skips(numbers.0..=numbers.1, to);
+        let numbers = calls.first()?.number..=calls.last()?.number;
+        let has_skipped = self.write_skips(numbers.clone(), to);
         if has_skipped || calls.len() < all.len() {
             let calls = calls.iter().map(|call| self.unless_skipped(call)).collect();
             write_frame(&with_calls(request, calls), to);
@@ -157,8 +178,11 @@ impl RequestList {
 
     /// Whether the worker has received the call with that number.
     pub(super) fn is_sent(&self, number: u64) -> bool {
-        self.all.iter().take(self.sent + 1).any(|request| find_call(request, number).is_some())
-            && self.unsent_calls().iter().all(|call| call.number != number)
+        // The worker may have received a part of the next request.
+        let mut begun = self.all.iter().take(self.sent + 1);
+        let is_in_begun_request = begun.any(|request| find_call(request, number).is_some());
+        let is_unsent = self.unsent_calls().iter().any(|call| call.number == number);
+        is_in_begun_request && !is_unsent
     }
 
     pub(super) fn attempt(&self, step: &HostedCall) -> Attempt {
@@ -166,11 +190,12 @@ impl RequestList {
         Attempt { step: step.first_token, skips }
     }
 
-    /// Returns the present attempt at the step with that number, and the cluster version there.
-    pub(super) fn attempt_at(&self, number: u64) -> Option<(Attempt, Version)> {
+    /// Returns the step with that number.
+    pub(super) fn step(&self, number: u64) -> Option<LoggedStep> {
         self.all.iter().rev().find_map(|request| {
             let ToWorker::Apply { version, .. } = request else { return None };
-            find_call(request, number).map(|step| (self.attempt(step), *version))
+            let call = find_call(request, number)?;
+            Some(LoggedStep { attempt: self.attempt(call), version: *version })
         })
     }
 
@@ -227,12 +252,15 @@ impl RequestList {
             }
         }
         self.sent -= at + 1 - exports.len();
-        exports.into_iter().rev().for_each(|export| self.all.push_front(export));
+        for export in exports.into_iter().rev() {
+            self.all.push_front(export);
+        }
     }
 
     /// Returns the request for the state with that id if the worker has received it.
     pub(super) fn sent_state_request(&self, id: SnapshotId) -> Option<&ToWorker> {
-        self.all.get(self.state_request(id).filter(|at| *at < self.sent)?)
+        let at = self.state_request(id)?;
+        if at < self.sent { self.all.get(at) } else { None }
     }
 
     /// Returns the id of the first snapshot that the worker has not finished.

@@ -68,10 +68,11 @@ impl BlockSchedule {
         version: Version,
         requests: &mut RequestList,
     ) -> Option<Event> {
-        if version >= Version::V2
-            || self.is_pending
-            || !requests.exceed_limit(2_usize.saturating_pow(self.failures))
-        {
+        if version >= Version::V2 || self.is_pending {
+            return None;
+        }
+        let factor = 2_usize.saturating_pow(self.failures);
+        if !requests.exceed_limit(factor) {
             return None;
         }
         self.number += 1;
@@ -86,7 +87,8 @@ impl BlockSchedule {
 
     /// A snapshot was of no use, since the state has sets.
     const fn found_sets(&mut self) {
-        (self.has_sets, self.is_pending) = (true, true);
+        self.has_sets = true;
+        self.is_pending = true;
     }
 
     /// A checkpoint or a restored state takes the place of the requested snapshot.
@@ -97,12 +99,18 @@ impl BlockSchedule {
     /// The snapshot with that id is complete. It may be one of the replica.
     fn saved(&mut self, id: SnapshotId) {
         self.failures = 0;
-        self.is_pending &= id != SnapshotId::Journal(self.number);
+        self.ended(id);
+    }
+
+    fn ended(&mut self, id: SnapshotId) {
+        if id == SnapshotId::Journal(self.number) {
+            self.is_pending = false;
+        }
     }
 
     /// The snapshot with that id has failed.
     fn failed(&mut self, id: SnapshotId) {
         self.failures = self.failures.saturating_add(1);
-        self.is_pending &= id != SnapshotId::Journal(self.number);
+        self.ended(id);
     }
 }

@@ -135,7 +135,7 @@ impl HostedSteps {
         result
     }
 
-    /// Makes the worker skip a unit, unless the attempt has had a verdict. No replica has revealed a
+    /// Makes the worker skip a unit, unless the attempt has had a verdict. No replica has externalized a
     /// later step, so the blocks cover those, too.
     pub(super) fn skip_unit(&mut self, at: &mut Applying<'_>, attempt: Attempt, culprit: &Culprit) {
         if !self.restrict(at, |state, clock_ms| state.skip(attempt, culprit, clock_ms)) {

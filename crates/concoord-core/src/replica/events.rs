@@ -341,7 +341,7 @@ pub enum WorkerAction {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// No further unit of the steps up to this one will be skipped.
-    pub settled: u64,
+    pub decided: u64,
     /// The penalties and blocks.
     pub restrictions: Restrictions,
 }

@@ -38,7 +38,7 @@ use crate::replica::witness;
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A checkpoint may take so many times as long as a write to the log.
+/// The time limit of a checkpoint, as a multiple of the limit of a write to the log.
 const STORE_FACTOR: u32 = 10;
 
 #[derive(Default)]
@@ -62,22 +62,29 @@ pub(crate) struct Health {
     is_loading_code: bool,
 }
 
-/// Work that is done in order: the number of the first unfinished item, and since when it is the
-/// first.
+/// Measures how long the first unfinished item of a queue has been the first.
 #[derive(Default)]
-struct Backlog(Option<(u64, Duration)>);
+struct Backlog {
+    /// The number of that item; `None` if the queue is empty.
+    first: Option<u64>,
+    since: Duration,
+}
 
 impl Backlog {
     fn update(&mut self, first: Option<u64>, now: Duration) {
-        // The time stays while the same item is the first one.
-        if self.0.map(|(number, _)| number) != first {
-            self.0 = first.map(|first| (first, now));
+        if self.first != first {
+            self.first = first;
+            self.since = now;
         }
     }
 
     /// The process was paused until now: measures all times from now on.
-    fn reset(&mut self, now: Duration) {
-        self.0 = self.0.map(|(number, _)| (number, now));
+    const fn reset(&mut self, now: Duration) {
+        self.since = now;
+    }
+
+    fn age(&self, now: Duration) -> Duration {
+        if self.first.is_some() { now.saturating_sub(self.since) } else { Duration::ZERO }
     }
 }
 
@@ -122,7 +129,9 @@ impl Health {
         let consensus = facts.consensus;
         self.unpersisted.update(consensus.oldest_unpersisted(), now);
         let has_uncommitted = facts.is_serving_leader() && consensus.uncommitted() > 0;
-        self.uncommitted.update(has_uncommitted.then(|| consensus.commit_index() + 1), now);
+        let first_uncommitted =
+            if has_uncommitted { Some(consensus.commit_index() + 1) } else { None };
+        self.uncommitted.update(first_uncommitted, now);
         self.worker.measure(oldest_read, has_missed_upgrade, facts);
         self.rate.update(facts.machine.state().calls, now);
     }
@@ -174,13 +183,13 @@ impl Health {
         if let Some(missing) = self.worker.missing() {
             return Some(Problem::NoWorker(missing.reason.clone()));
         }
-        let limit = facts.config.disk_timeout;
-        for (backlog, limit) in [(&self.unpersisted, limit), (&self.unstored, STORE_FACTOR * limit)]
-        {
-            let taken = backlog.0.map_or(Duration::ZERO, |(_, since)| facts.now() - since);
-            if taken > limit {
-                return Some(Problem::SlowDisk(taken));
-            }
+        let log_delay = self.unpersisted.age(facts.now());
+        if log_delay > facts.config.disk_timeout {
+            return Some(Problem::SlowDisk(log_delay));
+        }
+        let store_delay = self.unstored.age(facts.now());
+        if store_delay > STORE_FACTOR * facts.config.disk_timeout {
+            return Some(Problem::SlowDisk(store_delay));
         }
         self.worker.lag(facts).map(Problem::SlowWorker)
     }
@@ -216,7 +225,11 @@ impl Health {
             actions.note(Level::WARN, problem.to_string());
         }
         let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
-        (leads && has_healthier_voter(problem.kind(), &self.reported, facts)).then_some(problem)
+        if leads && has_healthier_voter(problem.kind(), &self.reported, facts) {
+            Some(problem)
+        } else {
+            None
+        }
     }
 
     /// A member reports a problem. If it has no worker, the leader answers with the progress of its
@@ -267,14 +280,13 @@ impl Health {
             Some(Role::Learner) => return Some(NotReady::CatchingUp),
             None => return Some(NotReady::NoMember),
         }
-        // If all workers lag, no replica would serve better. Locks and leases must continue here.
-        let is_shared = |problem: &Problem| {
-            matches!(problem, Problem::SlowWorker(_))
-                && !has_healthier_voter(problem.kind(), &self.reported, facts)
-        };
-        if let Some(problem) = self.problem(divergence, facts).filter(|problem| !is_shared(problem))
-        {
-            return Some(NotReady::Unhealthy(problem));
+        if let Some(problem) = self.problem(divergence, facts) {
+            // If all workers lag, no replica would serve better. Locks and leases must continue here.
+            let all_workers_lag = matches!(problem, Problem::SlowWorker(_))
+                && !has_healthier_voter(problem.kind(), &self.reported, facts);
+            if !all_workers_lag {
+                return Some(NotReady::Unhealthy(problem));
+            }
         }
         if let Some(witness) = witness::leader(facts) {
             return Some(NotReady::WitnessLeads(witness));
@@ -295,8 +307,8 @@ impl Health {
     /// Whether the commit index does not advance although a majority is reachable: some disks or
     /// workers are too slow, and their replicas accept no entries.
     fn stuck_log(&self, facts: Facts<'_>) -> Option<NotReady> {
-        let (first, since) = self.uncommitted.0?;
-        let taken = facts.now().saturating_sub(since);
+        let first = self.uncommitted.first?;
+        let taken = self.uncommitted.age(facts.now());
         if taken <= facts.config.dead_timeout {
             return None;
         }
@@ -306,7 +318,10 @@ impl Health {
             .map(|voter| voter.address.clone())
             .collect();
         // If no voter lacks the entry, its commit is under way.
-        (!lacking.is_empty()).then_some(NotReady::StuckLog(taken, lacking))
+        if lacking.is_empty() {
+            return None;
+        }
+        Some(NotReady::StuckLog(taken, lacking))
     }
 
     /// Returns the number of calls in the last full second.
@@ -347,7 +362,7 @@ impl Health {
     /// - for room in the backlog of this replica, or
     /// - for its report on a call that crashes the leader's worker.
     ///
-    /// If only another state helps, the replica does not wait for that.
+    /// If only another state can help, the replica joins again at once.
     ///
     /// It stays if the leader has no worker either, or a worker that has made less progress. Calls
     /// that ran only here may have been acknowledged. If this replica left, no other could prevent
@@ -382,7 +397,7 @@ impl Health {
             return None;
         }
         let is_waited_for = is_worker_full(verdicts, facts) || verdicts.has_failure_report(leader);
-        is_waited_for.then_some(rejoin)
+        if is_waited_for { Some(rejoin) } else { None }
     }
 
     /// Workers fail at a step that can't be skipped: its reply may have reached the client.

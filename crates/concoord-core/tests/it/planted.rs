@@ -384,12 +384,12 @@ fn wrong_skip_on_one_report_is_found() {
 
 #[test]
 fn wrong_skip_after_a_restart_is_found() {
-    is_found("revealed-forgotten", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], any_speeds);
+    is_found("externalized-forgotten", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], any_speeds);
 }
 
 #[test]
 fn wrong_skip_of_a_slow_step_is_found() {
-    is_found("slow-step-revealed", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], silent_members);
+    is_found("slow-step-externalized", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], silent_members);
 }
 
 #[test]

@@ -27,7 +27,7 @@ const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Monitor {
     file: File,
-    /// Its counter is the last step that the replica has revealed.
+    /// Its counter is the last step that the replica has externalized.
     page: SharedPage,
     pub(super) record: Rc<RefCell<CrashRecord>>,
     pub(crate) statistics: RefCell<Statistics>,
@@ -52,9 +52,9 @@ impl Monitor {
             this.page.counter().store(0, Relaxed);
         }
         this.clear_mark();
-        let revealed = progress.max(this.page.counter().load(Relaxed));
+        let externalized = progress.max(this.page.counter().load(Relaxed));
         let evidence = evidence.unwrap_or_default();
-        this.record.replace(CrashRecord::open(Box::new(file), evidence, revealed, mark));
+        this.record.replace(CrashRecord::open(Box::new(file), evidence, externalized, mark));
         Ok(this)
     }
 
@@ -85,7 +85,7 @@ impl Monitor {
         self.largest.take();
     }
 
-    /// The replica is about to reveal all steps up to this one.
+    /// The replica is about to externalize all steps up to this one.
     pub(crate) fn record_progress(&self, step: u64, now: Duration) {
         // A write would make the kernel write the page to the disk, even in an idle cluster.
         if step > self.page.counter().load(Relaxed) {

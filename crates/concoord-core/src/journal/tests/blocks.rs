@@ -4,7 +4,8 @@ use super::super::request_list::JOURNAL_CALLS_MAX;
 use super::*;
 
 fn apply(number: u64) -> WorkerAction {
-    let (calls, version) = (vec![fake_worker::call(number, "add")], Version::V1);
+    let calls = vec![fake_worker::call(number, "add")];
+    let version = Version::V1;
     WorkerAction::Apply { index: number, time_ms: 0, clock_ms: 0, version, calls }
 }
 

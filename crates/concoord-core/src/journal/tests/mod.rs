@@ -1,7 +1,7 @@
 //! Tests of the journal without a worker.
 
-mod blame;
 mod blocks;
+mod culprits;
 mod stored;
 
 use bytes::BytesMut;
@@ -50,7 +50,11 @@ fn last_request(mut frames: BytesMut) -> ToWorker {
 /// Sends everything that can be sent now. Returns the number of messages.
 fn send(journal: &mut Journal) -> usize {
     let mut to = BytesMut::new();
-    std::iter::from_fn(|| (journal.send(&mut to) != NextMessage::Nothing).then_some(())).count()
+    let mut count = 0;
+    while journal.send(&mut to) != NextMessage::Nothing {
+        count += 1;
+    }
+    count
 }
 
 #[test]

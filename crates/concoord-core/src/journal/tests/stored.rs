@@ -158,7 +158,7 @@ fn checkpoint_at_which_two_workers_crash_stops_calls_until_it_is_skipped() {
 
 /// A worker collects its answers, and loses them when it crashes.
 #[test]
-fn call_that_crashes_workers_is_not_blamed_on_the_checkpoint_or_the_restore_before_it() {
+fn call_that_crashes_workers_does_not_count_against_the_checkpoint_or_the_restore_before_it() {
     let checkpointed = FromWorker::Checkpointed(SnapshotId::Core(1), Ok(()));
     for (work, ended) in [
         (WorkerAction::SaveChanges(1, Version::V2), checkpointed),
@@ -174,7 +174,7 @@ fn call_that_crashes_workers_is_not_blamed_on_the_checkpoint_or_the_restore_befo
         }
         assert_eq!(send(&mut journal), 1);
         answer(&mut journal, ended);
-        assert!(matches!(journal.report_barred(), Some(Event::CallCrashed(2))));
+        assert!(matches!(journal.report_quarantined(), Some(Event::CallCrashed(2))));
     }
 }
 
@@ -235,7 +235,8 @@ fn export_that_a_checkpoint_overtakes_is_still_delivered() {
 fn long_journal_requests_no_block() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     let calls = (0..=JOURNAL_CALLS_MAX as u64).map(|number| fake_worker::call(number, "add"));
-    let (calls, version) = (calls.collect(), Version::V2);
+    let calls = calls.collect();
+    let version = Version::V2;
     journal.add(WorkerAction::Apply { index: 1, time_ms: 0, clock_ms: 0, version, calls });
     assert_eq!(send(&mut journal), 1);
 }

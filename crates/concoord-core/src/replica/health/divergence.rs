@@ -1,4 +1,4 @@
-//! Runs the divergence check of a replica: sends its messages, and acts on its verdict.
+//! Runs the divergence check of a replica: sends its messages, and acts on its result.
 //!
 //! The protocol and its state are in [`super::divergence_check`].
 
@@ -6,7 +6,9 @@ use concoord_protocol::view::{ReplicaId, Role, View, ViewId};
 use tracing::Level;
 
 use super::RecoveryAction;
-use super::divergence_check::{DivergenceCheck, FirstDifference, Replicas, WorkerProgress};
+use super::divergence_check::{
+    DivergenceCheck, FirstDifference, Outgoing, Replicas, WorkerProgress,
+};
 use crate::format::entry::{Command, StepId, unpack};
 use crate::machine::AnswerHash;
 use crate::peer::{DivergenceMessage, PeerMessage};
@@ -65,7 +67,10 @@ impl Divergence {
 
     /// Returns the problem if this replica has diverged.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        self.has_diverged().then(|| Problem::Diverged(self.first_difference.clone()))
+        if !self.has_diverged() {
+            return None;
+        }
+        Some(Problem::Diverged(self.first_difference.clone()))
     }
 
     /// At each tick: asks other replicas for their digests, or answers the leader.
@@ -81,7 +86,7 @@ impl Divergence {
         let now = facts.now();
         let progress = worker_progress(facts);
         let sent = if self.judges(facts) {
-            self.check.ask((facts.id(), now), progress, || replicas(facts.view()))
+            self.check.ask(facts.id(), now, progress, || replicas(facts.view()))
         } else {
             self.check.answer(progress).into_iter().collect()
         };
@@ -101,8 +106,9 @@ impl Divergence {
     /// The members have changed. If this replica has diverged and all others with objects are gone,
     /// its objects are the only copy, so it serves them again.
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
-        let mut others = view.voters_with_objects().filter(|voter| voter.id != me);
-        if self.has_diverged() && others.next().is_none() && view.member(me).is_some() {
+        let has_others = view.voters_with_objects().any(|voter| voter.id != me);
+        let is_member = view.member(me).is_some();
+        if self.has_diverged() && is_member && !has_others {
             self.check.forget_difference();
             self.first_difference.clear();
             let text = "the objects of this replica had diverged, but the others are gone: it serves \
@@ -131,7 +137,7 @@ impl Divergence {
             }
             DivergenceMessage::Digest { index, digest } if self.judges(facts) => {
                 let replicas = replicas(facts.view());
-                let sent = self.check.compare(facts.id(), from, (index, digest), &replicas);
+                let sent = self.check.compare(facts.id(), from, index, digest, &replicas);
                 return self.send(sent, facts, actions);
             }
             DivergenceMessage::Diverged(reference) if is_from_leader => {
@@ -139,7 +145,7 @@ impl Divergence {
             }
             DivergenceMessage::List => {
                 let list = self.check.list(progress);
-                return self.send(vec![(from, list)], facts, actions);
+                return self.send(vec![Outgoing { to: from, message: list }], facts, actions);
             }
             DivergenceMessage::Answers(listed) => self.check.search(from, &listed, progress),
             // The sender or this replica no longer leads.
@@ -153,13 +159,13 @@ impl Divergence {
     /// Sends these messages. One of them may say that this replica itself has diverged.
     fn send(
         &mut self,
-        messages: Vec<(ReplicaId, DivergenceMessage)>,
+        messages: Vec<Outgoing>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
         let lineage = Lineage::of(facts.view());
         let mut recovery = None;
-        for (to, message) in messages {
+        for Outgoing { to, message } in messages {
             if let DivergenceMessage::Diverged(reference) = message
                 && to == facts.id()
             {
@@ -227,16 +233,14 @@ fn describe_step(index: u64, step: StepId, facts: Facts<'_>) -> String {
     let commands = entry.map(|(_, commands)| commands).unwrap_or_default();
     let called = commands.into_iter().find_map(|command| {
         let Command::Call(call) = command else { return None };
-        (call.id() == step).then_some(call)
+        if call.id() == step { Some(call) } else { None }
     });
-    called.map_or_else(
-        || format!("call {} of session {}", step.sequence, step.session),
-        |call| {
-            let interface = facts.machine.interface_of(&call.object.class);
-            let class = interface.map_or(&call.object.class, |interface| &interface.class);
-            format!("a call of {class}.{}", call.method)
-        },
-    )
+    let Some(call) = called else {
+        return format!("call {} of session {}", step.sequence, step.session);
+    };
+    let interface = facts.machine.interface_of(&call.object.class);
+    let class = interface.map_or(&call.object.class, |interface| &interface.class);
+    format!("a call of {class}.{}", call.method)
 }
 
 /// The members that host objects.

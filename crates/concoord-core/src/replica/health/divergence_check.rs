@@ -49,7 +49,7 @@
 //! - A diverged replica judges no other one, even if it leads.
 //! - A diverged replica votes until the log has removed it. So no quorum is lost, and two halves
 //!   cannot remove each other: each removal needs a leader and a majority of the members before it.
-//! - Replicas accept verdicts only from the present leader, and only within one recovery epoch and
+//! - Replicas accept `Diverged` only from the present leader, and only within one recovery epoch and
 //!   fork.
 //! - The leader ignores digests of witnesses and of replicas that are no longer members.
 //!
@@ -94,6 +94,13 @@ pub(crate) struct WorkerProgress {
     pub(crate) digest: u64,
 }
 
+/// A message that this replica must send.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Outgoing {
+    pub(crate) to: ReplicaId,
+    pub(crate) message: DivergenceMessage,
+}
+
 /// The members that host objects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replicas {
@@ -126,10 +133,16 @@ pub(crate) struct DivergenceCheck {
     /// At the leader: the indexes that it asked for, the latest last.
     rounds: VecDeque<Round>,
     last_asked: Duration,
-    /// The leader's question that this replica has not answered yet: the leader and the index.
-    question: Option<(ReplicaId, u64)>,
+    /// The leader's question that this replica has not answered yet.
+    question: Option<Question>,
     /// Set once this replica has diverged.
     difference: Option<Difference>,
+}
+
+/// A leader asks for the digest at an index.
+struct Question {
+    leader: ReplicaId,
+    index: u64,
 }
 
 /// The digests at one index.
@@ -177,10 +190,11 @@ impl DivergenceCheck {
     /// At the leader, at each tick: starts a round if one is due. Returns messages to send.
     pub(crate) fn ask(
         &mut self,
-        (me, now): (ReplicaId, Duration),
+        me: ReplicaId,
+        now: Duration,
         progress: WorkerProgress,
         replicas: impl FnOnce() -> Replicas,
-    ) -> Vec<(ReplicaId, DivergenceMessage)> {
+    ) -> Vec<Outgoing> {
         if now < self.last_asked + ASK_EVERY {
             return Vec::new();
         }
@@ -197,13 +211,14 @@ impl DivergenceCheck {
             }
         }
 
-        // Ask all replicas that have not reported. This also repeats lost questions and verdicts.
+        // Ask all replicas that have not reported. This also repeats lost messages.
         let Some(round) = self.rounds.back() else { return Vec::new() };
         let index = round.index;
         let question = DivergenceMessage::Ask { index, verified_index: self.verified_index };
         let replicas = replicas();
         let silent = replicas.all().filter(|id| !round.digests.contains_key(id));
-        let mut sent: Vec<_> = silent.map(|id| (id, question.clone())).collect();
+        let mut sent: Vec<_> =
+            silent.map(|to| Outgoing { to, message: question.clone() }).collect();
         sent.extend(self.judge(me, index, &replicas));
         sent
     }
@@ -213,9 +228,10 @@ impl DivergenceCheck {
         &mut self,
         me: ReplicaId,
         from: ReplicaId,
-        (index, digest): (u64, u64),
+        index: u64,
+        digest: u64,
         replicas: &Replicas,
-    ) -> Vec<(ReplicaId, DivergenceMessage)> {
+    ) -> Vec<Outgoing> {
         let Some(round) = self.rounds.iter_mut().find(|round| round.index == index) else {
             return Vec::new();
         };
@@ -226,13 +242,8 @@ impl DivergenceCheck {
         self.judge(me, index, replicas)
     }
 
-    /// Returns verdicts for the replicas that have diverged at that index.
-    fn judge(
-        &mut self,
-        me: ReplicaId,
-        index: u64,
-        replicas: &Replicas,
-    ) -> Vec<(ReplicaId, DivergenceMessage)> {
+    /// Returns messages for the replicas that have diverged at that index.
+    fn judge(&mut self, me: ReplicaId, index: u64, replicas: &Replicas) -> Vec<Outgoing> {
         let Some(round) = self.rounds.iter().find(|round| round.index == index) else {
             return Vec::new();
         };
@@ -242,24 +253,23 @@ impl DivergenceCheck {
         // Diverged replicas compare their answers with the leader if it has the reference digest.
         let mut candidates = std::iter::once(me).chain(replicas.voters.iter().copied());
         let reference = candidates.find(|id| round.digests.get(id) == Some(&digest));
-        let mut verdicts = Vec::new();
+        let reference = reference.expect("the leader or a voter has reported the reference digest");
+        let mut to_diverged = Vec::new();
         let mut have_all_reported = true;
         for id in replicas.all() {
             match round.digests.get(&id) {
                 Some(reported) if *reported == digest => {}
-                Some(_) => {
-                    verdicts
-                        .extend(reference.map(|other| (id, DivergenceMessage::Diverged(other))));
-                }
+                Some(_) => to_diverged
+                    .push(Outgoing { to: id, message: DivergenceMessage::Diverged(reference) }),
                 None => have_all_reported = false,
             }
         }
         // Earlier rounds are superfluous now: the digest covers all answers before.
-        if verdicts.is_empty() && have_all_reported {
+        if to_diverged.is_empty() && have_all_reported {
             self.verify(index);
             self.rounds.retain(|round| round.index > index);
         }
-        verdicts
+        to_diverged
     }
 
     /// All replicas gave the same answers up to that entry.
@@ -274,27 +284,27 @@ impl DivergenceCheck {
     /// worker that lags would never reach the latest one.
     pub(crate) fn handle_question(&mut self, leader: ReplicaId, index: u64, verified_index: u64) {
         self.verify(verified_index);
-        if self.question.is_none_or(|(asker, _)| asker != leader) {
-            self.question = Some((leader, index));
+        if self.question.as_ref().is_none_or(|question| question.leader != leader) {
+            self.question = Some(Question { leader, index });
         }
     }
 
     /// Returns the digest that the leader has asked for, once the worker has reached its index.
-    pub(crate) fn answer(
-        &mut self,
-        progress: WorkerProgress,
-    ) -> Option<(ReplicaId, DivergenceMessage)> {
-        let (leader, index) = self.question.take_if(|(_, index)| *index <= progress.index)?;
+    pub(crate) fn answer(&mut self, progress: WorkerProgress) -> Option<Outgoing> {
+        let Question { leader, index } =
+            self.question.take_if(|question| question.index <= progress.index)?;
         // None if this replica started from a later snapshot.
         let digest = self.history.digest_at(index, progress)?;
-        Some((leader, DivergenceMessage::Digest { index, digest }))
+        Some(Outgoing { to: leader, message: DivergenceMessage::Digest { index, digest } })
     }
 
     /// This replica has diverged from `reference`. Returns false if this was known.
     pub(crate) fn diverge(&mut self, reference: ReplicaId, now: Duration) -> bool {
-        let is_new = self.difference.is_none();
-        self.difference.get_or_insert(Difference::Searching { reference, since: now });
-        is_new
+        if self.has_diverged() {
+            return false;
+        }
+        self.difference = Some(Difference::Searching { reference, since: now });
+        true
     }
 
     /// No other replica is left, so this one has not diverged from any.
@@ -320,7 +330,8 @@ impl DivergenceCheck {
         theirs: &AnswerList,
         progress: WorkerProgress,
     ) {
-        if matches!(self.difference, Some(Difference::Searching { reference, .. }) if reference == from)
+        if let Some(Difference::Searching { reference, .. }) = self.difference
+            && reference == from
         {
             let first = self.history.first_difference(theirs, progress);
             self.difference = Some(Difference::Found(from, first));
@@ -417,11 +428,12 @@ impl AnswerHistory {
         }
 
         // Compare only entries that both histories cover.
-        let both = theirs.start.max(self.start).saturating_add(1)..=theirs.end.min(progress.index);
+        let first_index = theirs.start.max(self.start).saturating_add(1);
+        let last_index = theirs.end.min(progress.index);
         let first = self
             .latest
             .iter()
-            .filter(|answer| both.contains(&answer.index))
+            .filter(|answer| (first_index..=last_index).contains(&answer.index))
             .filter(|answer| sums.get(&answer.step).is_some_and(|sum| *sum != 0))
             .min_by_key(|answer| answer.index);
         first.map_or(FirstDifference::Unknown, |answer| {

@@ -4,41 +4,42 @@
 //!
 //! All replicas must get the same results. So they skip a [unit](concoord_protocol::unit) together or
 //! not at all. But time and memory differ between them: one may finish a call at which the others
-//! fail. Once it has *revealed* the effect, by a reply, a read, an event or a checkpoint, the call must
-//! not be skipped.
+//! fail. A replica *externalizes* a step when the effect becomes visible outside of it: by a reply, a
+//! read, an event or a checkpoint. From then on, the step must not be skipped.
 //!
 //! # Steps
 //!
-//! 1. A unit exceeds its time limit, or crashes two workers. The replica persists a *promise*: it will
-//!    not run this attempt at the step again until the log has a verdict.
+//! 1. A unit exceeds its time limit, or crashes two workers. The replica *quarantines* this attempt at
+//!    the step: it persists that it will not run the attempt again until the log has a verdict.
 //! 2. A new worker runs the earlier steps. Then the replica reports the culprit to the leader, again and
 //!    again. A leader reports it to all members with objects.
 //! 3. A member that has run the step says so, and the leader proposes [`Command::Keep`]. The others
 //!    then run the step with more time. One that still fails copies the state of another member.
-//! 4. If all members with objects have promised, the leader proposes [`Command::SkipUnit`]. It also does
-//!    so with a majority of the voters with objects, if the rest is silent or can't get the step.
-//! 5. A step that took more than a tenth of the shortest time limit is not revealed at once. The
+//! 4. If all members with objects have quarantined the attempt, the leader proposes [`Command::SkipUnit`].
+//!    A majority of the voters with objects is enough if the rest is silent or can't get the step.
+//! 5. A step that took more than a tenth of the shortest time limit is not externalized at once. The
 //!    replica reports that it has run it, and waits for the verdict.
 //!
-//! The first verdict on an attempt counts (`machine::containment`). The journal keeps the promise, and
+//! The first verdict on an attempt counts (`machine::containment`). The journal keeps the quarantine, and
 //! holds back the results of a slow step.
 //!
 //! `version2` has the older protocol of cluster versions 1 and 2.
 //!
 //! # Invariants
 //!
-//! - A replica reports a step only when it has revealed all earlier ones. So a verdict settles those.
-//! - A replica never promises for a step that it has revealed, also not after a restart.
-//! - If all members respond, no revealed step is skipped: one of them has not promised.
-//! - If one is silent, no revealed step is skipped for its time, unless the majority was ten times slower
-//!   than that member. No revealed step is skipped for a crash, if the members have equal memory.
+//! - A replica reports a step only when it has externalized all earlier ones. So a verdict makes
+//!   those final.
+//! - A replica never quarantines a step that it has externalized, also not after a restart.
+//! - If all members respond, no externalized step is skipped: one of them has not quarantined it.
+//! - If a member is silent, no externalized step is skipped for a timeout, unless the majority was ten times
+//!   slower than that member. None is skipped for a crash, if the members have equal memory.
 //!
 //! # Failures
 //!
 //! - A report or a leader is lost: reports are repeated.
-//! - A host loses power: it may forget what it has revealed in its last 0.1 s. For those steps, it is
+//! - A host loses power: it may forget what it has externalized in its last 0.1 s. For those steps, it is
 //!   like a silent member.
-//! - A silent member has revealed a skipped step: it discards its state when it applies the verdict.
+//! - A silent member has externalized a skipped step: it discards its state when it applies the verdict.
 //!
 //! # Examples
 //!
@@ -116,9 +117,9 @@ impl Verdicts {
     /// Tells the journal of new verdicts, penalties and blocks.
     pub(crate) fn update_limits(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let state = &facts.machine.state().containment;
-        let settled = state.undecided.step.saturating_sub(1);
-        if settled != self.limits.settled || state.restrictions != self.limits.restrictions {
-            self.limits = Limits { settled, restrictions: state.restrictions.clone() };
+        let decided = state.undecided.step.saturating_sub(1);
+        if decided != self.limits.decided || state.restrictions != self.limits.restrictions {
+            self.limits = Limits { decided, restrictions: state.restrictions.clone() };
             actions.push(Action::Worker(WorkerAction::Limit(self.limits.clone())));
         }
     }

@@ -25,19 +25,30 @@ const UPGRADE_LAG_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct WorkerLag {
-    /// The greatest number that the worker had received at some time, and that time. Marks that the
-    /// worker has passed are deleted, so the first one tells how long it lags.
-    marks: VecDeque<(u64, Duration)>,
+    /// The samples that the worker has not reached yet. So the first one tells how long it lags.
+    samples: VecDeque<Sample>,
     /// Since when the worker has had work to do, while it has yet to restore a snapshot.
     restoring: Option<Duration>,
     missing: Option<MissingWorker>,
     /// The code at the last measurement.
     code: Option<Arc<Code>>,
-    /// The last step that the worker had received at such an upgrade, until it has run that.
+    /// After a missed upgrade: the last step that the worker had received then, until it has run that step.
     upgraded_at: Option<u64>,
-    /// The leader that last reported the progress of its worker, and the step up to which that
-    /// worker has run everything.
-    leader_progress: Option<(ReplicaId, u64)>,
+    /// The last report of a leader about its worker.
+    leader_progress: Option<LeaderProgress>,
+}
+
+/// The greatest number of a step or read that the worker had received at some time.
+struct Sample {
+    number: u64,
+    at: Duration,
+}
+
+/// The worker of `leader` has run all steps up to `step`.
+#[derive(Clone, Copy)]
+struct LeaderProgress {
+    leader: ReplicaId,
+    step: u64,
 }
 
 /// No worker can be started.
@@ -52,7 +63,7 @@ impl WorkerLag {
     /// The worker must restore a snapshot, which replaces all unfinished calls.
     pub(super) fn begin_restore(&mut self, now: Duration) {
         self.restoring = self.since().or(Some(now));
-        self.marks.clear();
+        self.samples.clear();
     }
 
     pub(super) fn end_restore(&mut self) {
@@ -66,14 +77,18 @@ impl WorkerLag {
 
     /// The process was paused until now, and maybe its worker too: measures all times from now on.
     pub(super) fn reset(&mut self, now: Duration) {
-        self.marks.clear();
-        self.restoring = self.restoring.map(|_| now);
-        self.missing = self.missing.take().map(|missing| MissingWorker { since: now, ..missing });
+        self.samples.clear();
+        if let Some(since) = &mut self.restoring {
+            *since = now;
+        }
+        if let Some(missing) = &mut self.missing {
+            missing.since = now;
+        }
     }
 
     /// Returns since when the worker has had its oldest unfinished work.
     fn since(&self) -> Option<Duration> {
-        self.restoring.or_else(|| self.marks.front().map(|(_, since)| *since))
+        self.restoring.or_else(|| self.samples.front().map(|sample| sample.at))
     }
 
     /// Records why no worker can be started, or `None` once one runs.
@@ -85,12 +100,13 @@ impl WorkerLag {
 
     /// A member reports that its worker has run all steps up to that one.
     pub(super) const fn set_peer_progress(&mut self, id: ReplicaId, step: u64) {
-        self.leader_progress = Some((id, step));
+        self.leader_progress = Some(LeaderProgress { leader: id, step });
     }
 
     /// Returns the step up to which the worker of that leader has run everything, as it reported.
     pub(super) fn progress_of(&self, leader: ReplicaId) -> Option<u64> {
-        self.leader_progress.filter(|(id, _)| *id == leader).map(|(_, step)| step)
+        let progress = self.leader_progress?;
+        if progress.leader == leader { Some(progress.step) } else { None }
     }
 
     /// No worker can be started until the replica gets another state.
@@ -109,27 +125,35 @@ impl WorkerLag {
         has_missed_upgrade: bool,
         facts: Facts<'_>,
     ) {
-        let (undone, last) = facts.machine.steps().numbers();
-        let first = undone.into_iter().chain(oldest_read).min();
+        let (oldest_step, newest) = facts.machine.steps().numbers();
+
+        // A missed upgrade shortens the limit until the worker has run the steps before it.
         let code = facts.machine.code();
-        if self.code.replace(Arc::clone(code)).is_some_and(|before| !Arc::ptr_eq(&before, code)) {
-            self.upgraded_at = has_missed_upgrade.then_some(last);
+        let earlier_code = self.code.replace(Arc::clone(code));
+        if earlier_code.is_some_and(|earlier| !Arc::ptr_eq(&earlier, code)) {
+            self.upgraded_at = if has_missed_upgrade { Some(newest) } else { None };
         }
-        self.upgraded_at.take_if(|step| undone.is_none_or(|undone| undone > *step));
-        let marks = &mut self.marks;
-        while marks.front().is_some_and(|(number, _)| first.is_none_or(|first| *number < first)) {
-            marks.pop_front();
+        self.upgraded_at
+            .take_if(|upgraded_at| oldest_step.is_none_or(|oldest| oldest > *upgraded_at));
+
+        // Drop the samples that the worker has passed, and take a new one.
+        let Some(oldest) = [oldest_step, oldest_read].into_iter().flatten().min() else {
+            return self.samples.clear();
+        };
+        while self.samples.front().is_some_and(|sample| sample.number < oldest) {
+            self.samples.pop_front();
         }
-        if first.is_some() && marks.back().is_none_or(|(number, _)| *number < last) {
-            marks.push_back((last, facts.now()));
+        if self.samples.back().is_none_or(|sample| sample.number < newest) {
+            self.samples.push_back(Sample { number: newest, at: facts.now() });
         }
     }
 
-    /// Returns the time by which the worker lags too far behind the log. The limit leaves time to
-    /// find a call that crashes it.
+    /// Returns the lag of the worker if that exceeds its limit. The limit leaves time to find a call
+    /// that crashes the worker.
     pub(super) fn lag(&self, facts: Facts<'_>) -> Option<Duration> {
         let taken = facts.now().saturating_sub(self.since()?);
-        let limit = self.upgraded_at.map_or(facts.config.worker_timeout, |_| UPGRADE_LAG_MAX);
-        (taken > limit).then_some(taken)
+        let limit =
+            if self.upgraded_at.is_some() { UPGRADE_LAG_MAX } else { facts.config.worker_timeout };
+        if taken > limit { Some(taken) } else { None }
     }
 }

@@ -52,7 +52,7 @@ impl Cluster {
                 worker.queue.retain(|request| matches!(request, WorkerAction::Read { .. }));
             }
             // The step is kept, but it crashes the next workers, too.
-            WorkerAction::Limit(limits) if worker.crashing_call.is_some() && limits.settled > 0 => {
+            WorkerAction::Limit(limits) if worker.crashing_call.is_some() && limits.decided > 0 => {
                 self.print(format_args!("the worker of {node} crashes again"));
                 return self.step(node, Event::WorkerStuck);
             }

@@ -32,7 +32,7 @@ pub(crate) struct UnitTimes {
     of_items: BTreeMap<i64, Time>,
 }
 
-/// The evidence and the last revealed step.
+/// The evidence and the last externalized step.
 #[derive(Clone, Default)]
 pub(super) struct CrashFile(Rc<RefCell<(Evidence, u64)>>);
 
@@ -48,8 +48,8 @@ impl EvidenceWriter for CrashFile {
 
 impl CrashFile {
     pub(super) fn open(&self) -> Rc<RefCell<CrashRecord>> {
-        let (evidence, revealed) = self.0.borrow().clone();
-        Rc::new(CrashRecord::open(Box::new(self.clone()), evidence, revealed, None).into())
+        let (evidence, externalized) = self.0.borrow().clone();
+        Rc::new(CrashRecord::open(Box::new(self.clone()), evidence, externalized, None).into())
     }
 }
 
@@ -60,7 +60,7 @@ pub(super) fn new_journal(record: &Rc<RefCell<CrashRecord>>) -> Journal {
 }
 
 impl World {
-    /// The node forgets which steps it has revealed.
+    /// The node forgets which steps it has externalized.
     pub(crate) fn lose_crash_record(&mut self, node: usize) {
         self.nodes[node].crash_file = CrashFile::default();
     }
@@ -70,8 +70,8 @@ impl World {
         let node = &self.nodes[node];
         let step = node.replica.as_ref().unwrap().last_run_step();
         node.worker.record.borrow_mut().record_progress(step, Duration::ZERO);
-        let revealed = &mut node.crash_file.0.borrow_mut().1;
-        *revealed = step.max(*revealed);
+        let externalized = &mut node.crash_file.0.borrow_mut().1;
+        *externalized = step.max(*externalized);
     }
 
     /// Marks the next step, and lets some of its time pass. Breaks with that time, or with `None` at its

@@ -1,7 +1,7 @@
 //! The worker of each node: the real journal, and a model of the server's supervisor around it.
 //!
 //! In most runs a worker also crashes at random. No two such crashes hit the same request, since
-//! the journal would blame it.
+//! the journal would take it for the culprit.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -149,7 +149,7 @@ impl World {
             };
             process.requests.push_back(request);
         }
-        if let Some(event) = journal.report_barred() {
+        if let Some(event) = journal.report_quarantined() {
             self.post(node, event);
         }
         self.wake_worker(node);
@@ -199,7 +199,7 @@ impl World {
         self.feed_worker(node);
     }
 
-    /// No two such crashes hit the same request, since the journal would rightly blame that.
+    /// No two such crashes hit the same request, since the journal would rightly take that for the culprit.
     fn crashes_by_chance(&mut self, node: usize) -> bool {
         let worker = &mut self.nodes[node].worker;
         let (percent, what) = match worker.crashes {

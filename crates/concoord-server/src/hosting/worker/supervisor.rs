@@ -199,7 +199,7 @@ impl Host {
                 continue;
             }
             if next == NextMessage::Nothing && out.is_empty() {
-                let report = self.journal.borrow_mut().report_barred();
+                let report = self.journal.borrow_mut().report_quarantined();
                 match report {
                     Some(event) => self.deliver(Some(event)),
                     None => self.changed.notified().await,

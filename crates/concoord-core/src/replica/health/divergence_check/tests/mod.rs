@@ -42,29 +42,30 @@ fn voters(numbers: &[u64]) -> Replicas {
 /// reference.
 fn diverged(copies: &mut [TestReplica], replicas: &Replicas) -> Vec<(u64, u64)> {
     let (leader, others) = copies.split_first_mut().unwrap();
-    let (me, ran) = (replica(0), leader.progress());
-    let asked = leader.check.ask((me, NOW), ran, || replicas.clone());
+    let me = replica(0);
+    let ran = leader.progress();
+    let asked = leader.check.ask(me, NOW, ran, || replicas.clone());
     let mut sent = asked.clone();
     for (number, other) in (1..).zip(others) {
-        for (to, said) in &asked {
+        for Outgoing { to, message: said } in &asked {
             if let DivergenceMessage::Ask { index, verified_index } = said
                 && *to == replica(number)
             {
                 other.check.handle_question(me, *index, *verified_index);
             }
         }
-        if let Some((_, DivergenceMessage::Digest { index, digest })) =
+        if let Some(Outgoing { message: DivergenceMessage::Digest { index, digest }, .. }) =
             other.check.answer(other.progress())
         {
             let from = replica(number);
-            sent = leader.check.compare(me, from, (index, digest), replicas);
+            sent = leader.check.compare(me, from, index, digest, replicas);
         }
     }
-    let verdict = |(to, message): &(ReplicaId, DivergenceMessage)| {
+    let with_reference = |Outgoing { to, message }: &Outgoing| {
         let DivergenceMessage::Diverged(reference) = message else { return None };
         Some((to.0, reference.0))
     };
-    sent.iter().filter_map(verdict).collect()
+    sent.iter().filter_map(with_reference).collect()
 }
 
 fn test_replicas(answers: &[&[u64]]) -> Vec<TestReplica> {
@@ -92,7 +93,7 @@ fn without_majority_the_leader_has_the_reference_digest() {
 }
 
 #[test]
-fn without_majority_no_verdict_before_all_voters_have_reported() {
+fn without_majority_no_replica_diverges_before_all_voters_have_reported() {
     // The third one is silent.
     assert_eq!(diverged(&mut test_replicas(&[&[5], &[6]]), &voters(&[0, 1, 2])), []);
 }
@@ -118,11 +119,16 @@ fn workers_are_compared_at_the_same_index() {
     assert_eq!(behind[0].check.verified_index(), 0);
     behind[1].run(2, 6);
     let ran = behind[1].progress();
-    let Some((_, DivergenceMessage::Digest { index, digest })) = behind[1].check.answer(ran) else {
+    let Some(Outgoing { message: DivergenceMessage::Digest { index, digest }, .. }) =
+        behind[1].check.answer(ran)
+    else {
         panic!("it has run what it was asked for");
     };
-    let sent = behind[0].check.compare(replica(0), replica(1), (index, digest), &all);
-    assert_eq!(sent, [(replica(1), DivergenceMessage::Diverged(replica(0)))]);
+    let sent = behind[0].check.compare(replica(0), replica(1), index, digest, &all);
+    assert_eq!(
+        sent,
+        [Outgoing { to: replica(1), message: DivergenceMessage::Diverged(replica(0)) }]
+    );
 }
 
 #[test]

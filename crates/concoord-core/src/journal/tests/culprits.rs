@@ -29,7 +29,7 @@ impl EvidenceWriter for File {
 #[derive(Debug, PartialEq, Eq)]
 enum End {
     At(u64),
-    Promised(u64),
+    Quarantined(u64),
     ReadRefused,
     Idle,
 }
@@ -39,7 +39,7 @@ struct Replica {
     journal: Journal,
     file: File,
     mark: Option<Mark>,
-    revealed: u64,
+    externalized: u64,
     /// Added to a step, this is its number. It differs in each process.
     offset: u64,
 }
@@ -53,19 +53,21 @@ impl Replica {
 
     /// Starts a process, which replays the log but knows no verdict yet.
     fn restart(&mut self) {
-        let (file, evidence) = (Box::new(self.file.clone()), self.file.0.borrow().clone());
-        let record = CrashRecord::open(file, evidence, self.revealed, self.mark.take());
-        (self.journal, self.offset) = (Journal::new(MINUTE, MINUTE), self.offset + 1000);
+        let file = Box::new(self.file.clone());
+        let evidence = self.file.0.borrow().clone();
+        let record = CrashRecord::open(file, evidence, self.externalized, self.mark.take());
+        self.journal = Journal::new(MINUTE, MINUTE);
+        self.offset += 1000;
         self.journal.set_crash_record(Rc::new(record.into()));
         for index in 0..STEPS / 3 {
             let call =
                 |step| HostedCall { number: self.offset + step, ..fake_worker::call(step, "add") };
-            let (calls, version) = ((1..=3).map(|at| call(3 * index + at)).collect(), Version::V3);
+            let calls = (1..=3).map(|at| call(3 * index + at)).collect();
             self.journal.add(WorkerAction::Apply {
                 index,
                 time_ms: 0,
                 clock_ms: 0,
-                version,
+                version: Version::V3,
                 calls,
             });
         }
@@ -76,8 +78,8 @@ impl Replica {
         loop {
             let mut to = BytesMut::new();
             if self.journal.send(&mut to) == NextMessage::Nothing {
-                return match self.journal.report_barred() {
-                    Some(Event::VerdictNeeded(_, report)) => End::Promised(report.attempt.step),
+                return match self.journal.report_quarantined() {
+                    Some(Event::VerdictNeeded(_, report)) => End::Quarantined(report.attempt.step),
                     Some(Event::ReadFailed(_)) => End::ReadRefused,
                     _ => End::Idle,
                 };
@@ -89,8 +91,8 @@ impl Replica {
                     return End::At(call.first_token);
                 }
                 self.journal.receive(done(call.number)).unwrap();
-                self.revealed = self.revealed.max(call.first_token);
-                self.journal.record.borrow_mut().record_progress(self.revealed, MINUTE);
+                self.externalized = self.externalized.max(call.first_token);
+                self.journal.record.borrow_mut().record_progress(self.externalized, MINUTE);
             }
         }
     }
@@ -120,22 +122,22 @@ impl Replica {
         self.journal.add(WorkerAction::SkipUnit(self.offset + step, unit));
     }
 
-    fn keep(&mut self, settled: u64) {
-        self.journal.add(WorkerAction::Limit(Limits { settled, ..Limits::default() }));
+    fn keep(&mut self, decided: u64) {
+        self.journal.add(WorkerAction::Limit(Limits { decided, ..Limits::default() }));
     }
 }
 
 #[test]
-fn one_timeout_leads_to_a_promise_that_outlives_the_process_and_the_skip() {
+fn one_timeout_leads_to_a_quarantine_that_outlives_the_process_and_the_skip() {
     let mut replica = Replica::new();
     assert_eq!((replica.run_to(5), replica.hang()), (End::At(5), 60));
-    assert_eq!([replica.run_to(5), replica.run_to(5)], [End::Promised(5), End::Idle]);
+    assert_eq!([replica.run_to(5), replica.run_to(5)], [End::Quarantined(5), End::Idle]);
     for _ in 0..2 {
         replica.restart();
-        assert_eq!(replica.run_to(5), End::Promised(5));
+        assert_eq!(replica.run_to(5), End::Quarantined(5));
         replica.skip(5);
         assert!(!replica.journal.is_invalid(), "the worker has not got the step");
-        assert_eq!((replica.run_to(5), replica.revealed), (End::Idle, STEPS));
+        assert_eq!((replica.run_to(5), replica.externalized), (End::Idle, STEPS));
     }
 }
 
@@ -167,7 +169,7 @@ fn block_shortens_the_limit_of_the_running_unit() {
     let method = MethodName { class: String::new(), method: "add".into() };
     let restrictions =
         Restrictions { blocks: vec![Block { method, name: None }], penalties: vec![] };
-    replica.journal.add(WorkerAction::Limit(Limits { settled: 0, restrictions }));
+    replica.journal.add(WorkerAction::Limit(Limits { decided: 0, restrictions }));
     assert_eq!(replica.hang(), 2);
 }
 
@@ -193,7 +195,7 @@ fn step_that_only_other_replicas_have_found_does_not_run_after_a_restart() {
     let mut replica = Replica::new();
     replica.skip(5);
     replica.restart();
-    assert_eq!(replica.run_to(5), End::Promised(5));
+    assert_eq!(replica.run_to(5), End::Quarantined(5));
 }
 
 #[test]
@@ -209,7 +211,7 @@ fn read_that_kills_the_replica_is_refused_when_its_client_repeats_it() {
 }
 
 #[test]
-fn revealed_step_is_never_blamed() {
+fn externalized_step_is_never_quarantined() {
     let mut replica = Replica::new();
     replica.run_to(6);
     for _ in 0..10 {
@@ -219,7 +221,7 @@ fn revealed_step_is_never_blamed() {
 }
 
 #[test]
-fn stops_blame_no_step() {
+fn stop_of_the_replica_makes_no_step_a_suspect() {
     let mut replica = Replica::new();
     for _ in 0..10 {
         assert_eq!(replica.run_to(5), End::At(5));
@@ -232,22 +234,24 @@ fn stops_blame_no_step() {
 #[test]
 fn exactly_the_deadly_steps_are_skipped_among_other_crashes() {
     for seed in 0..200 {
-        let (mut random, mut replica) = (Random::new(seed), Replica::new());
+        let mut random = Random::new(seed);
+        let mut replica = Replica::new();
         let deadly: BTreeSet<u64> = (0..seed % 4).map(|_| 1 + random.below(STEPS)).collect();
-        let (mut hit, mut promised) = (BTreeSet::new(), BTreeSet::new());
+        let mut hit = BTreeSet::new();
+        let mut quarantined = BTreeSet::new();
         for _ in 0..200 {
             match replica
                 .run(|step| deadly.contains(&step) || random.chance(12) && hit.insert(step))
             {
                 End::Idle | End::ReadRefused => break,
-                End::Promised(step) => {
-                    promised.insert(step);
+                End::Quarantined(step) => {
+                    quarantined.insert(step);
                     replica.skip(step);
                 }
                 End::At(_) if random.chance(50) => replica.restart(),
                 End::At(_) => drop(replica.end_worker()),
             }
         }
-        assert_eq!((promised, replica.revealed), (deadly, STEPS), "seed {seed}");
+        assert_eq!((quarantined, replica.externalized), (deadly, STEPS), "seed {seed}");
     }
 }
