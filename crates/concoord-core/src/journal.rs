@@ -15,7 +15,7 @@
 //! 2. When a worker crashes, a new one waits until the store has that checkpoint. It then runs the
 //!    requests again.
 //!
-//! In version 1 the journal keeps a block of all objects instead, and gets a newer one when the
+//! In version 1 the journal keeps a dump of all objects instead, and gets a newer one when the
 //! requests become too many (`version1`).
 //!
 //! # Invariants
@@ -63,7 +63,7 @@ pub use self::crash_record::{CrashRecord, Evidence, EvidenceWriter};
 pub use self::progress::UnexpectedAnswer;
 use self::progress::{Awaited, Progress};
 use self::request_list::{LoggedStep, RequestList, state_id};
-use self::version1::BlockSchedule;
+use self::version1::DumpSchedule;
 use crate::peer::StepReport;
 use crate::replica::{Event, SavedChanges, WorkerAction};
 
@@ -95,7 +95,7 @@ pub struct Journal {
     record: Rc<RefCell<CrashRecord>>,
     /// Whether the replica waits for [`Event::Restored`].
     is_restoring: bool,
-    blocks: BlockSchedule,
+    dumps: DumpSchedule,
     /// The last work on the state at which a worker has crashed.
     crashed_work: Option<StateWork>,
     /// The place of the object whose saving has hung in `crashed_work`.
@@ -120,7 +120,7 @@ enum StartingState {
     /// The state of a worker that has only loaded its classes.
     #[default]
     Loaded,
-    Block(Bytes),
+    Dump(Bytes),
     Store,
 }
 
@@ -137,12 +137,12 @@ impl Journal {
         self.record = record;
     }
 
-    /// Starts the journal of a worker that has migrated this block, or its tables.
-    pub fn start_from(&mut self, block: Option<Bytes>) {
-        // Without a block, the worker opens the tables again: the old worker has changed those that
+    /// Starts the journal of a worker that has migrated this dump, or its tables.
+    pub fn start_from(&mut self, dump: Option<Bytes>) {
+        // Without a dump, the worker opens the tables again: the old worker has changed those that
         // were not migrated.
-        self.progress.has_saved_state = block.is_some();
-        self.saved_state = block.map_or(StartingState::Store, StartingState::Block);
+        self.progress.has_saved_state = dump.is_some();
+        self.saved_state = dump.map_or(StartingState::Store, StartingState::Dump);
         self.is_used = true;
     }
 
@@ -171,17 +171,17 @@ impl Journal {
         match action {
             WorkerAction::Apply { index, time_ms, clock_ms, version, calls } => {
                 self.requests.push(ToWorker::Apply { index, time_ms, clock_ms, version, calls });
-                return self.blocks.request_if_due(version, &mut self.requests);
+                return self.dumps.request_if_due(version, &mut self.requests);
             }
             WorkerAction::Read { time_ms, version, calls } => {
                 self.requests.push(ToWorker::Read { time_ms, version, calls });
             }
             WorkerAction::Snapshot(id) => self.requests.push(ToWorker::Snapshot(id)),
             WorkerAction::Checkpoint(id, version) => {
-                self.blocks.cancel();
+                self.dumps.cancel();
                 self.requests.push(ToWorker::Checkpoint(id, version));
             }
-            WorkerAction::Restore(state) => self.restore(StartingState::Block(state)),
+            WorkerAction::Restore(state) => self.restore(StartingState::Dump(state)),
             WorkerAction::Open(_) => self.restore(StartingState::Store),
             WorkerAction::SaveChanges(number, version) => {
                 self.checkpoints.requested = number;
@@ -200,8 +200,8 @@ impl Journal {
     }
 
     fn set_saved_state(&mut self, state: StartingState) {
-        if let StartingState::Block(block) = std::mem::replace(&mut self.saved_state, state) {
-            self.outdated.push(block);
+        if let StartingState::Dump(dump) = std::mem::replace(&mut self.saved_state, state) {
+            self.outdated.push(dump);
         }
     }
 
@@ -216,7 +216,7 @@ impl Journal {
             self.progress.is_invalid = true;
         }
         self.is_restoring = true;
-        self.blocks.cancel();
+        self.dumps.cancel();
 
         // Earlier crashes say nothing about the new state.
         self.crashed_work = None;
@@ -309,10 +309,10 @@ impl Journal {
             self.progress.has_saved_state = true;
             match &self.saved_state {
                 StartingState::Loaded => {}
-                StartingState::Block(block) => {
-                    let block = block.clone();
+                StartingState::Dump(dump) => {
+                    let dump = dump.clone();
                     self.progress.awaited.push_back(Awaited::Restored);
-                    return NextMessage::RestoreState(block);
+                    return NextMessage::RestoreState(dump);
                 }
                 StartingState::Store => {
                     self.progress.awaited.push_back(Awaited::Restored);
@@ -613,7 +613,7 @@ pub struct SavedState {
     pub has_sets: bool,
 }
 
-/// What a worker writes to pipes: the changes of a checkpoint, an export, or a block.
+/// What a worker writes to pipes: the changes of a checkpoint, an export, or a dump.
 impl Journal {
     /// Returns the number of the checkpoint whose changes have that id; `None` for any other state.
     pub fn checkpoint_of(&self, id: SnapshotId) -> Option<u64> {
@@ -646,7 +646,7 @@ impl Journal {
         Some(self.checkpoints.report(number, saved))
     }
 
-    /// Requests a page of objects for a migration, or else the block of all objects after the calls so far. An
+    /// Requests a page of objects for a migration, or else the dump of all objects after the calls so far. An
     /// export needs no checkpoint, even if it contains sets. Earlier exports are dropped.
     pub fn export(&mut self, page: Option<ExportPage>) {
         self.exported = None;
@@ -664,7 +664,7 @@ impl Journal {
         self.exported.take()
     }
 
-    /// Handles the export or the block with that id, or the reason why there is none. Returns an
+    /// Handles the export or the dump with that id, or the reason why there is none. Returns an
     /// event for the replica if there is one.
     pub fn receive_state(
         &mut self,
@@ -683,7 +683,7 @@ impl Journal {
         id: SnapshotId,
         result: Result<SavedState, ExternalError>,
     ) -> Option<Event> {
-        let SnapshotId::Export(number) = id else { return self.end_block(id, result) };
+        let SnapshotId::Export(number) = id else { return self.end_dump(id, result) };
         self.requests.remove_snapshot(id);
         if number == self.last_export {
             self.exported = Some(result.map(|state| state.bytes));

@@ -111,7 +111,7 @@ pub(crate) fn read(from: &mut impl Read) -> Result<OldBackup, SnapshotError> {
         return Err(SnapshotError::Damaged(from.bytes));
     }
     let converted = old_machine::convert(&state, &pickle, &class).map_err(io::Error::other)?;
-    let content = Some(converted.block.into()).into();
+    let content = Some(converted.dump.into()).into();
     Ok(OldBackup {
         metadata: SnapshotMetadata { class, cluster, recovery_epoch, written_ms },
         snapshot: Snapshot { index, term, state: converted.state.into(), content },

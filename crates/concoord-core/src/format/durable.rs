@@ -115,22 +115,22 @@ pub enum Content {
     #[default]
     Nothing,
     /// All hosted objects, as a worker has encoded them in version 1; empty without a worker.
-    Block(Bytes),
+    Dump(Bytes),
     /// The tables of the state machine and of the hosted classes.
     Tables(concoord_store::View),
 }
 
 impl Content {
-    /// Returns the block, if it is one.
+    /// Returns the dump, if it is one.
     #[must_use]
-    pub const fn block(&self) -> Option<&Bytes> {
-        if let Self::Block(block) = self { Some(block) } else { None }
+    pub const fn dump(&self) -> Option<&Bytes> {
+        if let Self::Dump(dump) = self { Some(dump) } else { None }
     }
 }
 
 impl From<Option<Bytes>> for Content {
-    fn from(block: Option<Bytes>) -> Self {
-        block.map_or(Self::Nothing, Self::Block)
+    fn from(dump: Option<Bytes>) -> Self {
+        dump.map_or(Self::Nothing, Self::Dump)
     }
 }
 
@@ -156,7 +156,7 @@ impl Snapshot {
     /// Returns the bytes that it takes in memory.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.state.len() + self.content.block().map_or(0, Bytes::len)
+        self.state.len() + self.content.dump().map_or(0, Bytes::len)
     }
 
     /// Returns the checkpoint that makes this the state of the store, if it has tables.

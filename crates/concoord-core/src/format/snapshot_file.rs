@@ -20,7 +20,7 @@
 //! - A part comes from another snapshot: the checksum of the header differs.
 //! - The file is truncated or has more bytes at its end: the header contains the sizes.
 //!
-//! In version 1 the object is the block of the hosted objects. In a backup of a later version it is
+//! In version 1 the object is the dump of the hosted objects. In a backup of a later version it is
 //! the [stream](concoord_store::Export) of the tables.
 //!
 //! Reading allocates memory for the state and the object only after their sizes were compared with
@@ -95,8 +95,8 @@ pub fn write(
     } else {
         None
     };
-    let block = snapshot.content.block().map(|object| object.len() as u64);
-    let object = export.as_ref().map(Export::size).or(block);
+    let dump = snapshot.content.dump().map(|object| object.len() as u64);
+    let object = export.as_ref().map(Export::size).or(dump);
     let state = snapshot.state.len() as u64;
     let header = FileHeader { metadata: metadata.clone(), index, term, state, object };
     let mut parts = Parts::begin(&header, to)?;
@@ -107,7 +107,7 @@ pub fn write(
         parts.push(&bytes)?;
         offset += bytes.len() as u64;
     }
-    snapshot.content.block().into_iter().try_for_each(|object| parts.push(object))
+    snapshot.content.dump().into_iter().try_for_each(|object| parts.push(object))
 }
 
 /// Writes a snapshot while it is received: first the bytes of the state, then those of the object.
@@ -249,19 +249,19 @@ pub fn read(
     from: &mut impl Read,
     bytes_max: u64,
 ) -> Result<(SnapshotMetadata, Snapshot), SnapshotError> {
-    let mut block = Vec::new();
+    let mut dump = Vec::new();
     let (metadata, mut snapshot) = read_in_parts(from, bytes_max, |_, part| {
-        block.extend_from_slice(part);
+        dump.extend_from_slice(part);
         Ok(())
     })?;
-    if let Content::Block(empty) = &mut snapshot.content {
-        block.shrink_to_fit();
-        *empty = block.into();
+    if let Content::Dump(empty) = &mut snapshot.content {
+        dump.shrink_to_fit();
+        *empty = dump.into();
     }
     Ok((metadata, snapshot))
 }
 
-/// As [`read`], but passes the state and each part of the object to `take`. The result has an empty block in its
+/// As [`read`], but passes the state and each part of the object to `take`. The result has an empty dump in its
 /// place.
 ///
 /// # Errors
@@ -497,7 +497,7 @@ mod tests {
             let snapshot = snapshot(state, object);
             let mut digest = Digest::of(snapshot.index, snapshot.term, state as u64);
             digest.state(&snapshot.state);
-            snapshot.content.block().into_iter().for_each(|block| digest.object(block));
+            snapshot.content.dump().into_iter().for_each(|dump| digest.object(dump));
             let header = SnapshotHeader {
                 index: snapshot.index,
                 term: snapshot.term,
@@ -506,7 +506,7 @@ mod tests {
                 digest: digest.end(),
             };
             let all =
-                [&snapshot.state[..], snapshot.content.block().map_or(&[], |block| block)].concat();
+                [&snapshot.state[..], snapshot.content.dump().map_or(&[], |dump| dump)].concat();
             for piece in [1_000, PART_BYTES, 3 * PART_BYTES] {
                 let mut writer = Writer::begin(&metadata(), &header, Vec::new()).unwrap();
                 all.chunks(piece).for_each(|bytes| writer.push(bytes).unwrap());
@@ -580,7 +580,7 @@ mod tests {
             index: 2,
             term: 1,
             state: Bytes::from_static(b"state"),
-            content: Content::Block(Bytes::from_static(b"object")),
+            content: Content::Dump(Bytes::from_static(b"object")),
         };
         let mut bytes = Vec::new();
         write(&metadata, &snapshot, &mut bytes).unwrap();

@@ -1,4 +1,4 @@
-//! The journal of version 1, which keeps a block of all objects, and when it requests a newer one.
+//! The journal of version 1, which keeps a dump of all objects, and when it requests a newer one.
 
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{SnapshotId, ToWorker};
@@ -9,7 +9,7 @@ use super::{Journal, SavedState, StartingState};
 use crate::replica::Event;
 
 #[derive(Default)]
-pub(super) struct BlockSchedule {
+pub(super) struct DumpSchedule {
     /// The number of the last snapshot that the journal requested itself.
     number: u64,
     /// Whether that snapshot is still in progress.
@@ -22,8 +22,8 @@ pub(super) struct BlockSchedule {
 }
 
 impl Journal {
-    /// Handles the block with that id, or the reason why there is none.
-    pub(super) fn end_block(
+    /// Handles the dump with that id, or the reason why there is none.
+    pub(super) fn end_dump(
         &mut self,
         id: SnapshotId,
         result: Result<SavedState, ExternalError>,
@@ -38,18 +38,18 @@ impl Journal {
             }
             Ok(SavedState { has_sets: true, .. }) if is_snapshot => {
                 // The replica proposes a checkpoint, which then replaces the journal.
-                self.blocks.found_sets();
+                self.dumps.found_sets();
                 self.requests.remove_snapshot(id);
                 Some(Event::SetsFound(id))
             }
             Ok(SavedState { bytes, .. }) => {
-                self.blocks.saved(id);
-                self.set_saved_state(StartingState::Block(bytes.clone()));
+                self.dumps.saved(id);
+                self.set_saved_state(StartingState::Dump(bytes.clone()));
                 self.requests.remove_until_state(id);
                 Some(Event::Snapshot(id, Ok(bytes)))
             }
             Err(reason) => {
-                self.blocks.failed(id);
+                self.dumps.failed(id);
                 self.requests.remove_snapshot(id);
                 if matches!(id, SnapshotId::Journal(_)) {
                     tracing::warn!("the object's state can't be saved: {reason}");
@@ -60,7 +60,7 @@ impl Journal {
     }
 }
 
-impl BlockSchedule {
+impl DumpSchedule {
     /// Requests a newer state if too many calls would have to run again. If the state has sets, the
     /// core requests it, because the log must name the index of a checkpoint.
     pub(super) fn request_if_due(

@@ -47,7 +47,7 @@ pub(super) fn begin(
         deferred: Vec::new(),
         deferred_bytes: 0,
     });
-    if is_same_code || version1::migrates_block(at.state) {
+    if is_same_code || version1::migrates_dump(at.state) {
         pause(at, steps);
     } else {
         // The migration reads the store.
@@ -61,7 +61,7 @@ pub(super) fn pause(at: &mut Applying<'_>, steps: &mut HostedSteps) {
     upgrade.is_paused = true;
     let mut removed = upgrade.migration.changes.removed.clone();
     removed.retain(|class| at.state.catalog.code.has(class));
-    if !version1::migrates_block(at.state) {
+    if !version1::migrates_dump(at.state) {
         at.checkpoint();
     }
     // These are the first steps of the new worker. An abort drops them.
@@ -159,7 +159,7 @@ pub(super) fn commit(
     at.state.catalog = Arc::new(next);
     at.emit(Effect::Upgraded(new_code, spared));
     at.record_upgrade(upgrade.call, &upgrade.migration);
-    if !version1::migrates_block(at.state) {
+    if !version1::migrates_dump(at.state) {
         // A replica that started from an earlier one would need the old Python and packages.
         at.checkpoint();
     }

@@ -175,8 +175,8 @@ pub(super) fn refuses_upgrade(state: &State, request: &UpgradeRequest) -> bool {
     !state.has_store() && !changes_only_code
 }
 
-/// Whether an upgrade migrates all objects as one block from the worker. It then pauses them at
+/// Whether an upgrade migrates all objects as one dump from the worker. It then pauses them at
 /// once, and needs no checkpoints.
-pub(super) fn migrates_block(state: &State) -> bool {
+pub(super) fn migrates_dump(state: &State) -> bool {
     !state.has_store()
 }

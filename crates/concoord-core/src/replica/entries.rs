@@ -170,7 +170,7 @@ impl Replica {
         }
         let restore = match &snapshot.content {
             Content::Nothing => None,
-            Content::Block(block) => Some(WorkerAction::Restore(block.clone())),
+            Content::Dump(dump) => Some(WorkerAction::Restore(dump.clone())),
             Content::Tables(view) => {
                 let mut tables = view.tables().clone();
                 tables.remove(TABLE);

@@ -27,8 +27,8 @@
 //! - `checkpoint.txt`: a checkpoint, and a slow store
 //! - `snapshot_lagging_follower.txt`: a follower lags behind the log
 //! - `backup.txt`: a backup, and a cluster that starts from it
-//! - `version1_sets.txt`: a block for a state with sets
-//! - `version1_fallback.txt`: no new block can be committed
+//! - `version1_sets.txt`: a dump for a state with sets
+//! - `version1_fallback.txt`: no new dump can be committed
 
 mod checkpoints;
 mod crashed_checkpoint;
@@ -51,7 +51,7 @@ use tracing::Level;
 use self::checkpoints::Checkpoints;
 use self::crashed_checkpoint::CrashedCheckpoint;
 use self::digests::Digests;
-use self::version1::Blocks;
+use self::version1::Dumps;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
 use crate::format::durable::{Content, Persist, Record, Snapshot};
@@ -87,7 +87,7 @@ pub(crate) struct Snapshots {
     summaries: Summaries,
     meter: UsageMeter,
     disks: Disks,
-    blocks: Blocks,
+    dumps: Dumps,
     schedule: SaveSchedule,
     backups: Vec<Backup>,
     /// Since when a peer has waited for a snapshot.
@@ -221,12 +221,12 @@ impl Snapshots {
     /// snapshot needs the old Python and the old packages.
     pub(crate) fn code_changed(&mut self, index: u64, parts: &mut Capturing<'_>) {
         (self.preferred_index, self.failure) = (index, None);
-        self.replace_blocks(parts.consensus);
+        self.replace_dumps(parts.consensus);
     }
 
     /// Keeps the log after the snapshot that a peer would get.
     fn keep_log(&self, parts: &mut Capturing<'_>) {
-        if version1::has_blocks(parts.machine) {
+        if version1::has_dumps(parts.machine) {
             return self.keep_fallback_log(parts);
         }
         parts.consensus.keep_after(self.checkpoints.indexes().next());
@@ -242,7 +242,7 @@ impl Snapshots {
 
     /// Returns a checkpoint to propose, if one is needed.
     pub(crate) fn propose(&mut self, facts: Facts<'_>) -> Option<Command> {
-        if version1::has_blocks(facts.machine) {
+        if version1::has_dumps(facts.machine) {
             return self.propose_reload(facts.machine, facts.now());
         }
         self.checkpoints.propose(facts)
@@ -250,7 +250,7 @@ impl Snapshots {
 
     /// Begins the checkpoint after the entry with that index and term.
     pub(crate) fn checkpoint(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
-        if version1::has_blocks(parts.machine) {
+        if version1::has_dumps(parts.machine) {
             return self.reload(at, parts);
         }
         self.meter.note_checkpoint(at.0, parts.machine);
@@ -274,7 +274,7 @@ impl Snapshots {
     /// Adds the result of the step with that number to the snapshots after it.
     pub(crate) fn record(&mut self, number: u64, result: &StepResult) {
         self.checkpoints.record(number, result);
-        self.blocks.record(number, result);
+        self.dumps.record(number, result);
     }
 
     /// The worker has many changed objects.
@@ -374,7 +374,7 @@ impl Snapshots {
         let store = self.checkpoints.store_state(&self.summaries, self.failure.is_some());
         let mut commands = Vec::new();
         self.meter.note_changes(facts, actions);
-        if !version1::has_blocks(facts.machine) {
+        if !version1::has_dumps(facts.machine) {
             let measurement = self.meter.tick(store, facts);
             if measurement.needs_checkpoint {
                 self.checkpoints.want(facts.machine.state().last_checkpoint + 1);
@@ -502,8 +502,8 @@ impl Snapshots {
             parts.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
         }
         let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
-        if version1::has_blocks(parts.machine) {
-            return self.turn_blocks(has_peer_asked, is_valid, parts);
+        if version1::has_dumps(parts.machine) {
+            return self.turn_dumps(has_peer_asked, is_valid, parts);
         }
         self.checkpoints.turn(parts);
         if is_valid && parts.phase.has_joined() {

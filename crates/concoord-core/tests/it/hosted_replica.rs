@@ -48,7 +48,7 @@ struct Harness {
     skipped: Vec<u64>,
     /// Checkpoints for which the worker was asked to save its changes.
     open_changes: Vec<u64>,
-    /// Blocks of version 1 that the worker was asked for, of the state as it is and at checkpoints.
+    /// Dumps of version 1 that the worker was asked for, of the state as it is and at checkpoints.
     snapshots: Vec<SnapshotId>,
     checkpoints: Vec<SnapshotId>,
     /// Writes that are not persisted yet.

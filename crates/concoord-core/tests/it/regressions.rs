@@ -99,7 +99,7 @@ pub(crate) fn lagging_quorum(world: &mut World) {
 fn state_gets_a_new_checkpoint_after_a_long_log() {
     for (release, event, log_bytes) in [
         (Versions::SUPPORTED, "changes saved", CHECKPOINT_ENTRY_BYTES),
-        (OLD, "block reloaded", 32 << 20),
+        (OLD, "dump reloaded", 32 << 20),
     ] {
         let checkpoints = |world: &World| world.counts().get(event).copied();
         let mut world = World::new(7);

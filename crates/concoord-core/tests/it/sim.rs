@@ -232,7 +232,7 @@ pub(crate) fn survive_faults(seed: u64) -> World {
 
 /// Additional events with workers.
 const HOSTED: [&str; 6] = [
-    "block reloaded",
+    "dump reloaded",
     "checkpoint incomplete",
     "version raised",
     "worker crashed",

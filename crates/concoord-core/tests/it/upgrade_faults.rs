@@ -8,7 +8,7 @@ use crate::sim::{
 use crate::world::World;
 
 const EXPECTED: [&str; 14] = [
-    "block reloaded",
+    "dump reloaded",
     "checkpoint failed",
     "checkpoint incomplete",
     "checkpoint stored",

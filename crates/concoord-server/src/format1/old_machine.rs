@@ -21,7 +21,7 @@ pub(super) struct Converted {
     /// The state in cluster version 1, without code.
     pub(super) state: Vec<u8>,
     /// A pickle that loads as the hosted objects. It is empty if there are none.
-    pub(super) block: Vec<u8>,
+    pub(super) dump: Vec<u8>,
     /// The classes of these objects, the default class first.
     pub(super) hosted: Vec<String>,
 }
@@ -135,7 +135,7 @@ pub(super) fn convert(state: &[u8], pickle: &[u8], default: &str) -> Result<Conv
     let is_pickled = |class: &str| built_in(class).is_none() && !moved_classes.contains(class);
     let pickle = if hosted.iter().any(|class| is_pickled(class)) { pickle } else { &[] };
     let unnamed = if is_pickled(default) { default } else { "" };
-    let block = if hosted.is_empty() { Vec::new() } else { block(unnamed, moved, pickle) };
+    let dump = if hosted.is_empty() { Vec::new() } else { dump(unnamed, moved, pickle) };
 
     // The calls that wait at these objects, and those of watches, have nobody to answer to.
     let built_in: BTreeSet<u64> = objects.iter().map(|(id, _)| *id).collect();
@@ -144,22 +144,22 @@ pub(super) fn convert(state: &[u8], pickle: &[u8], default: &str) -> Result<Conv
         old.waits.parked.remove(call);
     }
     old.waits.held.retain(|((_, object), _)| built_in.contains(object));
-    Ok(Converted { state: encode(old, &objects), block, hosted })
+    Ok(Converted { state: encode(old, &objects), dump, hosted })
 }
 
 /// Returns a pickle of the call `concoord._host.format1.load(unnamed, moved, pickle)`.
-fn block(unnamed: &str, moved: Vec<Value>, pickle: &[u8]) -> Vec<u8> {
+fn dump(unnamed: &str, moved: Vec<Value>, pickle: &[u8]) -> Vec<u8> {
     let moved = Value::List(moved).encode().expect("it has two levels");
-    let mut block = b"\x80\x05cconcoord._host.format1\nload\n(".to_vec();
+    let mut dump = b"\x80\x05cconcoord._host.format1\nload\n(".to_vec();
     for bytes in [unnamed.as_bytes(), &moved, pickle] {
         // BINBYTES8
-        block.push(0x8e);
-        block.extend((bytes.len() as u64).to_le_bytes());
-        block.extend(bytes);
+        dump.push(0x8e);
+        dump.extend((bytes.len() as u64).to_le_bytes());
+        dump.extend(bytes);
     }
     // TUPLE, REDUCE, STOP
-    block.extend(b"tR.");
-    block
+    dump.extend(b"tR.");
+    dump
 }
 
 /// Writes the fields of `OldState` in the core's `machine/version1/old_state.rs`, and the objects.

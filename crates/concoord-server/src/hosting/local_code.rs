@@ -158,9 +158,9 @@ pub(crate) async fn migrate_backup(
             .await?;
             Content::Tables(store.store.view(tables).map_err(RestoreError::Store)?)
         }
-        content @ (Content::Nothing | Content::Block(_)) => {
-            let block = content.block().cloned().unwrap_or_default();
-            match version1::migrate_block(block, &saved, &migration, fields, object, store).await {
+        content @ (Content::Nothing | Content::Dump(_)) => {
+            let dump = content.dump().cloned().unwrap_or_default();
+            match version1::migrate_dump(dump, &saved, &migration, fields, object, store).await {
                 Err(BackupError::Migration(error)) if !classes_without_code.is_empty() => {
                     return Err(BackupError::WithoutCode(error));
                 }

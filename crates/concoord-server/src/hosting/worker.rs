@@ -83,9 +83,9 @@ impl Worker {
         default_class: &str,
         inbox: Inbox,
     ) -> Self {
-        let MigratedProcess { process, code, tables, block } = migrated;
+        let MigratedProcess { process, code, tables, dump } = migrated;
         let host = Host::new(spec, code, default_class, tables, inbox);
-        host.journal.borrow_mut().start_from(block);
+        host.journal.borrow_mut().start_from(dump);
         Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host }
     }
 
@@ -122,7 +122,7 @@ impl Worker {
         self.host.journal.borrow().checkpoints().clone()
     }
 
-    /// Returns a page of objects for a migration. Without one, returns the block of all objects: the
+    /// Returns a page of objects for a migration. Without one, returns the dump of all objects: the
     /// worker must then get no calls meanwhile.
     pub(crate) async fn export(&self, page: Option<ExportPage>) -> Result<Bytes, LoadError> {
         let exported = self.host.export(page).await.expect("one migration runs at a time");

@@ -40,8 +40,8 @@ pub(crate) async fn send_backup(
 
 /// Returns the header of a backup. Its digest covers all bytes, so this reads them once.
 async fn backup_header(connection: &Connection, source: &Source) -> io::Result<SnapshotHeader> {
-    let (header, is_block) = source.bytes.with(|bytes| (bytes.header(), bytes.is_block())).await;
-    if is_block {
+    let (header, is_dump) = source.bytes.with(|bytes| (bytes.header(), bytes.is_dump())).await;
+    if is_dump {
         return Ok(header);
     }
     let mut digest = Digest::of(header.index, header.term, header.state);

@@ -1,4 +1,4 @@
-//! A snapshot as a sequence of bytes: its state, and then its block or the stream of its tables.
+//! A snapshot as a sequence of bytes: its state, and then its dump or the stream of its tables.
 //!
 //! These functions read and write the store, so they must not run on the thread of the driver.
 
@@ -39,7 +39,7 @@ impl Outgoing {
     pub(super) fn new(snapshot: Snapshot) -> Self {
         let export = match &snapshot.content {
             Content::Tables(view) => Some(Export::new(view.clone())),
-            Content::Nothing | Content::Block(_) => None,
+            Content::Nothing | Content::Dump(_) => None,
         };
         Self { snapshot, export }
     }
@@ -47,8 +47,8 @@ impl Outgoing {
     /// Returns the header for a peer. That of a backup needs the digest of all bytes instead.
     pub(super) fn header(&self) -> SnapshotHeader {
         let Snapshot { index, term, ref state, ref content } = self.snapshot;
-        let block = content.block().map(|block| block.len() as u64);
-        let object = self.export.as_ref().map(Export::size).or(block);
+        let dump = content.dump().map(|dump| dump.len() as u64);
+        let object = self.export.as_ref().map(Export::size).or(dump);
         SnapshotHeader {
             index,
             term,
@@ -59,7 +59,7 @@ impl Outgoing {
     }
 
     /// Whether the digest of [`Outgoing::header`] is that of all bytes.
-    pub(super) const fn is_block(&self) -> bool {
+    pub(super) const fn is_dump(&self) -> bool {
         self.export.is_none()
     }
 
@@ -72,7 +72,7 @@ impl Outgoing {
             (None, _) => Ok(rest(state, offset)),
             (Some(offset), Some(export)) => export.read(offset),
             (Some(offset), None) => {
-                Ok(content.block().map(|it| rest(it, offset)).unwrap_or_default())
+                Ok(content.dump().map(|it| rest(it, offset)).unwrap_or_default())
             }
         }
     }
@@ -84,7 +84,7 @@ fn digest(Snapshot { index, term, state, content }: &Snapshot) -> u64 {
     digest.state(state);
     match content {
         Content::Nothing => {}
-        Content::Block(block) => digest.object(block),
+        Content::Dump(dump) => digest.object(dump),
         Content::Tables(view) => digest.object(&view.summaries().digest().to_le_bytes()),
     }
     digest.end()
@@ -95,7 +95,7 @@ pub(super) struct Incoming {
     header: SnapshotHeader,
     received: u64,
     state: Vec<u8>,
-    block: Vec<u8>,
+    dump: Vec<u8>,
     import: Import,
 }
 
@@ -105,7 +105,7 @@ impl Incoming {
             header,
             received: 0,
             state: Vec::new(),
-            block: Vec::new(),
+            dump: Vec::new(),
             import: Import::new(store),
         }
     }
@@ -127,7 +127,7 @@ impl Incoming {
         if self.has_tables() {
             return self.import.push(rest);
         }
-        self.block.extend_from_slice(rest);
+        self.dump.extend_from_slice(rest);
         Ok(())
     }
 
@@ -137,7 +137,7 @@ impl Incoming {
         let content = if self.has_tables() {
             Content::Tables(self.import.finish()?)
         } else {
-            object.map(|_| self.block.into()).into()
+            object.map(|_| self.dump.into()).into()
         };
         let snapshot = Snapshot { index, term, state: self.state.into(), content };
         if digest(&snapshot) == self.header.digest {

@@ -129,11 +129,11 @@ impl BackupFile {
         let signed_by = signature.as_ref().zip(keys.as_ref());
         let signer = signed_by.and_then(|(signature, keys)| signature.key(keys.ring()));
         let mut signed = Signed::new(signer, reader);
-        let (mut block, mut content_bytes, mut hash) = (Vec::new(), 0, Context::new(&SHA256));
+        let (mut dump, mut content_bytes, mut hash) = (Vec::new(), 0, Context::new(&SHA256));
         let read = snapshot_file::read_in_parts(&mut signed, bytes, |state, part| {
             content_bytes += part.len() as u64;
             if Snapshot::version_of(state) < Version::V2 {
-                block.extend_from_slice(part);
+                dump.extend_from_slice(part);
             } else {
                 hash.update(part);
             }
@@ -143,9 +143,9 @@ impl BackupFile {
         if signer.is_some() && !signature.is_some_and(|signature| signed.is_genuine(&signature)) {
             return Err(BackupFileError::Changed);
         }
-        let content_bytes = snapshot.content.block().map(|_| content_bytes);
+        let content_bytes = snapshot.content.dump().map(|_| content_bytes);
         let has_tables = content_bytes.is_some() && snapshot.version() >= Version::V2;
-        snapshot.content = content_bytes.filter(|_| !has_tables).map(|_| block.into()).into();
+        snapshot.content = content_bytes.filter(|_| !has_tables).map(|_| dump.into()).into();
         let tables =
             has_tables.then(|| BackupTables { file: Box::new(opened), bytes, hash: hash.finish() });
         Ok(Self {

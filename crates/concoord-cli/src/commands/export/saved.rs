@@ -79,7 +79,7 @@ impl Saved {
         if class.is_none() || hosted.is_empty() {
             self.objects.visit(section, is_wanted, |name, part| lines.saved(name, part))?;
         }
-        match backup.snapshot.content.block() {
+        match backup.snapshot.content.dump() {
             _ if hosted.is_empty() => Ok(()),
             Some(block) => hosted_records::of_block(block, &backup.metadata.class, &hosted, lines),
             None => {

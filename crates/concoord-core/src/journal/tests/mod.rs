@@ -1,7 +1,7 @@
 //! Tests of the journal without a worker.
 
-mod blocks;
 mod culprits;
+mod dumps;
 mod stored;
 
 use bytes::BytesMut;

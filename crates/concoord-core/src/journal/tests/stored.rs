@@ -232,7 +232,7 @@ fn export_that_a_checkpoint_overtakes_is_still_delivered() {
 }
 
 #[test]
-fn long_journal_requests_no_block() {
+fn long_journal_requests_no_dump() {
     let mut journal = Journal::new(MINUTE, MINUTE);
     let calls = (0..=JOURNAL_CALLS_MAX as u64).map(|number| fake_worker::call(number, "add"));
     let calls = calls.collect();

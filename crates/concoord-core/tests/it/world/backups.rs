@@ -29,7 +29,7 @@ impl World {
                 let table = view.tables().get(TABLE).cloned().unwrap_or_default();
                 HostedObjects::new(store, table).read().unwrap().0.len()
             }
-            Content::Block(block) if self.hosted => HostedObjects::default().restore(&block).len(),
+            Content::Dump(dump) if self.hosted => HostedObjects::default().restore(&dump).len(),
             // Only a replica can decode its own objects.
             _ => summary.calls as usize,
         };

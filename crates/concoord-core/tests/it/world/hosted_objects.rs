@@ -1,4 +1,4 @@
-//! The objects of a simulated worker, as records and as a block.
+//! The objects of a simulated worker, as records and as a dump.
 //!
 //! All objects of all classes append to the same list, so one table has them all: a record for each
 //! page of the list, and one for each name.
@@ -144,14 +144,14 @@ impl HostedObjects {
         Outcome::Returned(value.encode().unwrap())
     }
 
-    /// Returns the block of version 1.
-    pub(super) fn block(&self, list: &[i64]) -> Bytes {
+    /// Returns the dump of version 1.
+    pub(super) fn dump(&self, list: &[i64]) -> Bytes {
         postcard::to_stdvec(&(list, &self.names)).unwrap().into()
     }
 
-    /// Takes the objects of a block, and returns its list. The first checkpoint writes all of them.
-    pub(super) fn restore(&mut self, block: &[u8]) -> Vec<i64> {
-        let (list, names): (Vec<i64>, Names) = postcard::from_bytes(block).unwrap();
+    /// Takes the objects of a dump, and returns its list. The first checkpoint writes all of them.
+    pub(super) fn restore(&mut self, dump: &[u8]) -> Vec<i64> {
+        let (list, names): (Vec<i64>, Names) = postcard::from_bytes(dump).unwrap();
         for end in (1..=list.len()).filter(|end| end % PAGE_ITEMS == 0 || *end == list.len()) {
             self.appended(&list[..end], 0);
         }

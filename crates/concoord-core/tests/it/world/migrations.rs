@@ -50,7 +50,7 @@ struct NextWorker {
     /// Whether the objects no longer change.
     is_paused: bool,
     /// The exported objects, in version 1.
-    block: Option<Bytes>,
+    dump: Option<Bytes>,
     /// The copy of the table, and the keys that were written since; `None` in version 1.
     draft: Option<(Table, Follower)>,
     is_committed: bool,
@@ -62,7 +62,7 @@ enum Stage {
     Background,
     Pause,
     /// Both in one, in version 1.
-    Block,
+    Dump,
     Prepared,
 }
 
@@ -181,10 +181,10 @@ impl World {
     }
 
     fn begin_migration(&mut self, node: usize, migration: &Migration, version: Version) {
-        let stage = if version == Version::V1 { Stage::Block } else { Stage::Background };
+        let stage = if version == Version::V1 { Stage::Dump } else { Stage::Background };
         let busy_until = self.now + self.migration_time();
         let worker = &mut self.nodes[node].worker;
-        if stage == Stage::Block {
+        if stage == Stage::Dump {
             worker.journal.export(None);
         }
         worker.versions.next = Some(NextWorker {
@@ -193,7 +193,7 @@ impl World {
             busy_until,
             checkpoint: worker.journal.checkpoints().requested,
             is_paused: false,
-            block: None,
+            dump: None,
             draft: None,
             is_committed: false,
             may_spare: version >= Version::V3 && node % 2 == 1,
@@ -214,10 +214,10 @@ impl World {
             let may_end = match next.stage {
                 Stage::Background => true,
                 Stage::Pause => next.is_paused,
-                Stage::Block => {
+                Stage::Dump => {
                     let exported = worker.journal.take_exported().map(Result::unwrap);
-                    next.block = next.block.take().or(exported);
-                    next.block.is_some()
+                    next.dump = next.dump.take().or(exported);
+                    next.dump.is_some()
                 }
                 Stage::Prepared => false,
             };
@@ -235,7 +235,7 @@ impl World {
         } else if self.random.chance(self.failed_migrations_percent) {
             self.fail_migration(node, &mut next);
         } else {
-            if next.stage != Stage::Block {
+            if next.stage != Stage::Dump {
                 next.catch_up(worker.process.objects.records.source()).unwrap();
             }
             let id = next.migration.id;
@@ -274,8 +274,8 @@ impl World {
         let mut objects = HostedObjects::new(store.clone(), table.clone());
         let mut list;
         (list, objects.names) = objects.read().unwrap();
-        if let Some(block) = &next.block {
-            list = objects.restore(block);
+        if let Some(dump) = &next.dump {
+            list = objects.restore(dump);
         }
         let is_known = slot.worker.has_caught_up();
         assert!(!is_known || list == *slot.list.lock().unwrap(), "the draft lacks changes");
@@ -286,12 +286,12 @@ impl World {
             objects.move_class(old, Some(new));
         }
         self.replace_worker(node, table);
-        let block = next.block.map(|_| objects.block(&list));
-        match &block {
-            Some(block) => self.restore_block(node, block),
+        let dump = next.dump.map(|_| objects.dump(&list));
+        match &dump {
+            Some(dump) => self.restore_dump(node, dump),
             None => store.write_drafts(&objects.tables(), objects.records.changes()).unwrap(),
         }
-        self.nodes[node].worker.journal.start_from(block);
+        self.nodes[node].worker.journal.start_from(dump);
         self.post(node, Event::WorkerAvailable(Ok(())));
     }
 

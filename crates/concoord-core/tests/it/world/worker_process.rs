@@ -26,8 +26,8 @@ use crate::list::List;
 #[derive(Default)]
 pub(super) struct WorkerProcess {
     pub(super) requests: VecDeque<ToWorker>,
-    /// The blocks of the requests to restore one.
-    pub(super) blocks: VecDeque<Bytes>,
+    /// The dumps of the requests to restore one.
+    pub(super) dumps: VecDeque<Bytes>,
     /// The answers that it has not sent yet.
     pub(super) answers: Vec<WorkerAnswer>,
     /// What forked processes are writing while calls continue.
@@ -43,7 +43,7 @@ pub(super) struct WorkerProcess {
 /// What comes through the socket, or through a pipe.
 pub(super) enum WorkerAnswer {
     Frame(FromWorker),
-    Block(SnapshotId, SavedState),
+    Dump(SnapshotId, SavedState),
     Changes(u64, SavedChanges),
 }
 
@@ -125,18 +125,18 @@ impl World {
                 Some(FromWorker::Done { done: calls.iter().map(outcome).collect(), wake_at: None })
             }
             ToWorker::Snapshot(id) | ToWorker::Checkpoint(id, _) => {
-                let bytes = process.objects.block(&list.0.lock().unwrap());
-                let block = SavedState { bytes, has_sets: self.has_sets };
-                process.forked.push_back(WorkerAnswer::Block(id, block));
+                let bytes = process.objects.dump(&list.0.lock().unwrap());
+                let dump = SavedState { bytes, has_sets: self.has_sets };
+                process.forked.push_back(WorkerAnswer::Dump(id, dump));
                 matches!(request, ToWorker::Checkpoint(..)).then(|| {
                     self.reload_sets(node);
-                    self.record("block reloaded");
+                    self.record("dump reloaded");
                     FromWorker::Checkpointed(id, Ok(()))
                 })
             }
             ToWorker::Restore => {
-                let block = process.blocks.pop_front().unwrap();
-                self.restore_block(node, &block);
+                let dump = process.dumps.pop_front().unwrap();
+                self.restore_dump(node, &dump);
                 Some(FromWorker::Restored(Ok(())))
             }
             ToWorker::Open => self.open_objects(node).then_some(FromWorker::Restored(Ok(()))),
@@ -179,7 +179,7 @@ impl World {
             let list = list.0.lock().unwrap();
             if list.len() > before {
                 objects.set_exists(name_of(step.object().unwrap()), true);
-                // A block has no versions.
+                // A dump has no versions.
                 objects.appended(&list, if at.version < Version::V2 { 0 } else { at.index });
             }
             Outcome::Returned(value.encode().unwrap())
@@ -190,13 +190,13 @@ impl World {
         ControlFlow::Continue(outcome)
     }
 
-    /// Replaces the objects by those of a block.
-    pub(super) fn restore_block(&mut self, node: usize, block: &[u8]) {
+    /// Replaces the objects by those of a dump.
+    pub(super) fn restore_dump(&mut self, node: usize, dump: &[u8]) {
         let slot = &mut self.nodes[node];
         let objects = &mut slot.worker.process.objects;
         objects.records.reset();
         objects.names.clear();
-        *slot.list.lock().unwrap() = objects.restore(block);
+        *slot.list.lock().unwrap() = objects.restore(dump);
         self.reload_sets(node);
     }
 

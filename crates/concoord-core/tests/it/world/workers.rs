@@ -142,8 +142,8 @@ impl World {
                     read_message(&frames.last().unwrap()).unwrap()
                 }
                 NextMessage::SaveState(request, _) => request,
-                NextMessage::RestoreState(block) => {
-                    process.blocks.push_back(block);
+                NextMessage::RestoreState(dump) => {
+                    process.dumps.push_back(dump);
                     ToWorker::Restore
                 }
             };
@@ -227,7 +227,7 @@ impl World {
             }
             let event = match answer {
                 WorkerAnswer::Frame(answer) => journal.receive(answer).unwrap(),
-                WorkerAnswer::Block(id, block) => journal.receive_state(id, Ok(block)),
+                WorkerAnswer::Dump(id, dump) => journal.receive_state(id, Ok(dump)),
                 WorkerAnswer::Changes(number, saved) => journal.receive_changes(number, saved),
             };
             self.deliver_from_journal(node, event);

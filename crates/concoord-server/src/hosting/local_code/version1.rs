@@ -1,4 +1,4 @@
-//! A backup of cluster version 1 has all hosted objects in one block.
+//! A backup of cluster version 1 has all hosted objects in one dump.
 
 use bytes::Bytes;
 use concoord_core::format::durable::Content;
@@ -10,9 +10,9 @@ use crate::hosting::worker::{MigratedProcess, export_saved_state};
 use crate::node::config::{FieldMatching, ObjectSpec};
 use crate::storage::SharedStore;
 
-/// Returns the block of a backup after a migration.
-pub(super) async fn migrate_block(
-    mut block: Bytes,
+/// Returns the dump of a backup after a migration.
+pub(super) async fn migrate_dump(
+    mut dump: Bytes,
     saved: &Code,
     migration: &Migration,
     fields: FieldMatching,
@@ -21,9 +21,9 @@ pub(super) async fn migrate_block(
 ) -> Result<Content, BackupError> {
     // Only the backup's own code knows the names of the fields.
     if fields == FieldMatching::ByName && !saved.is_empty() {
-        let exported = export_saved_state(worker, saved, class, block.clone()).await;
-        block = or_by_position(exported, saved, &migration.code)?.unwrap_or(block);
+        let exported = export_saved_state(worker, saved, class, dump.clone()).await;
+        dump = or_by_position(exported, saved, &migration.code)?.unwrap_or(dump);
     }
-    let (spec, block) = ((worker, store.clone()), std::future::ready(Ok(block)));
-    Ok(MigratedProcess::run(spec, class, migration, Version::default(), block).await?.block.into())
+    let (spec, dump) = ((worker, store.clone()), std::future::ready(Ok(dump)));
+    Ok(MigratedProcess::run(spec, class, migration, Version::default(), dump).await?.dump.into())
 }

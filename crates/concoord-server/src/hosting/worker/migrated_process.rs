@@ -19,12 +19,12 @@ pub(crate) struct MigratedProcess {
     pub(super) process: Process,
     pub(super) code: Arc<Code>,
     pub(crate) tables: WorkerTables,
-    /// The state after the migration, if that is a block and not in the tables.
-    pub(crate) block: Option<Bytes>,
+    /// The state after the migration, if that is a dump and not in the tables.
+    pub(crate) dump: Option<Bytes>,
 }
 
 impl MigratedProcess {
-    /// Starts a process with the new code, and migrates the block that `old_state` returns.
+    /// Starts a process with the new code, and migrates the dump that `old_state` returns.
     pub(crate) async fn run(
         (spec, store): (&WorkerSpec, SharedStore),
         default_class: &str,
@@ -35,8 +35,8 @@ impl MigratedProcess {
         let (code, tables) = (Arc::clone(&migration.code), WorkerTables::new(store, Tables::new()));
         let (mut process, old_state) =
             tokio::try_join!(Process::start(spec, &code, default_class, &tables), old_state)?;
-        let block = Some(process.migrate(migration, version, old_state).await?);
-        Ok(Self { process, code, tables, block })
+        let dump = Some(process.migrate(migration, version, old_state).await?);
+        Ok(Self { process, code, tables, dump })
     }
 
     /// Starts a process with the new code, which writes its objects into these tables.
@@ -46,7 +46,7 @@ impl MigratedProcess {
         tables: WorkerTables,
     ) -> Result<Self, LoadError> {
         let process = Process::start(spec, &code, "", &tables).await?;
-        Ok(Self { process, code, tables, block: None })
+        Ok(Self { process, code, tables, dump: None })
     }
 
     /// Continues with these tables.
@@ -75,7 +75,7 @@ impl MigratedProcess {
         tables: WorkerTables,
     ) -> Result<Self, LoadError> {
         let process = Process::start_with_any_packages(spec, &code, &tables).await?;
-        Ok(Self { process, code, tables, block: None })
+        Ok(Self { process, code, tables, dump: None })
     }
 
     /// Migrates an exported page. Returns the changes of the tables.

@@ -68,7 +68,7 @@ impl Attempt {
         let id = self.migration.id;
         loop {
             let result = if version < Version::V2 {
-                self.migrate_block().await
+                self.migrate_dump().await
             } else {
                 self.migrate_tables(version).await
             };

@@ -83,7 +83,7 @@ fn restored(index: u64) -> Record {
 
 fn snapshot(index: u64) -> Snapshot {
     let state = Bytes::from(vec![u8::try_from(index).unwrap(); 1000]);
-    Snapshot { index, term: 1, state, content: Content::Block(Bytes::from_static(b"object")) }
+    Snapshot { index, term: 1, state, content: Content::Dump(Bytes::from_static(b"object")) }
 }
 
 fn plain(number: u64, records: Vec<Record>) -> Persist {

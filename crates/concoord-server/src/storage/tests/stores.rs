@@ -109,7 +109,7 @@ fn backup_that_changes_between_its_check_and_its_import_is_refused() {
     let path = folder.path().join("backup");
     let write = |value| {
         let checkpoint = checkpoint(2, value);
-        let content = Content::Block(stream_of(&checkpoint));
+        let content = Content::Dump(stream_of(&checkpoint));
         let snapshot = Snapshot { index: 2, term: 1, state: checkpoint.state, content };
         let (class, cluster) = (owner().class, None);
         let metadata = SnapshotMetadata { class, cluster, recovery_epoch: 0, written_ms: 0 };

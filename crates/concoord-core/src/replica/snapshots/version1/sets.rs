@@ -45,13 +45,9 @@ pub(super) struct Sets {
 impl Snapshots {
     /// The worker found sets in its state. If it was to write a snapshot, that is of no use.
     pub(crate) fn handle_sets_found(&mut self, id: SnapshotId, parts: &mut Capturing<'_>) {
-        self.blocks.sets.has_sets = true;
-        self.blocks.sets.is_wanted = true;
-        if self
-            .blocks
-            .capture
-            .as_ref()
-            .is_some_and(|capture| id == SnapshotId::Core(capture.number))
+        self.dumps.sets.has_sets = true;
+        self.dumps.sets.is_wanted = true;
+        if self.dumps.capture.as_ref().is_some_and(|capture| id == SnapshotId::Core(capture.number))
         {
             self.discard();
             parts.consensus.abandon_snapshot();
@@ -61,12 +57,12 @@ impl Snapshots {
 
     /// Whether the state has contained sets, here or on the replica that it came from.
     pub(super) fn has_sets(&self, machine: &Machine) -> bool {
-        machine.has_worker() && (self.blocks.sets.has_sets || machine.state().last_checkpoint > 0)
+        machine.has_worker() && (self.dumps.sets.has_sets || machine.state().last_checkpoint > 0)
     }
 
     /// Returns a checkpoint to propose if one is needed, repeatedly until one is applied.
     pub(crate) fn propose_reload(&mut self, machine: &Machine, now: Duration) -> Option<Command> {
-        let checkpoints = &mut self.blocks.sets;
+        let checkpoints = &mut self.dumps.sets;
         if !checkpoints.is_wanted || machine.pending_upgrade().is_some() {
             return None;
         }
@@ -81,16 +77,16 @@ impl Snapshots {
     /// Applies the checkpoint in the entry of that index and term: the worker writes its
     /// state and reloads it.
     pub(crate) fn reload(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
-        self.blocks.sets.is_wanted = false;
-        self.blocks.sets.proposed = None;
+        self.dumps.sets.is_wanted = false;
+        self.dumps.sets.proposed = None;
         let number = parts.machine.next_number();
         let position = parts.consensus.begin_snapshot_at(at, &parts.machine.state().view);
         // A capture that is under way contains sets, too.
-        let before = self.blocks.capture.take();
-        let save = self.is_block_due(parts) || before.is_some_and(|capture| capture.save);
+        let before = self.dumps.capture.take();
+        let save = self.is_dump_due(parts) || before.is_some_and(|capture| capture.save);
         let has_new_code = self.capture_started(save, parts);
         let state = parts.machine.capture();
-        self.blocks.capture = Some(Capture { number, position, state, save, has_new_code });
+        self.dumps.capture = Some(Capture { number, position, state, save, has_new_code });
         let checkpoint = WorkerAction::Checkpoint(SnapshotId::Core(number), parts.view().version);
         parts.actions.push(Action::Worker(checkpoint));
     }
@@ -102,7 +98,7 @@ impl Snapshots {
         parts: &mut Capturing<'_>,
     ) {
         // Without hosted objects a new snapshot is ready at once.
-        self.blocks.fallback = if parts.machine.has_worker() { fallback } else { None };
+        self.dumps.fallback = if parts.machine.has_worker() { fallback } else { None };
         self.keep_fallback_log(parts);
     }
 
@@ -110,13 +106,13 @@ impl Snapshots {
     pub(crate) fn keep_fallback_log(&self, parts: &mut Capturing<'_>) {
         // Without sets, a new snapshot needs no quorum.
         let is_needed = self.has_sets(parts.machine);
-        let fallback = if is_needed { self.blocks.fallback.as_ref() } else { None };
+        let fallback = if is_needed { self.dumps.fallback.as_ref() } else { None };
         parts.consensus.keep_after(fallback.map(|(position, _)| position.index));
     }
 
     /// Returns the fallback snapshot, if the log still contains all entries after it.
     fn usable_fallback(&self, consensus: &Consensus) -> Option<&(SnapshotPosition, Snapshot)> {
-        let fallback = self.blocks.fallback.as_ref()?;
+        let fallback = self.dumps.fallback.as_ref()?;
         consensus.has_log_after(fallback.0.index).then_some(fallback)
     }
 
@@ -141,13 +137,13 @@ impl Snapshots {
         }
         // The last attempt may have failed: don't stop the calls again at once.
         let now = parts.clock.now();
-        if self.blocks.sets.renewed.is_some_and(|renewed| now < renewed + RENEW_INTERVAL) {
+        if self.dumps.sets.renewed.is_some_and(|renewed| now < renewed + RENEW_INTERVAL) {
             return;
         }
         let is_log_short = parts.consensus.bytes() < CHECKPOINT_LOG_BYTES;
         if self.usable_fallback(parts.consensus).is_none() || !is_log_short {
-            self.blocks.sets.renewed = Some(now);
-            self.blocks.sets.is_wanted = true;
+            self.dumps.sets.renewed = Some(now);
+            self.dumps.sets.is_wanted = true;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! In cluster version 1, an upgrade migrates all objects as one block while calls wait.
+//! In cluster version 1, an upgrade migrates all objects as one dump while calls wait.
 
 use concoord_protocol::version::Version;
 use tokio::time::timeout;
@@ -7,12 +7,12 @@ use super::{Attempt, Successor};
 use crate::hosting::worker::{LoadError, MigratedProcess};
 
 impl Attempt {
-    pub(super) async fn migrate_block(&self) -> Result<Successor, LoadError> {
+    pub(super) async fn migrate_dump(&self) -> Result<Successor, LoadError> {
         let Self { spec, store, worker, migration, .. } = self;
         let worker = worker.as_ref().expect("version 1 adds no first worker");
-        let (class, block) = (worker.default_class(), worker.export(None));
+        let (class, dump) = (worker.default_class(), worker.export(None));
         let migrated =
-            MigratedProcess::run((spec, store.clone()), class, migration, Version::V1, block);
+            MigratedProcess::run((spec, store.clone()), class, migration, Version::V1, dump);
         // The leader aborts a pending upgrade in time, but not one that it has already committed.
         let limit = migration.timeout.saturating_add(spec.load_timeout);
         let late = |_| LoadError(format!("the migration did not end within {limit:?}"));

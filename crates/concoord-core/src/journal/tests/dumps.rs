@@ -1,4 +1,4 @@
-//! The journal in version 1, which keeps a block of all objects.
+//! The journal in version 1, which keeps a dump of all objects.
 
 use super::super::request_list::JOURNAL_CALLS_MAX;
 use super::*;
@@ -59,7 +59,7 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
     journal.receive(done(4)).unwrap();
     let saved = journal.receive_state(SnapshotId::Core(3), Ok(state(true)));
     assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Core(3), Ok(_)))));
-    assert!(matches!(&journal.saved_state, StartingState::Block(it) if *it == state(true).bytes));
+    assert!(matches!(&journal.saved_state, StartingState::Dump(it) if *it == state(true).bytes));
     assert_eq!(journal.requests, only_sent(4), "the call that came later");
 }
 
