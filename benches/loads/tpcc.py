@@ -39,7 +39,7 @@ from tpcc_rules import DISTRICTS
 CLASS = "tpcc_classes.Company"
 RATE = "transactions/s"
 PAGE = 2000
-"""So many rows one call loads."""
+"""The number of rows that one call loads."""
 
 SETTINGS = (
     "--shared_buffers=1GB",

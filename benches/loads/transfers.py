@@ -32,7 +32,7 @@ OPENING = 1_000_000
 """The first balance of each account. Transfers of 1 never overdraw it."""
 
 PAGE = 1000
-"""So many accounts are opened or read with one call."""
+"""The number of accounts that one call opens or reads."""
 
 CLASS = "accounts.Account"
 SOURCE = """

@@ -13,7 +13,7 @@ from concoord.proxy.jobs import Jobs
 
 ADDRESS, QUEUE = os.environ["BENCH_ADDRESS"], "bench"
 STARTERS = 200
-"""So many calls start sleeping jobs at once."""
+"""The number of concurrent calls that start sleeping jobs."""
 
 jobs = Jobs(ADDRESS, name=QUEUE)
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 STEPS = 5
 
 THREADS = 16
-"""So many threads start jobs, each with one call at a time."""
+"""The number of threads that start jobs. Each makes one call at a time."""
 
 HANGS = "hangs"
 """The file in the current folder that has the process id of each attempt at `hang_once`."""

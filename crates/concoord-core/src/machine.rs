@@ -513,17 +513,18 @@ impl Machine {
         self.own_due().into_iter().chain(self.worker_due()).min()
     }
 
-    /// The same for the timers of this process.
+    /// Returns the log time at which the next timer outside the worker fires.
     pub(crate) fn own_due(&self) -> Option<u64> {
         self.state.waits.next().into_iter().chain(self.state.containment.due()).min()
     }
 
-    /// The same for an entry that only deletes idempotency keys. It comes a minute late, to delete many.
+    /// Returns the log time of the next entry that only deletes idempotency keys. That entry comes a
+    /// minute late, to delete many.
     pub(crate) fn keys_due(&self) -> Option<u64> {
         Some(self.state.idempotency_keys.next_expiry()?.saturating_add(60_000))
     }
 
-    /// The same for the timers of the worker.
+    /// Returns the log time at which the next timer of the worker fires.
     pub(crate) fn worker_due(&self) -> Option<u64> {
         let due = self.steps.due.filter(|_| self.has_worker() && !self.state.is_paused())?;
         Some(due.max(self.state.containment.rest_until_ms))

@@ -18,7 +18,7 @@ use std::cell::Cell;
 use concoord_protocol::state_part::{PathStep, StatePart};
 use concoord_protocol::value::Value;
 
-/// So many children are shown of the node that is opened, of its children, and of theirs.
+/// The most children that a node shows, by its depth below the node that is opened.
 const WIDTHS: [usize; 3] = [100, 20, 10];
 
 /// Maximum children below the first level.

@@ -53,7 +53,7 @@ pub struct Page {
     pub kept_from: Position,
     /// From this position on, the replica has all records.
     pub complete_from: Position,
-    /// The same as a time, in milliseconds since 1970.
+    /// The time from which on the replica has all records, in milliseconds since 1970.
     pub complete_since_ms: u64,
     /// If a slow method holds records back: the time from which on they are not there yet.
     pub complete_until_ms: Option<u64>,
@@ -79,7 +79,7 @@ pub struct HistoryUsage {
     pub bytes: u64,
     /// From this position on it has all records.
     pub complete_from: Position,
-    /// The same as a time, in milliseconds since 1970.
+    /// The time from which on the replica has all records, in milliseconds since 1970.
     pub complete_since_ms: u64,
     /// How often records were lost because of the disk.
     pub failures: u64,

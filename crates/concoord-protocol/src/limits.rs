@@ -156,7 +156,8 @@ pub const SESSION_WINDOW: u64 = 250_000;
 /// wait in their clients.
 pub const CLIENT_WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// The same for all clients together. Each name may still have one call there.
+/// Bytes of the calls that wait at one replica for its worker, of all clients together. Beyond this limit,
+/// each name may still have one call there.
 pub const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// A client tells the deadline of a call at most so long before.

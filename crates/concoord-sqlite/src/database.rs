@@ -26,7 +26,7 @@ const FORMAT: i32 = 1;
 /// A longer WAL is copied into the database and emptied, as soon as no view needs it.
 const WAL_BYTES_MAX: u64 = 16 << 20;
 
-/// The same after this time. Until then, both files may contain what was deleted.
+/// An older WAL is copied and emptied, too. Until then, both files may contain what was deleted.
 const WAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 const WRITER_CACHE_KIB: u32 = 16 << 10;

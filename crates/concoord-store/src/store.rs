@@ -141,7 +141,7 @@ impl Store {
         self.head_and(|_| {})
     }
 
-    /// The same. It shows the tables to `visit` before any later write.
+    /// Returns the state of the last checkpoint, and shows its tables to `visit` before any later write.
     pub(crate) fn head_and(&self, visit: impl FnOnce(&Tables)) -> Result<Option<Head>, StoreError> {
         let writer = lock(&self.0.writer);
         let Some(Checkpoint { index, term, state, tables, .. }) = writer.head.clone() else {

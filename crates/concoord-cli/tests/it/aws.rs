@@ -23,7 +23,7 @@ pub(crate) fn environment(address: SocketAddr) -> Vec<(String, String)> {
     env
 }
 
-/// The same without keys.
+/// Environment variables with which a program uses this server as AWS, but has no keys.
 pub(crate) fn bare_environment(address: SocketAddr) -> Vec<(String, String)> {
     let url = format!("http://{address}");
     // Programs treat an empty variable like a missing one.

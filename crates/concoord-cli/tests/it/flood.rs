@@ -264,7 +264,7 @@ fn leader_stays_a_member_during_a_flood_of_large_arguments() {
     flood(|replicas, leader| replicas[leader].address);
 }
 
-/// The same through a follower, which must keep the calls in order.
+/// The flood arrives at a follower, which must keep the calls in order.
 #[test]
 #[ignore = "it belongs to `make test-long`"]
 fn follower_forwards_a_flood_of_large_arguments_in_order() {

@@ -16,7 +16,7 @@ use crate::processes::{Host, Load, Replica, check_agreement, client, concoord, l
 
 const DOMAIN: &str = "counterdomain.com";
 
-/// The same limit as for other failovers. The test prints the actual time.
+/// The time limit of a failover, as in the other tests. The test prints the actual time.
 const GAP_MAX: Duration = Duration::from_secs(5);
 
 fn responder() -> Responder {

@@ -30,7 +30,7 @@ pub(crate) enum Effect {
     HostDeferred(u64, Times, HostedCall),
     /// The worker must skip the step with this number.
     Skip(u64),
-    /// The same for one of its units.
+    /// The worker must skip one unit of the step with this number.
     SkipUnit(u64, SkippedUnit),
     /// This method is blocked from now on, or no longer.
     Blocked(Block, bool),

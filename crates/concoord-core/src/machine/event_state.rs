@@ -109,7 +109,7 @@ impl Events {
         self.built_in.follow(self.rules);
     }
 
-    /// The same for the age.
+    /// Sets the age at which events are dropped.
     pub(super) fn set_keep(&mut self, keep_ms: u64, time_ms: u64) {
         self.rules.age = AgeLimit::new(keep_ms);
         self.advance(time_ms);

@@ -29,7 +29,7 @@ use concoord_protocol::retention::Erasure;
 use self::record_order::{Entry, Numbered, RecordOrder};
 use super::state::State;
 
-/// So many ended sessions are remembered. The worker may report their ends much later.
+/// The recorder remembers at most this many ended sessions. The worker may report their ends much later.
 const ENDED_SESSIONS_MAX: usize = 10_000;
 
 const SKIPPED: Outcome = Outcome::Refused(Refusal::ObjectCrashed);

@@ -147,8 +147,8 @@ impl Consensus {
         position
     }
 
-    /// The same for the entry that is being applied, while later ones are committed already. `view`
-    /// is the view after this entry.
+    /// The state after the entry that is being applied is being captured, while later entries are committed
+    /// already. Keeps the log after that entry. `view` is the view after it.
     pub(crate) fn begin_snapshot_at(
         &mut self,
         (index, term): (u64, u64),

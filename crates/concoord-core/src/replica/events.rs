@@ -165,7 +165,7 @@ pub enum Event {
     /// The checkpoint with this number has crashed the worker twice. The worker waits for
     /// [`WorkerAction::Skip`], or for another state.
     CheckpointCrashed(u64),
-    /// So many hosted objects have changed that the next checkpoint is due.
+    /// The worker asks for a checkpoint, since many hosted objects have changed.
     CheckpointDue,
     /// The store has the checkpoint of [`StoreAction::Commit`], which has this index and term.
     Stored((u64, u64), Summaries),
@@ -331,7 +331,7 @@ pub enum WorkerAction {
     /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](concoord_protocol::call::Refusal::ObjectCrashed)
     /// for it. The number may also be that of [`Event::CheckpointCrashed`]: that checkpoint fails.
     Skip(u64),
-    /// The same for one unit of that step.
+    /// Skip one unit of the step with this number, as all replicas do.
     SkipUnit(u64, SkippedUnit),
     Limit(Limits),
     Code(CodeAction),

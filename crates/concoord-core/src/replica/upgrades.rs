@@ -41,7 +41,7 @@
 //!
 //! # Classes
 //!
-//! The same steps add, rename and remove classes. Objects are migrated only if a file or a package
+//! An upgrade also adds, renames and removes classes. Objects are migrated only if a file or a package
 //! has changed, or their class is renamed. The state machine changes its catalog at the commit.
 //! Deferred calls then get the new name of their class, or are refused if it has gone. To prepare for
 //! an embedded class, a replica checks that its program has it.

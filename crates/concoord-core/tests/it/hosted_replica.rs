@@ -65,7 +65,7 @@ impl Harness {
         Self::with_timeout(sessions, Duration::from_secs(3600))
     }
 
-    /// The same with another session timeout.
+    /// Starts a replica with that many sessions, and with that session timeout.
     fn with_timeout(sessions: u64, session_timeout: Duration) -> Self {
         let config = Config { session_timeout, ..config(false) };
         let mut harness = Self::wrap(Replica::new(config, hosting()));
@@ -73,7 +73,7 @@ impl Harness {
         harness
     }
 
-    /// The same in a cluster of version 2, which has no gate: only bytes limit what the worker gets.
+    /// Starts a replica of version 2, which has no gate: only bytes limit what the worker gets.
     fn without_gate(sessions: u64, session_timeout: Duration) -> Self {
         let mut config = Config { session_timeout, ..config(false) };
         config.member.versions = PREVIOUS;

@@ -525,7 +525,7 @@ fn member_is_not_removed_while_the_others_may_be_dead() {
     }
 }
 
-/// The same for a member that was to leave and rejoin with the state of the others.
+/// This member has a reason to leave, and to rejoin with the state of the others.
 #[test]
 fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
     for seed in seeds(10) {

@@ -240,7 +240,7 @@ const HOSTED: [&str; 6] = [
     "worker crashed while it repeated steps",
 ];
 
-/// The same with an object in a worker, which takes time and may crash.
+/// The object is in a worker, which takes time and may crash.
 #[test]
 fn calls_of_a_hosted_object_survive_faults() {
     let expected = all(&[&ALWAYS, &HOSTED]);
@@ -393,7 +393,7 @@ fn stalled_waiter_does_not_rely_on_a_late_token() {
     assert!((0..SEEDS_FOR_ALL_EVENTS).any(is_late));
 }
 
-/// The same as `lock_histories_survive_faults`, with disks.
+/// Repeats `lock_histories_survive_faults` with disks.
 #[test]
 fn durable_lock_histories_survive_faults() {
     let expected = all(&[&ALWAYS, &DURABLE, &CONTENDED]);
@@ -579,7 +579,7 @@ pub(crate) fn fault(world: &mut World, replicas: usize) {
     }
 }
 
-/// The same seed gives the same run, so a failure can be examined.
+/// A seed always gives the same run, so a failure can be examined.
 #[test]
 fn seed_reproduces_a_run() {
     for simulation in [hosted_faults, durable_lock_faults] {

@@ -47,7 +47,7 @@ fn calls_survive_faults_beside_a_witness() {
     });
 }
 
-/// The same with disks. Each of them may be lost as long as the others have its data.
+/// The members have disks. Each disk may be lost as long as the others have its data.
 #[test]
 fn durable_calls_survive_faults_beside_a_witness() {
     let expected = all(&[&ALWAYS, &DURABLE, &["witness elected"]]);
@@ -89,7 +89,7 @@ fn durable_faults(seed: u64) -> World {
     world
 }
 
-/// The same while members join and leave, witnesses included.
+/// Calls survive faults while members join and leave, witnesses included.
 #[test]
 fn members_come_and_go_beside_a_witness() {
     let mut expected = all(&[&ALWAYS, &DURABLE, &["witness elected", "removed for silence"]]);
@@ -200,8 +200,7 @@ fn witness_passes_the_last_calls_to_the_replica_with_the_object() {
     }
 }
 
-/// The same with a witness that was restarted meanwhile, and whose disk keeps no more of the log
-/// than it must.
+/// The witness restarts while a replica lags, and its disk keeps no more of the log than it must.
 #[test]
 fn witness_keeps_log_entries_that_a_replica_lacks() {
     (0..20).for_each(|seed| drop(restart_witness_of_lagging_replica(seed)));

@@ -206,7 +206,7 @@ fn restart_two_with_backlog() -> World {
     world
 }
 
-/// The same with paused workers, until one of the replicas leads.
+/// Restarts two replicas with a backlog, and pauses their workers until one of the replicas leads.
 fn restart_two_with_full_backlog() -> World {
     let mut world = restart_two_with_backlog();
     for node in 0..2 {

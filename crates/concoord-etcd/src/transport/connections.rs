@@ -49,7 +49,9 @@ const STREAMS_MAX: u32 = 4096;
 /// Maximum unread bytes of a request. Then its client waits.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 
-/// The same for a connection. h2 counts 256 bytes for each unread frame, and closes the connection if
+/// Maximum unread bytes of a connection.
+///
+/// h2 counts 256 bytes for each unread frame, and closes the connection if
 /// that exceeds half of this. A stream that is full of the smallest messages must stay below.
 const CONNECTION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
 

@@ -15,7 +15,7 @@ pub(super) struct Watcher {
     /// Its id in its stream.
     pub(super) id: i64,
     pub(super) keys: KeyRange,
-    /// The same keys, for a call.
+    /// The range `keys`, as the arguments of a call.
     pub(super) keywords: Keywords,
     pub(super) wants_previous: bool,
     pub(super) start: i64,

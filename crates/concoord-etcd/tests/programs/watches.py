@@ -84,7 +84,7 @@ class Watches:
 
 
 class WatchPair:
-    """The same watches on both sides of a `Pair`."""
+    """Equal watches on both sides of a `Pair`."""
 
     def __init__(self, pair):
         self.pair = pair

@@ -17,12 +17,12 @@ use crate::complete::fields;
 /// Maximum depth of a tree.
 const DEPTH_MAX: usize = 40;
 
-/// So many values may be repeated, and [`COPIES_FACTOR`] more for each that is not.
+/// A tree may repeat this many values, and [`COPIES_FACTOR`] more for each value that is no repetition.
 const COPIES_MIN: isize = 100_000;
 
 const COPIES_FACTOR: isize = 16;
 
-/// So many bytes of a text count as one value. Shorter texts are always repeated.
+/// The bytes of a text that count as one value. Shorter texts are always repeated.
 const VALUE_BYTES: usize = 64;
 
 /// The keys of the state of a pydantic model that have attributes.

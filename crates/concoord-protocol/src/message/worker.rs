@@ -491,7 +491,7 @@ pub enum FromWorker {
     Restored(Result<(), ExternalError>),
     /// The checkpoint with this id is complete, or the reason why the state has not changed.
     Checkpointed(SnapshotId, Result<(), ExternalError>),
-    /// So many objects have changed that the next checkpoint is due.
+    /// The worker asks for a checkpoint, since many objects have changed.
     CheckpointDue,
     /// The step or read with this number was slow. Its progress comes next.
     Slow(u64),

@@ -26,7 +26,7 @@ impl<'a> EncodedArguments<'a> {
     /// Checks arguments, and finds the bytes of each.
     ///
     /// # Errors
-    /// The same as [`Arguments::decode`](super::Arguments::decode).
+    /// If [`Arguments::decode`](super::Arguments::decode) would fail.
     pub fn split(bytes: &'a [u8]) -> Result<Self, ValueError> {
         let mut arguments = Self::default();
         if bytes.is_empty() {

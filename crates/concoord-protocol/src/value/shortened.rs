@@ -14,7 +14,7 @@ pub const KEPT_BYTES_MAX: usize = 512;
 /// Stands for the missing rest of a string or a collection.
 pub const OMISSION: &str = "…";
 
-/// So many bytes of each string in a long value stay. Their length has one byte.
+/// Each string in a long value keeps at most this many bytes. Their length then fits into one byte.
 const STRING_BYTES_MAX: usize = 200;
 
 /// Deeper collections are decoded only if they are complete.

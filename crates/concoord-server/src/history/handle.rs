@@ -34,7 +34,9 @@ const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// How long a checkpoint, or the end of the replica, waits for the history.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same after an erasure. A restart between the checkpoint and its end would delete the whole history.
+/// How long a checkpoint, or the end of the replica, waits for the history after an erasure.
+///
+/// A restart between the checkpoint and its end would delete the whole history.
 const ERASURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a query waits for the records that a slow method holds back.

@@ -613,7 +613,7 @@ impl Calls {
     ///
     /// The token may have lost a right since the first copy of a call was sent. So if a repeated
     /// copy is denied, the session cancels the call. The reply to that tells whether it has run.
-    /// The same goes for a transaction at a replica that has not seen version 2 begin yet.
+    /// The session also cancels a repeated transaction at a replica that has not seen version 2 begin.
     pub(super) fn check_denial(&mut self, number: u64, outcome: Outcome) -> Option<Outcome> {
         let Outcome::Refused(refusal) = &outcome else { return Some(outcome) };
         let sent = self.sent.get_mut(&number).or_else(|| self.parked.get_mut(&number));

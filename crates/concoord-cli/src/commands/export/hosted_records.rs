@@ -15,7 +15,7 @@ use super::lines::{ExportError, Lines, as_object, time};
 /// The first byte of the key of an object. Its name follows.
 const OBJECT: u8 = b'o';
 
-/// The same for the records of a `SortedDict`.
+/// The first byte of the key of an item of a `SortedDict`.
 const ITEM: u8 = *ITEM_KEY.first().expect("it is one byte");
 
 /// A timer of `call_at` is due at this number plus its milliseconds since 1970.

@@ -96,7 +96,7 @@ impl Saved {
         self.collect(is_wanted, |lines| self.write(Some(class), lines))
     }
 
-    /// The same for a table whose records fit the code of this backup.
+    /// Returns the states of the wanted objects in a table. Its records must fit the code of this backup.
     pub(crate) fn states_in(
         &self,
         class: &str,

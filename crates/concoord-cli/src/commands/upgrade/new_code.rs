@@ -22,7 +22,7 @@ pub(crate) const CLASS_PART: &str = "class ";
 pub(super) const JOBS: &str = "concoord.object.jobs.Jobs";
 /// The beginnings of the names of the files and classes of all ready-made classes.
 const READY_MADE_PARTS: &[&str] = &["concoord/object/"];
-/// The same for `Jobs`.
+/// The beginnings of the names of the files and classes of `Jobs`.
 const JOBS_PARTS: &[&str] =
     &["concoord/object/job", "concoord/object/_job", "concoord/object/storedjob"];
 

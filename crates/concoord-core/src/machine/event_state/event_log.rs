@@ -168,7 +168,7 @@ impl EventLog {
         self.has_group(group(object), after)
     }
 
-    /// The same for all objects of a class.
+    /// Whether the log has all events of all objects of a class after that position.
     pub(super) fn has_class(&self, class: &str, after: u64) -> bool {
         self.last_unmarked() <= after && self.has_group(class_group(class), after)
     }

@@ -30,7 +30,7 @@ Page = tuple[int, list[Any], bool]
 
 class _EventFields(NamedTuple):
     position: int
-    """The same on all replicas, and greater than that of the object's earlier events."""
+    """The position is equal on all replicas, and greater than those of earlier events."""
     value: Any
     """What the method has emitted, or the change of a built-in object."""
 

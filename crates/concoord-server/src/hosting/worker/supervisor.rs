@@ -55,7 +55,7 @@ pub(super) struct Host {
     /// Notified when the journal has changed.
     pub(super) changed: Notify,
     inbox: Inbox,
-    /// The same as `changed`, for answers that the journal holds back.
+    /// Notified when the journal has changed, and so may release answers that it holds back.
     pub(super) released: Notify,
     pub(super) monitor: SetOnce<Rc<Monitor>>,
     /// Delivers the result of the last export.

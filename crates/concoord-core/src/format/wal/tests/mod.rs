@@ -433,7 +433,7 @@ fn hard_state_is_repeated_in_next_segment() {
     disk.segments.remove(0);
     let log = disk.scan().unwrap();
     assert_eq!(log.records, [hard_state, entry(2, 10)]);
-    // The same after a restart. `Alone` also changes the hard state.
+    // A restarted writer repeats the hard state, too. `Alone` also changes the hard state.
     disk.writer = WalWriter::new(FOLDER, &log);
     disk.write(&[record(RecordKind::Alone, 2, 9)]);
     disk.begin(4);
