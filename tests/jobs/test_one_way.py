@@ -15,8 +15,8 @@ import pytest
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import hold, ledger, pace
-from concoord._jobs.hold import Hold, Phase
+from concoord._jobs import lease, ledger, scheduler
+from concoord._jobs.lease import JobLease, Phase
 from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError
 from concoord.proxy.jobs import Jobs
 from concoord.testing import LocalJobs
@@ -215,10 +215,10 @@ class World:
                 raise CallTimeoutError
             return reply
 
-        call, send = Hold._call, self.local._client.call
-        patch.setattr(Hold, "_call", disturbed)
+        call, send = JobLease._call, self.local._client.call
+        patch.setattr(JobLease, "_call", disturbed)
         patch.setattr(self.local._client, "call", lossy)
-        patch.setattr(hold, "RETRY_SECONDS", 0)
+        patch.setattr(lease, "RETRY_SECONDS", 0)
         with self.local, contextlib.closing(Loop()) as loop:
             self.handle = self.jobs.start("main")
             for _ in range(300):
@@ -271,5 +271,5 @@ def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
 
 @pytest.mark.long
 def test_replay_out_of_order_is_found(monkeypatch):
-    monkeypatch.setattr(pace, "SETTLE_TURNS", 0)
+    monkeypatch.setattr(scheduler, "SETTLE_TURNS", 0)
     assert first_fault(range(200), is_async=True)

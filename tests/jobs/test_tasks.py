@@ -12,7 +12,7 @@ import pytest
 
 import concoord
 from concoord import Caller, aio
-from concoord._jobs.hold import Hold
+from concoord._jobs.lease import JobLease
 from concoord.exception import (
     AccessDeniedError,
     FatalJobError,
@@ -115,7 +115,7 @@ def test_branch_that_has_lost_a_race_stays_cancelled(jobs, local, monkeypatch):
 
     # A worker has stored both results, and has died before it stored the cancellation.
     stored = [Step(it, "step", concoord.encode(0), n) for n, it in enumerate(["first", "second"])]
-    monkeypatch.setattr(Hold, "stored", lambda _: stored)
+    monkeypatch.setattr(JobLease, "stored", lambda _: stored)
     never = Mock(return_value=None)
     assert (deploy(jobs, task).start().result(), never.call_count) == (True, 0)
 

@@ -98,7 +98,7 @@ class BaseHandle(Generic[Changed]):
 
     async def _result(self, timeout: Duration | None) -> Any:
         with contextlib.ExitStack() as stack:
-            if (run := current.get()) and run.hold.client.name == self.queue:
+            if (run := current.get()) and run.lease.client.name == self.queue:
                 stack.enter_context(run.blocked(self.id))
             return value_of(self.id, await self._final_outcome(timeout))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from concoord._jobs.hold import log
+from concoord._jobs.lease import log
 
 
 def close_old() -> None:

@@ -15,10 +15,10 @@ from concoord._client import tracing
 from concoord._client.blocking import finish
 from concoord._jobs import failures
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
-from concoord._jobs.hold import Phase, log
 from concoord._jobs.job import AsyncJob, BaseJob, Job
-from concoord._jobs.pace import LoopPace
+from concoord._jobs.lease import Phase, log
 from concoord._jobs.run import Run, current
+from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -40,16 +40,16 @@ def in_thread(
     task: BaseTask, run: Run, wait_for: Callable[[Coroutine[Any, Any, Any]], Any]
 ) -> None:
     """Run a plain function. If it returns an awaitable, `wait_for` runs that in an event loop."""
-    job: BaseJob = Job(run.hold.client, run.hold.taken, run)
+    job: BaseJob = Job(run.lease.client, run.lease.taken, run)
     result = None
     try:
         with _around(task, run, job) as call:
             result = call()
             if inspect.isawaitable(result):
                 # A plain decorator has hidden an `async def`, which has not used its job yet.
-                job.__class__, pace = AsyncJob, run.hold.pace
+                job.__class__, scheduler = AsyncJob, run.lease.scheduler
                 result, error = wait_for(_await(run, result))
-                run.hold.pace = pace
+                run.lease.scheduler = scheduler
                 if error is not None:
                     raise error
         outcome: Outcome = encoded_result("the result", result)
@@ -60,9 +60,9 @@ def in_thread(
 
 async def in_loop(task: BaseTask, run: Run) -> None:
     """Run an `async def` task."""
-    run.hold.pace, result = LoopPace(), None
+    run.lease.scheduler, result = LoopScheduler(), None
     try:
-        with _around(task, run, AsyncJob(run.hold.client, run.hold.taken, run)) as call:
+        with _around(task, run, AsyncJob(run.lease.client, run.lease.taken, run)) as call:
             result, error = await _await(run, call())
             if error is not None:
                 raise error
@@ -76,7 +76,7 @@ async def in_loop(task: BaseTask, run: Run) -> None:
 
 @contextlib.contextmanager
 def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any]]:
-    taken = run.hold.taken
+    taken = run.lease.taken
     with dropped_values.collecting() as dropped:
         args, kwargs = read_arguments(task, taken["arguments"])
     for text in dropped:
@@ -106,7 +106,7 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     """Return the result or the exception of a task, once none of its branches works."""
 
     async def main() -> tuple[Any, BaseException | None]:
-        pace.main = asyncio.current_task()
+        scheduler.main = asyncio.current_task()
         try:
             return await awaitable, None
         except BaseException as error:
@@ -114,30 +114,30 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
         finally:
             run.end()
 
-    pace = run.hold.pace = LoopPace()
+    scheduler = run.lease.scheduler = LoopScheduler()
     try:
         ending = await asyncio.shield(main())
         if run.is_working:
             with contextlib.suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(run.let_steps_end(), ORPHAN_SECONDS)
     except asyncio.CancelledError:  # the loop ends, which is no failure of the job
-        run.hold.enter(Phase.LEFT)
+        run.lease.enter(Phase.LEFT)
         raise
     finally:
-        pace.cancel()
+        scheduler.cancel()
     return ending
 
 
 async def _report(run: Run, outcome: Outcome) -> None:
-    hold, is_complete = run.hold, run.end()
+    lease, is_complete = run.lease, run.end()
     objection = str(outcome) if isinstance(outcome, MisfitError) else run.objection
     # The task has not gone on after these.
     run.ledger.unsent.clear()
     with contextlib.suppress(JobInterrupted):
         await run.flush()
         if objection:
-            log.warning("%r is left to other workers: %s", hold, objection)
-            await hold.decline(failures.sendable(objection))
+            log.warning("%r is left to other workers: %s", lease, objection)
+            await lease.decline(failures.sendable(objection))
         elif is_complete:
             await _store(run, outcome)
 
@@ -145,10 +145,10 @@ async def _report(run: Run, outcome: Outcome) -> None:
 async def _store(run: Run, outcome: Outcome) -> None:
     if isinstance(outcome, bytes):
         try:
-            return await run.hold.finish(outcome)
+            return await run.lease.finish(outcome)
         except FatalJobError as error:
             outcome = error
-    log.error("%r has failed", run.hold, exc_info=outcome)
+    log.error("%r has failed", run.lease, exc_info=outcome)
     leaves = failures.leaves(outcome)
     fatal = [it for it in leaves if isinstance(it, FatalJobError)]
     traceback = failures.sendable(_traceback.user_text(outcome)[-TRACEBACK_CHARS_MAX:])
@@ -156,4 +156,4 @@ async def _store(run: Run, outcome: Outcome) -> None:
         failures.line((fatal or leaves)[0]),
         run.ledger.retried_after(outcome, is_strict=run.is_strict),
     )
-    return await run.hold.fail(line, traceback, retried, is_fatal=bool(fatal))
+    return await run.lease.fail(line, traceback, retried, is_fatal=bool(fatal))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from concoord._client.blocking import finish
 from concoord._duration import Duration, to_seconds
 from concoord._interface import signature_of
-from concoord._jobs.hold import Hold
+from concoord._jobs.lease import JobLease
 from concoord._jobs.run import Run
 from concoord.object._jobterms import ANY_SIGNAL, SIGNAL, SLEEP, Wait, check_name, check_number
 
@@ -44,7 +44,7 @@ class BaseJob:
 
     def __init__(self, client: Any, taken: dict[str, Any], run: Run | None = None) -> None:
         """Stand for a job that `take` has returned. Workers create jobs."""
-        self._run, self.task = run or Run(Hold(client, taken)), taken["task"]
+        self._run, self.task = run or Run(JobLease(client, taken)), taken["task"]
         self.id, self.attempt, self.token = taken["id"], taken["attempt"], taken["token"]
 
     @property
@@ -55,7 +55,7 @@ class BaseJob:
     @property
     def lost(self) -> bool:
         """Whether this worker has lost the job, or may have. A long step should then raise."""
-        return self._run.hold.is_in_doubt()
+        return self._run.lease.is_in_doubt()
 
     def _step(self, name: str, function: Any, args: Any, kwargs: dict[str, Any]) -> Pending:
         is_option = "former_name" in kwargs and not _takes_former_name(function)
@@ -66,7 +66,7 @@ class BaseJob:
         return self._run.wait(Wait(name, SLEEP, seconds, former_name=former_name))
 
     def _wait_for_any(self, name: str, signals: Iterable[str], timeout: float | None) -> Pending:
-        self._run.hold.require_new_class("job.wait_for_any")
+        self._run.lease.require_new_class("job.wait_for_any")
         if isinstance(signals, str) or not (names := tuple(signals)):
             raise TypeError("signals must be a list with at least one name")
         return self._run.wait(Wait(name, ANY_SIGNAL, timeout, names))
@@ -74,7 +74,7 @@ class BaseJob:
     def _results_of(
         self, name: str, handles: Iterable[Any], *, return_exceptions: bool = False
     ) -> Pending:
-        self._run.hold.require_new_class("job.result_of")
+        self._run.lease.require_new_class("job.result_of")
         if isinstance(handles, str):
             raise TypeError("handles must be a list: for one job, use result_of")
         ids = [self._id_of(it) for it in handles]
@@ -83,14 +83,14 @@ class BaseJob:
     def _id_of(self, handle: Any) -> str:
         child: str = getattr(handle, "id", handle)
         check_name("the id of a job", child)
-        queue = self._run.hold.client.name
+        queue = self._run.lease.client.name
         if child == self.id or getattr(handle, "queue", queue) != queue:
             raise ValueError(f"a job can wait only for other jobs of its queue, not for {handle!r}")
         return child
 
     def __repr__(self) -> str:
         """Return the id, the task and the attempt."""
-        return repr(self._run.hold)
+        return repr(self._run.lease)
 
 
 class Job(BaseJob):

@@ -12,7 +12,7 @@ from concoord._client import aio
 from concoord._duration import Duration
 from concoord._host.local_objects import LocalObjects
 from concoord._jobs import execution
-from concoord._jobs.hold import Hold
+from concoord._jobs.lease import JobLease
 from concoord._jobs.run import Run
 from concoord.object._jobterms import FINISHED
 from concoord.object.jobs import Jobs
@@ -83,7 +83,7 @@ class LocalJobs:
             if not (taken := self._client.call("take", "local", offers, 1, 0)):
                 return
             task = self._jobs.tasks[taken[0]["task"]]
-            yield task, Run(Hold(self._client, taken[0]), is_strict=task.strict_steps)
+            yield task, Run(JobLease(self._client, taken[0]), is_strict=task.strict_steps)
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         if method != "wait":
@@ -106,7 +106,7 @@ class LocalJobs:
 
 
 class _Client:
-    """What a `Hold` needs of a client."""
+    """What a `JobLease` needs of a client."""
 
     def __init__(self, objects: LocalObjects, name: str) -> None:
         self.name, self._queue = name, objects.get(Jobs, name)

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord._client import tracing
 from concoord._jobs import failures
-from concoord._jobs.hold import Hold, Phase, log
+from concoord._jobs.lease import JobLease, Phase, log
 from concoord._jobs.ledger import Ledger, Try
-from concoord._jobs.pace import LoopPace
+from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -61,9 +61,9 @@ _running: contextvars.ContextVar[Try | None] = contextvars.ContextVar("step", de
 class Run:
     """Performs the steps and waits of a task."""
 
-    def __init__(self, hold: Hold, *, is_strict: bool = False) -> None:
+    def __init__(self, lease: JobLease, *, is_strict: bool = False) -> None:
         """Begin with the stored outcomes."""
-        self.hold, self.ledger = hold, Ledger(hold.taken["task"], hold.stored())
+        self.lease, self.ledger = lease, Ledger(lease.taken["task"], lease.stored())
         self.is_strict = is_strict
         self.objection: str | None = None
         """Why the job needs a worker with other code."""
@@ -81,7 +81,7 @@ class Run:
         if (step := _running.get()) is None:
             message = "job.step_key exists only inside a step: read it in the function of the step"
             raise RuntimeError(message)
-        text = f"{self.hold.taken['identity']}\n{step.former_name or step.name}"
+        text = f"{self.lease.taken['identity']}\n{step.former_name or step.name}"
         return hashlib.sha256(text.encode()).hexdigest()[:32]
 
     async def step(self, name: str, former_name: str | None, function: Callable[[], Any]) -> Ending:
@@ -102,7 +102,7 @@ class Run:
         async def have_ended() -> bool:
             outcomes.clear()
             while left := ids[len(outcomes) : len(outcomes) + COUNT_MAX]:
-                outcomes.extend(await self.hold.follow(name, left))
+                outcomes.extend(await self.lease.follow(name, left))
             return all(it[0] in (None, *FINISHED) for it in outcomes)
 
         def values() -> list[Any]:
@@ -122,7 +122,7 @@ class Run:
     def warn(self, text: str) -> None:
         """Log a warning, and show it at the job."""
         if text not in self._warnings and len(self._warnings) < WARNINGS_MAX:
-            log.warning("%r: %s", self.hold, text)
+            log.warning("%r: %s", self.lease, text)
             self._warnings.append(failures.sendable(text))
 
     @contextlib.contextmanager
@@ -137,23 +137,23 @@ class Run:
 
     def end(self) -> bool:
         """Note that the task has returned or raised. Return whether that counts."""
-        self._ended_in = self._ended_in or self.hold.phase
-        self.hold.enter(Phase.INTERRUPTED)
-        return self._ended_in < Phase.INTERRUPTED and self.hold.phase is not Phase.LEFT
+        self._ended_in = self._ended_in or self.lease.phase
+        self.lease.enter(Phase.INTERRUPTED)
+        return self._ended_in < Phase.INTERRUPTED and self.lease.phase is not Phase.LEFT
 
     async def let_steps_end(self) -> None:
         """Wait until the running steps are stored."""
         while self.is_working:
-            await self.hold.pace.sleep(GLANCE_SECONDS)
+            await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
     @property
     def is_working(self) -> bool:
         """Whether a step is running that can still be stored."""
-        return bool(self._working) and self.hold.phase is not Phase.LEFT
+        return bool(self._working) and self.lease.phase is not Phase.LEFT
 
     async def flush(self) -> None:
         """Store what is unsent. Steps that end together share a call."""
-        async with self.hold.pace.lock:
+        async with self.lease.scheduler.lock:
             steps, warnings = self.ledger.unsent[:], self._warnings[self._warnings_sent :]
             if steps or warnings:
                 await self._store(steps, warnings)
@@ -162,7 +162,7 @@ class Run:
     async def _store(self, steps: list[Step], warnings: list[str]) -> None:
         """If the job has no room for a result, only that step fails. The others may still fit."""
         try:
-            await self.hold.store(steps, warnings)
+            await self.lease.store(steps, warnings)
         except FatalJobError as error:
             if len(steps) > 1:
                 await self._store(steps[:1], warnings)
@@ -192,31 +192,31 @@ class Run:
         except BaseException as raised:
             error = raised
             # This takes precedence over a result that the task has not seen.
-            is_new = not stored and self.hold.phase < Phase.INTERRUPTED
+            is_new = not stored and self.lease.phase < Phase.INTERRUPTED
             if is_new and isinstance(error, asyncio.CancelledError):
                 self.ledger.add(step, error, next(self.ledger.numbers))
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
-        if isinstance(error, JobInterrupted) and self.hold.phase >= Phase.INTERRUPTED:
+        if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return value, error
 
     async def _replay(self, step: Try, stored: Step) -> BaseException | None:
-        pace = self.hold.pace
+        scheduler = self.lease.scheduler
         if stored.kind == CANCELLATION:
             # Only what has cancelled the step can raise what the task has seen. That has taken no
             # longer than the run until then, unless the code has changed.
-            await pace.sleep(float(stored.result or 0) + POLL_SECONDS)
+            await scheduler.sleep(float(stored.result or 0) + POLL_SECONDS)
             return asyncio.TimeoutError(f"the step {stored.name!r} was cancelled in an earlier run")
         last_end = self.ledger.last_end
-        with pace.ticket(stored.number) as ticket:
+        with scheduler.ticket(stored.number) as ticket:
             try:
-                await pace.turn(ticket)
+                await scheduler.turn(ticket)
             except asyncio.CancelledError:
                 # Ignore a time-out, since this outcome is stored. Accept a cancellation that
                 # follows another outcome: this branch has lost a race.
-                if self.hold.phase >= Phase.INTERRUPTED or self.ledger.last_end != last_end:
+                if self.lease.phase >= Phase.INTERRUPTED or self.ledger.last_end != last_end:
                     raise
                 step.is_late = True
         return None
@@ -243,23 +243,23 @@ class Run:
         return (outcome.note, value) if outcome.kind == ANY_SIGNAL else value, None
 
     async def _work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
-        hold, pace = self.hold, self.hold.pace
+        lease, scheduler = self.lease, self.lease.scheduler
         await self._prepare(step)
-        while hold.is_in_doubt() and hold.phase is Phase.WORKING:
-            await pace.sleep(GLANCE_SECONDS)
-        if hold.phase is Phase.STOPPING and _running.get() is None:
-            hold.enter(Phase.INTERRUPTED)
+        while lease.is_in_doubt() and lease.phase is Phase.WORKING:
+            await scheduler.sleep(GLANCE_SECONDS)
+        if lease.phase is Phase.STOPPING and _running.get() is None:
+            lease.enter(Phase.INTERRUPTED)
         await self._check()
         self._working.add(step)
         try:
             ending = await self._call(step, function)
             outcome = self.ledger.add(step, ending, next(self.ledger.numbers))
-            with pace.ticket(outcome.number) as ticket:
+            with scheduler.ticket(outcome.number) as ticket:
                 if isinstance(ending, bytes):
                     await self.flush()
                     if error := self._refused.pop(outcome.number, None):
                         self.ledger.add(step, ending := error, outcome.number)
-                await pace.turn(ticket)
+                await scheduler.turn(ticket)
         finally:
             self._working.discard(step)
         return None if isinstance(ending, bytes) else ending
@@ -269,7 +269,7 @@ class Run:
         try:
             with tracing.span(f"step {step.name}", "INTERNAL"):
                 result = function()
-                if isinstance(self.hold.pace, LoopPace):
+                if isinstance(self.lease.scheduler, LoopScheduler):
                     if time.monotonic() - started > BLOCKING_SECONDS:
                         self.warn(f"{step.name!r} blocks the event loop: use asyncio.to_thread")
                     result = await result if inspect.isawaitable(result) else result
@@ -293,37 +293,39 @@ class Run:
             await self._prepare(step)
             while not (is_over and await is_over()) and not await self._poll(step):
                 for _ in range(round(POLL_SECONDS / GLANCE_SECONDS)):
-                    await self.hold.pace.sleep(GLANCE_SECONDS)
-                    if self._may_suspend() or self.hold.phase >= Phase.INTERRUPTED:
+                    await self.lease.scheduler.sleep(GLANCE_SECONDS)
+                    if self._may_suspend() or self.lease.phase >= Phase.INTERRUPTED:
                         break
         finally:
             del self._waiting[step]
 
     async def _poll(self, step: Try) -> Step | None:
-        pace, number = self.hold.pace, next(self.ledger.numbers)
-        with pace.ticket(number) as ticket:
-            await pace.turn(ticket)
+        scheduler, number = self.lease.scheduler, next(self.ledger.numbers)
+        with scheduler.ticket(number) as ticket:
+            await scheduler.turn(ticket)
             await self.flush()
             await self._check()
             # No step begins while the job may be leaving.
-            async with pace.lock:
+            async with scheduler.lock:
                 others = dict(self._waiting)
                 waits = others.pop(step), *others.values()
                 marked = [it._replace(is_optional=len(self.ledger.open) > 1) for it in waits]
-                step.outcome = await self.hold.poll(marked, number, may_suspend=self._may_suspend())
+                step.outcome = await self.lease.poll(
+                    marked, number, may_suspend=self._may_suspend()
+                )
         return step.outcome
 
     def _may_suspend(self) -> bool:
-        pace = self.hold.pace
-        if not isinstance(pace, LoopPace) or _running.get():
+        scheduler = self.lease.scheduler
+        if not isinstance(scheduler, LoopScheduler) or _running.get():
             return True
         is_idle = len(self.ledger.open) == len(self._waiting) and not self.ledger.unsent
-        return is_idle and pace.is_awaited()
+        return is_idle and scheduler.is_awaited()
 
     async def _prepare(self, step: Try) -> None:
         """Let all branches catch up with the earlier runs, and store what the task has seen."""
-        with self.hold.pace.ticket(self.ledger.last_stored + 0.5) as ticket:
-            await self.hold.pace.turn(ticket)
+        with self.lease.scheduler.ticket(self.ledger.last_stored + 0.5) as ticket:
+            await self.lease.scheduler.turn(ticket)
             self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
@@ -342,21 +344,21 @@ class Run:
 
     def _decline(self, objection: str) -> NoReturn:
         self.objection = objection
-        self.hold.enter(Phase.INTERRUPTED)
-        raise self.hold.interruption()
+        self.lease.enter(Phase.INTERRUPTED)
+        raise self.lease.interruption()
 
     async def _check(self) -> None:
         """End a task that must not go on. A running step may still complete its inner steps."""
         limit = Phase.LEFT if _running.get() and not self.objection else Phase.INTERRUPTED
-        if self.hold.phase >= limit:
+        if self.lease.phase >= limit:
             await self._interrupt()
 
     async def _interrupt(self) -> NoReturn:
-        pace = self.hold.pace
+        scheduler = self.lease.scheduler
         if _running.get() is None:
             await self.let_steps_end()
-        if isinstance(pace, LoopPace) and pace.is_in_branch():
+        if isinstance(scheduler, LoopScheduler) and scheduler.is_in_branch():
             # With `asyncio.wait`, the task would take this branch for one that is done.
-            pace.cancel()
+            scheduler.cancel()
             raise asyncio.CancelledError
-        raise self.hold.interruption()
+        raise self.lease.interruption()

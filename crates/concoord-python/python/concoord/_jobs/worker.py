@@ -4,7 +4,7 @@ An event loop takes the jobs. `async def` tasks run in it, and the others in thr
 holds its jobs through the session of its proxy, and has a name under which it hands them back: when
 it stops, and after a `take` whose reply was lost.
 
-Its hold on a job and its work end together. If the queue takes a job away, the task is cancelled or
+A job's lease and its work end together. If the queue takes a job away, the task is cancelled or
 begins no further step. If the worker stops, it hands each job back once its work has ended, and
 cuts off only the work that outlasts the grace.
 """
@@ -26,9 +26,9 @@ from concoord._client.loop_calls import call
 from concoord._client.upgrade_advice import outdated_class
 from concoord._duration import Duration, to_seconds
 from concoord._jobs import django_connections, execution
-from concoord._jobs.hold import PASSING, RETRY_SECONDS, Hold, Phase, log
-from concoord._jobs.pace import LoopPace
+from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
 from concoord._jobs.run import Run
+from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.start import JOBS
 from concoord._jobs.threads import Threads
 from concoord.exception import ClosedError, ConcoordError
@@ -118,7 +118,7 @@ class Worker:
         began, returning = clock(), self._spawn(self._hand_back_idle_jobs())
         log.info("the worker %s gives running steps %g s to end", self._name, self._grace)
         for run in self._running.values():
-            run.hold.enter(Phase.STOPPING)
+            run.lease.enter(Phase.STOPPING)
         try:
             while self._running and clock() < began + self._grace:
                 # A stop costs no attempt, so a job goes back before its time limit.
@@ -133,7 +133,7 @@ class Worker:
         finally:
             returning.cancel()
             for run in self._running.values():
-                log.info("%r is cut off, so its running step will be repeated", run.hold)
+                log.info("%r is cut off, so its running step will be repeated", run.lease)
                 _cut_off(run)
             if self._ends_processes:
                 self._threads.end_processes()
@@ -149,7 +149,7 @@ class Worker:
             await asyncio.sleep(LOOK_SECONDS)  # jobs that end together share a call
 
     async def _keep_only_running(self) -> None:
-        kept = [run.hold.taken["token"] for run in self._running.values()]
+        kept = [run.lease.taken["token"] for run in self._running.values()]
         self._log_hand_back(await self._call("hand_back", kept))
 
     async def _hand_back(self, taking: asyncio.Task[None]) -> None:
@@ -203,22 +203,22 @@ class Worker:
             if any(it.blocked_by for it in self._running.values()):
                 self._has_room.set()
             runs = earlier.intersection(self._running.values())
-            if all(it.hold.has_old_class for it in runs):
+            if all(it.lease.has_old_class for it in runs):
                 continue
             # If the queue can't say it, a job learns of its loss when it stores something.
             with contextlib.suppress(ConcoordError):
                 held = set(await self._call("tokens"))
-                for hold in (it.hold for it in runs):
+                for lease in (it.lease for it in runs):
                     # A job may also be leaving by a call of its own.
-                    if hold.taken["token"] not in held and not hold.pace.lock.locked():
-                        hold.lose()
+                    if lease.taken["token"] not in held and not lease.scheduler.lock.locked():
+                        lease.lose()
             for run in runs:
-                if run.hold.is_lost:
+                if run.lease.is_lost:
                     _cut_off(run)
 
     def _begin(self, taken: dict[str, Any]) -> None:
         loop, task = asyncio.get_running_loop(), self._tasks[taken["task"]]
-        run = Run(Hold(self._client, taken), is_strict=task.strict_steps)
+        run = Run(JobLease(self._client, taken), is_strict=task.strict_steps)
         self._warn_once(task, run)
         work: asyncio.Future[None]
         if task.is_async:
@@ -226,17 +226,17 @@ class Worker:
         else:
             work = self._threads.run(lambda: _work_in_thread(task, run, loop))
         self._running[work] = run
-        if limit := time_limit(task.policy.time_limit, run.hold.stored()):
+        if limit := time_limit(task.policy.time_limit, run.lease.stored()):
             self._limits[run] = loop.call_later(limit, _time_out, task, run, work)
         work.add_done_callback(self._end)
 
     def _warn_once(self, task: BaseTask, run: Run) -> None:
-        per_key = run.hold.taken["per_key"]
+        per_key = run.lease.taken["per_key"]
         if per_key not in (None, task.per_key) and task.name not in self._warned:
             self._warned.add(task.name)
             text = "%r was started with per_key=%d, so per_key=%d of its task does not apply to it"
-            log.warning(text, run.hold, per_key, task.per_key)
-        if run.hold.has_old_class and None not in self._warned:
+            log.warning(text, run.lease, per_key, task.per_key)
+        if run.lease.has_old_class and None not in self._warned:
             self._warned.add(None)
             problem = "jobs run by the rules of release 2.1, which stores no caught failure"
             log.warning("%s", outdated_class(self._client, JOBS, problem))
@@ -248,7 +248,7 @@ class Worker:
 
     def _end(self, work: asyncio.Future[None]) -> None:
         if run := self._running.pop(work, None):
-            run.hold.enter(Phase.LEFT)
+            run.lease.enter(Phase.LEFT)
             if limit := self._limits.pop(run, None):
                 limit.cancel()
             self._has_room.set()
@@ -271,17 +271,17 @@ async def _work_in_loop(task: BaseTask, run: Run) -> None:
 
 def _time_out(task: BaseTask, run: Run, work: asyncio.Future[None]) -> None:
     """Free the place of a job. That counts the attempt by a timer of its own."""
-    if run.hold.phase is not Phase.LEFT:
-        log.error("%r has passed its time limit of %g s", run.hold, task.policy.time_limit)
+    if run.lease.phase is not Phase.LEFT:
+        log.error("%r has passed its time limit of %g s", run.lease, task.policy.time_limit)
     _cut_off(run)
     work.cancel()
 
 
 def _cut_off(run: Run) -> None:
     """Cancel a task. Python can't stop a thread, which ends at its next step."""
-    run.hold.enter(Phase.LEFT)
-    if isinstance(pace := run.hold.pace, LoopPace):
-        pace.cancel()
+    run.lease.enter(Phase.LEFT)
+    if isinstance(scheduler := run.lease.scheduler, LoopScheduler):
+        scheduler.cancel()
 
 
 def run_until_signal(jobs: Registry, concurrency: int, grace: Duration) -> None:

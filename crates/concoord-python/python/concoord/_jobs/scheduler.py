@@ -1,6 +1,6 @@
 """What a run does differently in a thread and in an event loop.
 
-The coroutines of `ThreadPace` never suspend, so `finish` runs them.
+The coroutines of `ThreadScheduler` never suspend, so `finish` runs them.
 
 In a loop, a task may have *branches*: further asyncio tasks, as in `gather`. Which of their steps
 ends first can decide its way. So each outcome has a number, and the task gets them in that order,
@@ -35,7 +35,7 @@ class _ThreadLock:
         self._lock.release()
 
 
-class ThreadPace:
+class ThreadScheduler:
     """Blocks its thread, and keeps no order among threads."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ class ThreadPace:
         """Return at once."""
 
 
-class LoopPace:
+class LoopScheduler:
     """Lets the branches of a task take turns."""
 
     sleep = staticmethod(asyncio.sleep)

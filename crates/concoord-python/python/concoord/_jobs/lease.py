@@ -1,4 +1,4 @@
-"""A worker's hold on a job: whether it lasts, and the calls that need it.
+"""A worker's lease on a job: whether it lasts, and the calls that need it.
 
 This is the one place that knows the class `Jobs` of release 2.1, which a cluster may still store.
 """
@@ -14,7 +14,7 @@ from concoord._block import outside_of_block
 from concoord._client import loop_calls
 from concoord._client.upgrade_advice import outdated_class
 from concoord._concoord import Client
-from concoord._jobs.pace import LoopPace, ThreadPace
+from concoord._jobs.scheduler import LoopScheduler, ThreadScheduler
 from concoord._jobs.start import JOBS
 from concoord.exception import (
     AccessDeniedError,
@@ -62,13 +62,13 @@ class Phase(enum.IntEnum):
     """The job is no longer with this worker."""
 
 
-class Hold:
+class JobLease:
     """A job that `take` has returned. Each call raises `JobInterrupted` once the job has left."""
 
     def __init__(self, client: Any, taken: dict[str, Any]) -> None:
         """Take a `Client`, or what a unit test has in its place."""
         self.client, self.taken = client, taken
-        self.pace: ThreadPace | LoopPace = ThreadPace()
+        self.scheduler: ThreadScheduler | LoopScheduler = ThreadScheduler()
         self.has_old_class = "outcomes" not in taken
         self.is_lost = False
         self._session = client.health()[2]
@@ -175,7 +175,7 @@ class Hold:
             self.has_old_class = True
 
     async def _leave(self, method: str, *args: Any) -> None:
-        async with self.pace.lock:
+        async with self.scheduler.lock:
             await self._demand(method, *args)
             self.enter(Phase.LEFT)
 
@@ -191,14 +191,16 @@ class Hold:
         while self.phase is not Phase.LEFT:
             try:
                 with outside_of_block():
-                    if isinstance(self.pace, LoopPace) and isinstance(self.client, Client):
+                    if isinstance(self.scheduler, LoopScheduler) and isinstance(
+                        self.client, Client
+                    ):
                         return await loop_calls.call(self.client, method, args, {})
                     return self.client.call(method, *args)
             except PASSING as error:
                 log.warning("%r will repeat its call: %s", self, error)
             except TooLargeError as error:
                 raise FatalJobError(str(error)) from None
-            await self.pace.sleep(RETRY_SECONDS)
+            await self.scheduler.sleep(RETRY_SECONDS)
         raise self.interruption()
 
     def __repr__(self) -> str:
