@@ -2,8 +2,9 @@
 
     python client.py BOOT NAME VERSION
 
-VERSION is the first cluster version. From 2 on, the loads of the soak test run, too. Each line of
-the input is a command, and gets one line of output:
+VERSION is the first cluster version. From 2 on, the loads of the soak test run, too, and from 3
+on also its loads on indexes and items. Each line of the input is a command, and gets one line of
+output:
 
 - `continue` lets all kinds of work run.
 - `pause` waits until each has made a few more rounds, and pauses it.
@@ -39,6 +40,7 @@ FINAL_ROUNDS = 3
 PAUSE_SECONDS = 0.1
 """Between rounds. A replica that restarts can then catch up, even on a slow host."""
 TRANSFERS_PER_SECOND = 10
+SEARCHES_PER_SECOND = 5
 PERIOD_MS = 200
 """The interval of the schedule, and that of the rate limit."""
 TOO_LARGE = 5 << 20
@@ -206,7 +208,7 @@ def repeat(work) -> None:
 
 def pause() -> None:
     exceed_limits()
-    kinds = [work.__name__ for work in WORK] + list(mixed.COUNTED if mixed else ())
+    kinds = [work.__name__ for work in WORK] + counted
     before = threads.counts.copy()
 
     def has_advanced() -> bool:
@@ -220,8 +222,8 @@ def pause() -> None:
 
 def report() -> dict[str, list]:
     threads.stop()
-    if mixed:
-        mixed.finish()
+    for load in loads:
+        load.finish()
     problems = list(outages.judge(kills=0))
     assert not problems, problems
     return results
@@ -229,7 +231,8 @@ def report() -> dict[str, list]:
 
 watched = Objects(session, f"watched by {NAME}").Map
 changes = watched.watch()
-threads, mixed = Threads(), None
+threads = Threads()
+loads, counted = [], []
 threads.unpaused.clear()
 for each in WORK:
     threads.start(repeat, each)
@@ -237,7 +240,17 @@ if int(VERSION) > 1:
     # Release 2.0 lacks what this imports.
     from long.loads.mixed import MixedLoad
 
-    mixed = MixedLoad(threads, BOOT, f"mixed-{NAME}", TRANSFERS_PER_SECOND, Path())
+    loads.append(MixedLoad(threads, BOOT, f"mixed-{NAME}", TRANSFERS_PER_SECOND, Path()))
+    counted += MixedLoad.COUNTED
+if int(VERSION) > 2:
+    from long.loads.searches import Items, Searches
+
+    loads.append(Items(threads, BOOT, NAME, SEARCHES_PER_SECOND))
+    counted.append("items")
+    # Its model has all objects of a class, so only one client can run it.
+    if NAME == "old":
+        loads.append(Searches(threads, BOOT, SEARCHES_PER_SECOND))
+        counted.append("searches")
 
 COMMANDS = {"continue": threads.unpaused.set, "pause": pause, "report": report}
 with Objects(session, f"held by {NAME}").Lock, contextlib.redirect_stdout(sys.stderr):

@@ -5,6 +5,7 @@ import itertools
 import json
 import shutil
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,7 +19,7 @@ from support.paths import CLASSES, TESTS
 
 import concoord
 
-VERSIONS = {"2.0": 1, "2.1": 2}
+VERSIONS = {"2.0": 1, "2.1": 2, "2.2": 3}
 OPTIONS = DURABLE, NEVER_ALONE, *HOSTED, "-oextremes.Extremes", "--session-timeout=30"
 
 LAG_MIB = 72
@@ -43,12 +44,14 @@ class Rollout:
         self.releases = ["old"] * 3
         self.first_version = self.version = VERSIONS[release]
         further = MixedLoad.OPTIONS if self.version > 1 else ()
+        if self.version > 2:
+            further += "-oassortment.Product", "-oassortment.Diary"
         self.cluster = Cluster(folder, *OPTIONS, *further, size=3)
 
     def begin(self) -> None:
         """Start the replicas of the old release, and the clients, which pause."""
         cluster, boot = self.cluster, self.cluster.bootstrap
-        for name in "bookkeeping.py", "depot.py", "extremes.py":
+        for name in "assortment.py", "bookkeeping.py", "depot.py", "extremes.py":
             shutil.copy(CLASSES / name, cluster.folder)
         self._cache_bytecode_except("wsgiref")
         cluster.output("key", "show", program=self.programs["old"])
@@ -93,8 +96,21 @@ class Rollout:
     def raise_version(self, last: int) -> None:
         """Replace the last old replica."""
         self.replace(last, "new")
-        self.version = VERSION
-        self.cluster.until(lambda: self.cluster.status()["version"] == VERSION)
+        self._await_new_version()
+
+    def replace_all(self) -> None:
+        """Stop all replicas, and start this build with their data folders."""
+        for n in range(3):
+            self.cluster.stop(n)
+        self.releases = ["new"] * 3
+        self.cluster.serve(range(3), program=self.programs["new"])
+        self._await_new_version()
+
+    def upgrade_class(self) -> subprocess.CompletedProcess[str]:
+        """Change a hosted class, and try to install it with the command of this build."""
+        with (self.cluster.folder / "extremes.py").open("a") as file:
+            file.write("# changed\n")
+        return self.cluster.run("upgrade", "extremes.Extremes", "-b", self.cluster.bootstrap)
 
     def lag(self, n: int) -> None:
         """Pause a replica until the others no longer have the entries that it lacks."""
@@ -144,6 +160,10 @@ class Rollout:
         for client in self.clients:
             client.stdin.close()
             assert client.wait(PATIENCE_SECONDS) == 0, f"a lock was lost\n{self.cluster.logs()}"
+
+    def _await_new_version(self) -> None:
+        self.version = VERSION
+        self.cluster.until(lambda: self.cluster.status()["version"] == VERSION)
 
     def _cache_bytecode_except(self, package: str) -> None:
         """Let Python write bytecode. A file takes the place of the folder for that package."""

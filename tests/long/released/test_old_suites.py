@@ -1,32 +1,42 @@
-"""The tests and examples of releases 2.0 and 2.1 pass with this build, but for `exclusions.txt`.
+"""The public tests and the examples of the old releases pass with this build.
 
-`-k` selects a release and a language, and `OLD_TESTS` some of their tests:
+`old_suites/definitions.py` has the rule that drops private tests, and `exclusions.txt` the other
+exceptions. `-k` selects a release and a language, and `OLD_TESTS` some of their tests:
 
     OLD_TESTS='test_gateway.py::* *::test_run_forever*' pytest -m long FILE -k 'python and 2.0'
 
-The output of the old tests is in `target/released/tests-RELEASE/log`.
+Without `OLD_TESTS`, a test of 2.1 does not run if 2.2 has the same one.
+
+The folder `target/released/tests-RELEASE` has the output of the old tests in `log`, and the tests
+that did not run in `omitted.py.txt` and `omitted.rs.txt`.
 """
 
 import filecmp
 import os
 import re
 import shutil
-from types import SimpleNamespace
 
 import pytest
 from long.released.old_suites.exclusions import FILE, Exclusions, matching
 from long.released.old_suites.python_suite import PACKAGE, PythonSuite
 from long.released.old_suites.rust_build import BUILD, compile_program, library_options
 from long.released.old_suites.rust_suite import RustSuite
-from long.released.old_suites.tree import RELEASES, Tree
-from long.released.old_suites.verdict import Outcome, check
+from long.released.old_suites.tree import READERS, RELEASES, Tree, extract
+from long.released.old_suites.verdict import check
 
 from concoord.testing import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(7200)]
 
-TESTS_MIN = {"2.0": {".py": 310, ".rs": 160}, "2.1": {".py": 1080, ".rs": 215}}
-"""How many tests must remain after the exclusions."""
+TESTS_MIN = {
+    "2.0": {".py": 315, ".rs": 105},
+    "2.1": {".py": 760, ".rs": 165},
+    "2.2": {".py": 870, ".rs": 160},
+}
+"""How many tests must remain after the rule and the exclusions."""
+
+SUCCESSORS = {"2.1": "2.2"}
+"""A test that the successor has, too, runs only there. Those of 2.0 get `CONCOORD_COMPAT`."""
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -35,9 +45,7 @@ def tree(request, first_in_path):
     library_options()
     is_installed = filecmp.cmp(BUILD / "lib_concoord.so", PACKAGE / "_concoord.abi3.so")
     assert is_installed, "the Python package has another build: run `scripts/test build`"
-    tree = Tree(request.param, os.environ["PATH"].replace(f"{first_in_path}:", ""))
-    exclusions(tree).change_files(tree.folder)
-    return tree
+    return Tree(request.param, os.environ["PATH"].replace(f"{first_in_path}:", ""))
 
 
 @pytest.fixture
@@ -49,14 +57,38 @@ def package(tmp_path):
     return copy
 
 
-def exclusions(tree):
-    return Exclusions.parse(FILE.read_text(), tree.release)
+def exclusions(release):
+    return Exclusions.parse(FILE.read_text(), release)
+
+
+def repeated_in_successor(tree, suffix):
+    successor = SUCCESSORS.get(tree.release)
+    if not successor:
+        return set()
+    extract(successor, tree.folder.with_name("successor"))
+    later = READERS[suffix](tree.folder.with_name("successor"))
+    running = exclusions(successor).remaining(later.public_tests(), suffix)
+    return tree.definitions[suffix].repeated_in(later, running)
 
 
 def check_all(tree, suite, suffix):
-    tests = exclusions(tree).remaining(suite.tests(), suffix)
+    listed = suite.tests()
+    private = tree.definitions[suffix].private_tests()
+    assert not private.keys() & listed
+    tests = exclusions(tree.release).remaining(listed, suffix)
     assert len(tests) >= TESTS_MIN[tree.release][suffix]
-    check(suite, matching(tests, os.environ.get("OLD_TESTS", "*").split()))
+    repeated = repeated_in_successor(tree, suffix).intersection(tests)
+
+    omitted = {test: f"uses {name}" for test, name in private.items()}
+    omitted |= dict.fromkeys(set(listed) - set(tests), "is excluded")
+    omitted |= dict.fromkeys(repeated, "runs with the next release")
+    lines = [f"{test} {reason}\n" for test, reason in sorted(omitted.items())]
+    (tree.folder / f"omitted{suffix}.txt").write_text("".join(lines))
+
+    if patterns := os.environ.get("OLD_TESTS", "").split():
+        check(suite, matching(tests, patterns))
+    else:
+        check(suite, [it for it in tests if it not in repeated])
 
 
 def test_python_tests_pass(tree):
@@ -99,47 +131,22 @@ PLANTED = {
         "test_schedule.py::test_run_forever_retries_a_failed_job_and_ends_with_the_proxy",
     ),
     # The worker no longer decodes Base64.
-    "2.1": (
-        ("_json/shape.py", "base64.b64decode(text, validate=True)", "text.encode()"),
-        "test_json_types.py::test_plain_json_becomes_the_type_and_returns_as_the_schema_says",
+    **dict.fromkeys(
+        ["2.1", "2.2"],
+        (
+            ("_json/shape.py", "base64.b64decode(text, validate=True)", "text.encode()"),
+            "test_json_types.py::test_plain_json_becomes_the_type_and_returns_as_the_schema_says",
+        ),
     ),
 }
 
 
 def test_planted_change_of_behaviour_is_found(tree, package):
     (file, old, new), test = PLANTED[tree.release]
-    suite, tests = PythonSuite(tree, package), [f"crates/concoord-python/tests/{test}"]
-    assert not matching(tests, exclusions(tree).tests)
+    suite = PythonSuite(tree, package)
+    tests = matching(tree.definitions[".py"].public_tests(), [test])
+    assert not matching(tests, exclusions(tree.release).patterns)
     check(suite, tests, processes=1)
     (package / file).write_text((package / file).read_text().replace(old, new))
     with pytest.raises(AssertionError, match=f"(?s)E +(AssertionError: )?assert .*fail:.*{test}"):
         check(suite, tests, processes=1)
-
-
-@pytest.mark.parametrize(
-    ("tests", "ended", "message"),
-    [
-        ([], {}, "no test"),
-        (["a", "b"], {"a": Outcome.PASSED}, "fail:\nb"),
-        (["a", "b"], {"a": Outcome.PASSED, "b": Outcome.SKIPPED}, "too many"),
-    ],
-)
-def test_run_that_omits_tests_fails(tests, ended, message):
-    with pytest.raises(AssertionError, match=message):
-        check(SimpleNamespace(run=lambda *_: (ended, "")), tests)
-
-
-@pytest.mark.parametrize("line", ["gone.py", "test_a.py::test_gone", "test_a.py: gone -> new"])
-def test_exclusion_that_matches_nothing_fails(line, tmp_path):
-    file = tmp_path / "crates/a/tests/test_a.py"
-    file.parent.mkdir(parents=True)
-    file.write_text("def test_here(): ...")
-
-    def apply(found):
-        found.change_files(tmp_path)
-        return found.remaining([f"{file}::test_here"], ".py")
-
-    text = f"2.0 private: a reason\n    {line}"
-    assert apply(Exclusions.parse(text, "2.1"))
-    with pytest.raises(AssertionError, match="matches nothing"):
-        apply(Exclusions.parse(text, "2.0"))

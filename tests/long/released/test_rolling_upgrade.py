@@ -1,7 +1,7 @@
-"""Moves a cluster under load from an old release to this build and back, one replica at a time.
+"""Moves a cluster under load from release 2.2 to this build and back, one replica at a time.
 
 A client of each release makes calls whose results depend on the order of sets, random numbers,
-time, timers and fencing tokens. With 2.1, each also runs loads of the soak test. Meanwhile:
+time, timers and fencing tokens. Each also runs loads of the soak test. Meanwhile:
 
 1. Two of three replicas move to this build. One of each release needs a snapshot from the other.
 2. Both return to the old release.
@@ -9,12 +9,10 @@ time, timers and fencing tokens. With 2.1, each also runs loads of the soak test
 4. The old release refuses a data folder, and changes none of its records.
 
 In each step every load must advance, and the digests, logs and metrics of all replicas must agree.
-Further tests plant a fault in one replica, which this comparison must find.
+A further test plants a fault in one replica, which this comparison must find.
 """
 
 import contextlib
-import json
-import re
 import shutil
 import signal
 import sqlite3
@@ -34,9 +32,9 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 
 @pytest.fixture
-def rollout(release, tmp_path, monkeypatch):
+def rollout(tmp_path, monkeypatch):
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
-    rollout = Rollout(tmp_path, release)
+    rollout = Rollout(tmp_path, "2.2")
     with rollout.cluster:
         rollout.begin()
         yield rollout
@@ -47,7 +45,6 @@ def cluster(rollout):
     return rollout.cluster
 
 
-@pytest.mark.parametrize("release", ["2.1"])
 def test_cluster_moves_here_and_back_and_raises_its_version_without_a_rewrite(rollout, cluster):
     create_idle_objects(cluster.bootstrap)
     move_here_and_back(rollout)
@@ -59,7 +56,7 @@ def test_cluster_moves_here_and_back_and_raises_its_version_without_a_rewrite(ro
         rollout.serve(1, "new")
     with rollout.step("the last replica"):
         rollout.raise_version(0)
-    with rollout.step("2.1 refuses the data folder"):
+    with rollout.step("2.2 refuses the data folder"):
         cluster.kill(1)
         after = records_in(cluster.folder / "1")
         check_refusal(rollout, 1, f"the cluster uses protocol version {VERSION}")
@@ -72,45 +69,6 @@ def test_cluster_moves_here_and_back_and_raises_its_version_without_a_rewrite(ro
         idle = {record for record in before if f"idle {kind}" in repr(record)}
         assert idle, kind
         assert idle <= after, kind
-
-
-@pytest.mark.parametrize("release", ["2.0"])
-def test_cluster_moves_here_and_back_and_converts_its_state(rollout, cluster):
-    move_here_and_back(rollout)
-    for n in 2, 1:
-        with rollout.step("forward"):
-            rollout.replace(n, "new")
-    with rollout.step("the last replica"):
-        rollout.raise_version(0)
-    with rollout.step("2.0 refuses the data folder"):
-        cluster.kill(1)
-        check_refusal(rollout, 1, r"contains (store|history)-\S+, which is not a file")
-    with rollout.step("snapshot of the new version"):
-        rollout.lag(2)
-    rollout.check_results()
-
-
-@pytest.mark.parametrize("release", ["2.1"])
-def test_old_release_opens_a_store_with_hidden_rows(rollout, cluster):
-    def has_hidden_rows():
-        return any(table is None for table, *_ in records_in(cluster.folder / "0"))
-
-    rollout.replace(0, "new")
-    with contextlib.closing(concoord.Session(cluster.bootstrap)) as session:
-        large = concoord.proxy.Map(session=session, name="large")
-        for key in range(80):
-            large.put(key, bytes(1 << 20))
-        # A backup that nobody reads pauses the purge. Without a temporary folder, it must wait.
-        save = "env", "TMPDIR=missing", *rollout.programs["new"], "snapshot", "save", "-"
-        assert cluster.spawn("save", *save, "-b", cluster.addresses[0], text=False).stdout.read(1)
-        large.clear()
-    cluster.output("snapshot", "save", "cleared", "-b", cluster.addresses[0])
-    cluster.kill(0)
-    assert has_hidden_rows()
-    with rollout.step("back"):
-        rollout.serve(0, "old")
-    cluster.stop(0)
-    assert has_hidden_rows(), "the store was rebuilt"
 
 
 def move_here_and_back(rollout: Rollout) -> None:
@@ -139,7 +97,7 @@ def check_refusal(rollout: Rollout, n: int, message: str) -> None:
     records, snapshots = records_in(cluster.folder / str(n)), rollout.snapshots_sent_to(n)
     refused = cluster.launch(n, "replica", "-b", cluster.bootstrap, program=rollout.programs["old"])
     assert refused.wait(PATIENCE_SECONDS) != 0
-    assert re.search(message, cluster.log(n)), cluster.logs()
+    assert message in cluster.log(n), cluster.logs()
     assert records_in(cluster.folder / str(n)) == records
     rollout.serve(n, "new")
     assert rollout.snapshots_sent_to(n) == snapshots
@@ -163,92 +121,29 @@ def records_in(data: Path) -> set[tuple]:
             return set(database.execute("SELECT tab, key, version, value FROM records"))
 
 
-@pytest.mark.parametrize("release", ["2.0"])
-def test_class_upgrade_warns_on_2_0_and_is_refused_between_releases(rollout, cluster):
-    def upgrade_class():
-        with (cluster.folder / "extremes.py").open("a") as file:
-            file.write("# changed\n")
-        return cluster.run("upgrade", "extremes.Extremes", "-b", cluster.bootstrap)
-
-    warned = upgrade_class()
-    assert warned.returncode == 0, warned.stderr
-    assert warned.stderr.startswith("WARNING: this cluster runs ConCoord 2.0")
+def test_class_upgrade_is_refused_between_releases(rollout, cluster):
     rollout.replace(0, "new")
     # Each member has applied the entry with the versions of the new one.
     cluster.until(lambda: f"1-{VERSION}" in cluster.ask("members"))
     cluster.compare()
-    refused = upgrade_class()
+    refused = rollout.upgrade_class()
     assert refused.returncode == 8
     assert "finish the release upgrade first" in refused.stderr
 
 
-PLANTED_FAULTS = {
-    "other random numbers": """
+OTHER_RANDOM_NUMBERS = """
 import functools, hashlib
 hashlib.blake2b = functools.partial(hashlib.blake2b, person=b"planted")
-""",
-    "one more round trip through pickle": """
-import pickle
-loads = pickle.loads
-pickle.loads = lambda data, **options: loads(pickle.dumps(loads(data, **options), 5))
-""",
-}
+"""
 
 
-@pytest.mark.parametrize(
-    ("release", "fault"), [("2.1", "other random numbers"), *(("2.0", it) for it in PLANTED_FAULTS)]
-)
-def test_planted_divergence_is_found(rollout, cluster, fault):
+def test_planted_divergence_is_found(rollout, cluster):
     with rollout.step("start"):
         pass
     (site := cluster.folder / "site").mkdir()
-    (site / "sitecustomize.py").write_text(PLANTED_FAULTS[fault])
+    (site / "sitecustomize.py").write_text(OTHER_RANDOM_NUMBERS)
     cluster.environment["PYTHONPATH"] = str(site)
     # A diverged replica closes its connections, so its backup may fail before the comparison.
     with pytest.raises(AssertionError, match=r"diverged|broke"), rollout.step("forward"):
         rollout.replace(0, "new")
     cluster.until(lambda: "objects diverged" in cluster.log(0))
-
-
-@pytest.mark.parametrize("release", ["2.0"])
-def test_objects_are_found_and_removed_at_version_1(rollout, cluster):
-    def check() -> None:
-        with contextlib.closing(concoord.Session(cluster.bootstrap)) as session:
-            names = ["e", "e\U0010ffffz", "f", "f1", "f2", "g"]
-            logs = [concoord.proxy.Log(name=name, session=session) for name in names]
-            for log in logs:
-                log.append(1)
-            assert list(session.objects(type(logs[0]), "f")) == ["f", "f1", "f2"]
-            assert list(session.objects(type(logs[0]), "f", "f", limit=1)) == ["f1"]
-            listed = cluster.ask("objects", "list", "--prefix=f1", "--json")
-            assert [each["name"] for each in json.loads(listed)] == ["f1"]
-            for log in logs:
-                assert [concoord.exists(log), concoord.remove(log)] == [True, True]
-                assert [concoord.exists(log), concoord.remove(log)] == [False, False]
-            assert next(session.objects("depot.Depot")) == ""
-        with concoord.connect(cluster.bootstrap, name="missing") as depot:
-            depot.contents()
-            assert not concoord.exists(depot)
-
-    check()
-    rollout.replace(0, "new")
-    rollout.replace(1, "new")
-    cluster.kill(2)
-    check()
-
-
-@pytest.mark.parametrize("release", ["2.0"])
-def test_transaction_is_refused_alike_by_both_releases_at_version_1(rollout, cluster):
-    def check() -> None:
-        with concoord.proxy.Counter(cluster.bootstrap, name="together") as counter:
-            refused = pytest.raises(concoord.exception.RefusedError, match=r"needs ConCoord 2\.1")
-            with refused, counter.session.transaction():
-                counter.increment()
-            assert counter.get() == 0
-
-    check()
-    # The leader answers, so let a replica of this build become it.
-    rollout.replace(0, "new")
-    rollout.replace(1, "new")
-    cluster.kill(2)
-    check()

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from long.released.old_suites.python_definitions import tests_folder
 from long.released.old_suites.verdict import Outcome
 from support.paths import ROOT
 
@@ -32,7 +33,8 @@ class PythonSuite:
 
     def tests(self, *files: str) -> list[str]:
         """List the tests that `make test` of the release has run, or those of some files."""
-        paths = [f"crates/concoord-python/tests/{each}" for each in files]
+        folder = tests_folder(self._tree.folder)
+        paths = [str(next(folder.rglob(each))) for each in files]
         report, output = self._pytest([], "--collect-only", "--quiet", "--quiet", *paths)
         assert all(word != "skipped" for word, _ in report), f"a file is skipped:\n{output}"
         self._alone = {test for word, test in report if word == "alone"}

@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING
 
 from long.released.old_suites.rust_build import compile_program
+from long.released.old_suites.rust_definitions import TESTED_CRATES
 from long.released.old_suites.verdict import Outcome
 from support.needs import SKIPPED_VARIABLE
 
@@ -22,7 +23,7 @@ class RustSuite:
         self._tree = tree
         self._programs = [
             compile_program(tree, f"crates/{crate}/tests/it/main.rs", crate, "--test")
-            for crate in ("concoord-cli", "concoord-server")
+            for crate in TESTED_CRATES
             if (tree.folder / "crates" / crate).exists()
         ]
 

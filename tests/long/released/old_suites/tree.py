@@ -10,30 +10,37 @@ import sys
 from pathlib import Path
 
 from long.released.builds import COMMITS
+from long.released.old_suites import python_definitions, rust_definitions
 from support.paths import ROOT
 
-RELEASES = "2.0", "2.1"
+RELEASES = "2.0", "2.1", "2.2"
 PROCESSES = min(os.cpu_count() or 1, 8)
+
+READERS = {".py": python_definitions.read, ".rs": rust_definitions.read}
+
+OMITTED = ":!fuzz", ":!crates/concoord-python/python", ":!*Cargo.toml", ":!rust-toolchain.toml"
+
+
+def extract(release: str, folder: Path) -> None:
+    """Extract a release without its Python package and its manifests, so no test can run it."""
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    command = ["git", "archive", COMMITS[release], "--", ".", *OMITTED]
+    archive = subprocess.check_output(command, cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
 
 
 class Tree:
-    """A release without its Python package and its manifests, so that no test can run it."""
+    """The files of a release without its private tests, and the environment of the others."""
 
     def __init__(self, release: str, path: str) -> None:
         """Extract the release. Its tests find outside programs in `path`."""
         self.release = release
         self.folder = ROOT / "target/released" / f"tests-{release}"
-        shutil.rmtree(self.folder, ignore_errors=True)
-        self.folder.mkdir(parents=True)
-        omitted = [
-            ":!fuzz",
-            ":!crates/concoord-python/python",
-            ":!*Cargo.toml",
-            ":!rust-toolchain.toml",
-        ]
-        command = ["git", "archive", COMMITS[release], "--", ".", *omitted]
-        archive = subprocess.check_output(command, cwd=ROOT)
-        subprocess.run(["tar", "-x"], input=archive, cwd=self.folder, check=True)
+        extract(release, self.folder)
+        self.definitions = {suffix: read(self.folder) for suffix, read in READERS.items()}
+        for each in self.definitions.values():
+            each.drop_private()
 
         own = "CONCOORD_", "PYTEST_", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE"
         self.environment = {key: it for key, it in os.environ.items() if not key.startswith(own)}

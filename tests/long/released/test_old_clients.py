@@ -1,0 +1,79 @@
+"""Clients of 2.0 and 2.1 work with this build, and its clients with their clusters.
+
+The replicas of these releases need not mix with ours. So all stop, and this build opens their data
+folders. The clients and their loads are those of `test_rolling_upgrade.py`.
+"""
+
+import contextlib
+import json
+import signal
+
+import pytest
+from long.released.rollout import Rollout
+
+import concoord
+
+# The time includes the build of the old release.
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
+
+
+@pytest.fixture
+def rollout(release, tmp_path, monkeypatch):
+    monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
+    rollout = Rollout(tmp_path, release)
+    with rollout.cluster:
+        rollout.begin()
+        yield rollout
+
+
+@pytest.fixture
+def cluster(rollout):
+    return rollout.cluster
+
+
+@pytest.mark.parametrize("release", ["2.0", "2.1"])
+def test_clients_of_both_releases_work_before_and_after_all_replicas_are_replaced(rollout):
+    with rollout.step("the old release"):
+        pass
+    rollout.replace_all()
+    with rollout.step("this build"):
+        pass
+    with rollout.step("a crash"):
+        rollout.replace(0, "new", signal.SIGKILL)
+    rollout.check_results()
+
+
+@pytest.mark.parametrize("release", ["2.0"])
+def test_class_upgrade_warns_on_2_0(rollout):
+    warned = rollout.upgrade_class()
+    assert warned.returncode == 0, warned.stderr
+    assert warned.stderr.startswith("WARNING: this cluster runs ConCoord 2.0")
+
+
+@pytest.mark.parametrize("release", ["2.0"])
+def test_objects_are_found_and_removed_on_2_0(cluster):
+    with contextlib.closing(concoord.Session(cluster.bootstrap)) as session:
+        names = ["e", "e\U0010ffffz", "f", "f1", "f2", "g"]
+        logs = [concoord.proxy.Log(name=name, session=session) for name in names]
+        for log in logs:
+            log.append(1)
+        assert list(session.objects(type(logs[0]), "f")) == ["f", "f1", "f2"]
+        assert list(session.objects(type(logs[0]), "f", "f", limit=1)) == ["f1"]
+        listed = cluster.ask("objects", "list", "--prefix=f1", "--json")
+        assert [each["name"] for each in json.loads(listed)] == ["f1"]
+        for log in logs:
+            assert [concoord.exists(log), concoord.remove(log)] == [True, True]
+            assert [concoord.exists(log), concoord.remove(log)] == [False, False]
+        assert next(session.objects("depot.Depot")) == ""
+    with concoord.connect(cluster.bootstrap, name="missing") as depot:
+        depot.contents()
+        assert not concoord.exists(depot)
+
+
+@pytest.mark.parametrize("release", ["2.0"])
+def test_transaction_is_refused_on_2_0(cluster):
+    with concoord.proxy.Counter(cluster.bootstrap, name="together") as counter:
+        refused = pytest.raises(concoord.exception.RefusedError, match=r"needs ConCoord 2\.1")
+        with refused, counter.session.transaction():
+            counter.increment()
+        assert counter.get() == 0
