@@ -29,6 +29,11 @@ settings.register_profile("concoord", deadline=None)
 settings.load_profile("concoord")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    # As a plugin, it also gets the tests in `examples`.
+    config.pluginmanager.import_plugin("support.cluster_marker")
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Function]) -> None:
     _mark_long_cases(items)

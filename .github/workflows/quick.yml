@@ -1,4 +1,5 @@
-# Most of `make check`. The parts run side by side, and each must finish in ten minutes.
+# The lints of `make check`, and its unit tests in Rust. The parts run side by side, and each must
+# finish in ten minutes.
 name: quick
 
 on:

@@ -110,6 +110,7 @@ def test_error_keeps_an_argument_in_its_line(parrot: Cluster, line: str) -> None
     assert "\nFAKE" not in errors
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("command", ["check", "object -o", "replica -a 127.0.0.1 -o"])
 @pytest.mark.default_ports
 def test_traceback_of_an_import_is_escaped_and_keeps_its_lines(

@@ -191,6 +191,7 @@ def test_port_stays_reserved_while_its_replica_is_dead(tmp_path: Path) -> None:
             other.bind(("127.0.0.1", port))
 
 
+@pytest.mark.cluster
 def test_dev_reports_a_missing_class_once(tmp_path: Path) -> None:
     command = [*CONCOORD, "dev", "nothing.Nothing"]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -38,6 +38,7 @@ def python(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return done
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("options", [[], ["-n", "2"]], ids=["plain", "xdist"])
 def test_pytest_passes_and_shows_each_finding_once(tmp_path: Path, options: list[str]) -> None:
     if options and not importlib.util.find_spec("xdist"):
@@ -49,6 +50,7 @@ def test_pytest_passes_and_shows_each_finding_once(tmp_path: Path, options: list
     assert output.count(FINDING) == 1
 
 
+@pytest.mark.cluster
 def test_cluster_outside_pytest_prints_findings_only_if_there_are_some(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(f"{SHOP}class Clean:\n    def f(self): pass\n")
     program = (

@@ -89,6 +89,7 @@ def test_stub_imports_the_types_that_the_module_means(folder: Path) -> None:
     ]
 
 
+@pytest.mark.heavy
 def test_check_fails_until_the_files_are_written_again(folder: Path) -> None:
     options = "-o", "tencounter.TenCounter", "--aio"
     command = [sys.executable, "-m", "concoord", "object", *options]

@@ -82,6 +82,7 @@ def test_file_without_a_certificate_is_named():
     assert "binary.der: it has no certificate in the PEM format" in errors
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("form", FORMS)
 def test_source_is_checked_and_gets_its_proxy(form):
     results = []

@@ -39,6 +39,7 @@ def run(*words, fails=False):
     return done.stdout + (done.stderr if fails else "")
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("typed", ["lib/shop.py:Shop", "./shop.Shop", "shop.py.Shop"])
 @pytest.mark.default_ports
 def test_path_of_a_class_is_refused_with_its_name(typed):

@@ -107,6 +107,7 @@ def test_shared_part_survives_if_its_first_copy_has_moved_or_is_gone() -> None:
     assert decode(encode([Odd.MEMBER, [[LARGE]]])) == [Odd.MEMBER, [[LARGE]]]
 
 
+@pytest.mark.heavy
 def test_local_object_has_no_limit_for_results_but_refuses_endless_arguments() -> None:
     local = Map()
     items = dict.fromkeys(range(3), b"x" * (2 << 20))

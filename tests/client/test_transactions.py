@@ -72,7 +72,7 @@ class Place:
         return LedgerProxy(session=self.session, name=name, **arguments)
 
 
-@pytest.fixture(params=["cluster", "local"])
+@pytest.fixture(params=[pytest.param("cluster", marks=pytest.mark.cluster), "local"])
 def place(request):
     return Place(request.getfixturevalue("session") if request.param == "cluster" else None)
 

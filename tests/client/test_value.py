@@ -58,6 +58,7 @@ def shape(value: object) -> object:
     return type(value), repr(value) if isinstance(value, Decimal | float) else value
 
 
+@pytest.mark.heavy
 @given(VALUES)
 def test_decoded_value_equals_the_encoded_one(value: object) -> None:
     assert shape(decode(encode(value))) == shape(value)

@@ -32,7 +32,7 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.fixture(params=["object", "proxy"])
+@pytest.fixture(params=["object", pytest.param("proxy", marks=pytest.mark.cluster)])
 def make(request: pytest.FixtureRequest) -> Callable[[str], Any]:
     """Return a function that creates a local object, or a proxy."""
 

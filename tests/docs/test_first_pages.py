@@ -82,6 +82,7 @@ def test_guide_to_data_loads_queries_and_migrates_it() -> None:
         assert "{'text': 'called'," in python(cluster, examples[0], "print(ada.latest_notes())")[-1]
 
 
+@pytest.mark.heavy
 def test_tests_of_the_service_pass() -> None:
     subprocess.run([sys.executable, "-m", "pytest"], check=True)
 

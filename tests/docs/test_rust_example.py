@@ -61,6 +61,7 @@ def shop(tmp_path: Path) -> Iterator[Shop]:
             shop.kill(*shop.processes)
 
 
+@pytest.mark.cluster
 def test_carts_survive_the_death_of_the_leader_and_of_all_replicas(shop: Shop) -> None:
     until(lambda: all(member["role"] != "learner" for member in shop.members()))
     (leader,) = (member["address"] for member in shop.members() if member["role"] == "leader")
@@ -80,6 +81,7 @@ def test_carts_survive_the_death_of_the_leader_and_of_all_replicas(shop: Shop) -
         assert default.items() == {}
 
 
+@pytest.mark.cluster
 def test_python_of_the_guide_prints_what_its_comments_show(shop: Shop) -> None:
     (example,) = blocks(GUIDE, "python")
     example = example.replace("127.0.0.1:14000", shop.bootstrap)

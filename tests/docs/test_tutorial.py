@@ -26,6 +26,7 @@ def is_free(port: int) -> bool:
         return taker.connect_ex(("127.0.0.1", port)) != 0
 
 
+@pytest.mark.cluster
 @pytest.mark.default_ports
 @pytest.mark.pages
 def test_commands_and_code_of_the_tutorial_work() -> None:

@@ -114,6 +114,7 @@ def random_program(chance: random.Random, depth: int, *, is_atomic: bool) -> lis
     return program
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_failing_methods_leave_what_a_model_with_copies_leaves(seed: int) -> None:
     chance, model, clock_ms = random.Random(seed), Model(), 0

@@ -45,6 +45,7 @@ def test_restored_and_original_worker_write_the_same_snapshot(worker: WorkerProc
         assert worker.snapshot() == other.snapshot()
 
 
+@pytest.mark.heavy
 def test_state_of_several_megabytes_can_be_saved_and_restored(worker: WorkerProcess) -> None:
     for key in range(8):
         worker.call("keep", key, os.urandom(1 << 20))
@@ -55,6 +56,7 @@ def test_state_of_several_megabytes_can_be_saved_and_restored(worker: WorkerProc
         assert other.snapshot() == state
 
 
+@pytest.mark.heavy
 def test_calls_continue_while_a_large_snapshot_is_written(worker: WorkerProcess) -> None:
     worker.call("keep", "large", os.urandom(8 << 20))
     from_, to = os.pipe()

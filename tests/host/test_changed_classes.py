@@ -98,6 +98,7 @@ def record(name, kind, fields, defaults, *, frozen, slots) -> str:
     return "\n".join([KINDS[kind].format(name=name, options=options, frozen=frozen), *lines, ""])
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.long_after(1)
 def test_any_record_survives_reordering_slots_and_new_defaults(upgrade, seed: int) -> None:
@@ -137,12 +138,14 @@ def test_any_record_survives_reordering_slots_and_new_defaults(upgrade, seed: in
 ITEM = "@dataclass({})\nclass Item: name: str; {}: int"
 
 
+@pytest.mark.heavy
 def test_cluster_version_1_migrates_as_release_2_0_does(upgrade) -> None:
     old, new = ITEM.format("frozen=True", "price"), ITEM.format("frozen=True, slots=True", "price")
     assert upgrade(old, "Item('tea', 3)", new) == "Item(name='tea', price=3)"
     assert upgrade(old, "Item('tea', 3)", new, version=1) == "Item(name='name', price='price')"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "header",
     [
@@ -217,6 +220,7 @@ def test_renamed_field_of_a_dataclass_with_a_built_in_base_is_refused(upgrade, b
     assert "of Item have the field 'a'" in upgrade(old, "Item(5)", new)
 
 
+@pytest.mark.heavy
 def test_plain_class_can_become_a_record_with_slots(upgrade) -> None:
     old = "class Item:\n    def __init__(self, **values): vars(self).update(values)"
     new = ITEM.format("frozen=True, slots=True", "price")
@@ -244,6 +248,7 @@ def test_cycles_shared_objects_and_own_formats_stay(upgrade) -> None:
     assert upgrade(old, data, new, shown) == (True, "own")
 
 
+@pytest.mark.heavy
 def test_model_keeps_extra_values_and_gets_new_private_attributes(upgrade) -> None:
     old = "class Item(pydantic.BaseModel, extra='allow'): name: str"
     data = "Item(name='tea', size=2, note='x')"
@@ -254,6 +259,7 @@ def test_model_keeps_extra_values_and_gets_new_private_attributes(upgrade) -> No
     assert "have the field 'note'" in upgrade(old, data, new.replace("allow", "ignore"))
 
 
+@pytest.mark.heavy
 def test_generic_model_keeps_its_arguments_and_gets_new_fields(upgrade) -> None:
     old = """
         T = typing.TypeVar("T")
@@ -267,6 +273,7 @@ def test_generic_model_keeps_its_arguments_and_gets_new_fields(upgrade) -> None:
     assert upgrade(old, data, new, shown) == ("Page[Item]", dumped, {"items"})
 
 
+@pytest.mark.heavy
 def test_random_defaults_differ_between_records_but_not_between_replicas(upgrade) -> None:
     old = "@dataclass\nclass A: n: int\n@dataclass(frozen=True)\nclass B: n: int"
     new = old.replace("n: int", "n: int; id: Any = field(default_factory=uuid.uuid4)")
@@ -276,6 +283,7 @@ def test_random_defaults_differ_between_records_but_not_between_replicas(upgrade
     assert upgrade(*arguments) == ids
 
 
+@pytest.mark.heavy
 def test_random_default_is_refused_if_a_set_has_no_fixed_order(upgrade) -> None:
     old = "@dataclass(eq=False)\nclass Item: n: int"
     new = f"{old}; id: Any = field(default_factory=uuid.uuid4)"
@@ -386,6 +394,7 @@ FILTERING = RENAMING.partition('data["cents"]')[0] + "return {'code': data['code
 MERGING = RENAMING.replace('data["cents"] =', 'data["cents"] = 0; data["code"] +=')
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("fields", ["cents: int = 0", FILTERING, MERGING])
 def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog, fields):
     dropped_values._warn_once.cache_clear()
@@ -397,6 +406,7 @@ def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog, fields):
     assert "have the field 'total'" in upgrade(old, "Price(code='a', total=7)", new)
 
 
+@pytest.mark.heavy
 def test_failed_conversion_is_reported_and_stops_an_upgrade(upgrade, monkeypatch):
     new = PRICE.format(False, RENAMING)
     edit = PRICE.format(False, "total: float"), "Price(code='a', total=0.5)", new
@@ -406,6 +416,7 @@ def test_failed_conversion_is_reported_and_stops_an_upgrade(upgrade, monkeypatch
     assert "have the field 'total'" in upgrade(*edit)
 
 
+@pytest.mark.heavy
 def test_cluster_version_2_follows_no_alias(upgrade):
     fields = "total: int", "cents: int = pydantic.Field(validation_alias='total')"
     old, new = (PRICE.format(False, it) for it in fields)

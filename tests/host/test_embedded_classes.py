@@ -14,6 +14,7 @@ def site(tmp_path):
         yield site
 
 
+@pytest.mark.cluster
 def test_embedded_class_is_removed_added_and_called_without_python(site: Classes) -> None:
     for number in (0, 1):
         command = [CART, site.address(number), site.address(0, 1), site.folder / str(number)]

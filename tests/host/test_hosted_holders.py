@@ -9,6 +9,7 @@ import re
 import subprocess
 import time
 
+import pytest
 from support import frames
 from support.dev import CONCOORD
 from support.frames import WorkerProcess
@@ -80,6 +81,7 @@ def test_holders_of_hosted_objects_are_named_and_listed_in_pages(tmp_path, monke
         assert "must return a dict of sessions and times" in cluster.replicas[0].log
 
 
+@pytest.mark.heavy
 def test_page_of_held_objects_reads_little_more_than_it_shows(monkeypatch) -> None:
     door, names = "noted.Door", [f"{it:04}" for it in range(1000)]
     with WorkerProcess(door) as old:

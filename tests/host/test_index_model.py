@@ -200,6 +200,7 @@ def run(seed, replicas):
     assert replicas[0].checkpoint().keys() == {b"h"}, "nothing is left of removed objects"
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(
     "seeds",
     [range(5), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],

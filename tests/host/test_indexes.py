@@ -38,7 +38,7 @@ def session(forum):
     session.close()
 
 
-@pytest.fixture(params=["local", "cluster"])
+@pytest.fixture(params=["local", pytest.param("cluster", marks=pytest.mark.cluster)])
 def users(request):
     objects = (
         LocalObjects(Topic) if request.param == "local" else request.getfixturevalue("session")

@@ -76,6 +76,7 @@ def test_current_folder_replaces_no_installed_module(folder: Path, name: str) ->
         assert cluster.status()
 
 
+@pytest.mark.cluster
 def test_files_of_other_users_in_a_shared_folder_are_ignored(folder: Path) -> None:
     require("root")
     folder.chmod(0o1777)
@@ -109,6 +110,7 @@ def test_error_says_that_the_module_of_a_class_is_shadowed(folder: Path, name: s
         pass
 
 
+@pytest.mark.cluster
 def test_worker_inherits_no_credentials() -> None:
     names = ["AWS_SECRET_ACCESS_KEY", "CONCOORD_KEY_OTHER", "CREDENTIALS_DIRECTORY"]
     environment = {**os.environ, **dict.fromkeys(names, "hunter2"), "SETTING": "kept"}
@@ -119,12 +121,14 @@ def test_worker_inherits_no_credentials() -> None:
     ]
 
 
+@pytest.mark.cluster
 def test_worker_inherits_no_open_files(folder: Path) -> None:
     secret = folder / "secret"
     with secret.open("w") as file, worker_process(pass_fds=[file.fileno()]) as process:
         assert secret not in [link.readlink() for link in (process / "fd").iterdir()]
 
 
+@pytest.mark.cluster
 def test_worker_of_a_replica_is_deterministic_without_a_restart() -> None:
     with worker_process() as worker:
         assert b"CONCOORD_WORKER" not in (worker / "environ").read_bytes()

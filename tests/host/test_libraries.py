@@ -98,6 +98,7 @@ def test_dates_have_their_real_classes(tmp_path: Path) -> None:
         assert worker.call("run") == (True, False, "Day(2023, 11, 14)")
 
 
+@pytest.mark.heavy
 def test_method_imports_modules_that_have_no_bytecode_from_version_2_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,6 +170,7 @@ class Chain:
 """
 
 
+@pytest.mark.heavy
 def test_long_chain_of_objects_is_saved_and_migrated(tmp_path: Path) -> None:
     (tmp_path / "chain.py").write_text(CHAIN)
     with WorkerProcess("chain.Chain", folder=tmp_path) as worker:
@@ -178,6 +180,7 @@ def test_long_chain_of_objects_is_saved_and_migrated(tmp_path: Path) -> None:
         assert worker.call("length") == 20_000
 
 
+@pytest.mark.heavy
 def test_long_chain_is_saved_under_a_memory_limit(tmp_path: Path) -> None:
     (tmp_path / "chain.py").write_text(CHAIN)
     with WorkerProcess("chain.Chain", folder=tmp_path) as worker:
@@ -190,6 +193,7 @@ def test_long_chain_is_saved_under_a_memory_limit(tmp_path: Path) -> None:
         assert "for the memory limit" in str(worker.checkpoint().error)
 
 
+@pytest.mark.heavy
 def test_endless_recursion_of_pickle_fails_only_the_snapshot(tmp_path: Path) -> None:
     header = "class Endless:\n    def __reduce__(self): return list, ([Endless()],)"
     with host(tmp_path, "self.value = Endless() if x else None", header) as worker:

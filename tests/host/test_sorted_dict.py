@@ -196,6 +196,7 @@ def test_bound_must_be_comparable_with_a_key(run):
         run(select)
 
 
+@pytest.mark.heavy
 def test_call_touches_a_limited_number_of_items(run):
     def read_much(box):
         box.items[3] = 3
@@ -206,6 +207,7 @@ def test_call_touches_a_limited_number_of_items(run):
     assert run(texts) == ["one", "two"]
 
 
+@pytest.mark.heavy
 def test_calls_touch_the_same_records_at_any_size():
     def touched(worker, method, *arguments):
         worker.ask(frames.restore(worker.snapshot()))

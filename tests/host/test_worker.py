@@ -289,6 +289,7 @@ def test_damaged_frame_ends_the_worker() -> None:
         worker.process.wait()
 
 
+@pytest.mark.heavy
 def test_fingerprint_contains_further_classes_in_any_order() -> None:
     def code(*names: str) -> dict[str, str]:
         with WorkerProcess(*names) as worker:

@@ -249,6 +249,7 @@ def quiet(caplog):
         caplog.set_level("CRITICAL", logger)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
 @pytest.mark.parametrize(
     "seeds",

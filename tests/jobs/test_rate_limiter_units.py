@@ -64,6 +64,7 @@ def wait(limiter: RateLimiter, limit: Limit, cost: int) -> float:
     return 0
 
 
+@pytest.mark.heavy
 def test_higher_limit_grants_as_much_and_as_early_in_any_state(clock):
     refusals = 0
     for seed in SEEDS:

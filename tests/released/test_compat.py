@@ -78,6 +78,7 @@ def is_old(request, cluster):
         yield request.param == "2.0"
 
 
+@pytest.mark.cluster
 def test_invalid_value_is_refused_before_anything_starts():
     message = f'{VARIABLE}="2" is not valid: write 2.0'
     with compat("2"):
@@ -225,6 +226,7 @@ def test_run_forever_raises_a_missing_right(cluster, tmp_path):
         schedule.run_forever(print)
 
 
+@pytest.mark.heavy
 def test_later_rules_of_the_check_are_notes():
     def rules(name):
         done = run("check", "--json", name, code=14, folder=CLASSES)
