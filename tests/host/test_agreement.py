@@ -24,7 +24,7 @@ def dump(self, contents):
 RecordFormat.dump = dump
 RecordFormat.load = lambda self, name, it: copies.pop(it, None) or load(self, name, it)
 """
-"""Gives plain objects the trial load of the others, and continues with the copy that this makes."""
+"""Gives data-only objects the trial load of the others, and continues with its copy."""
 
 
 @pytest.mark.parametrize("seeds", FEW_AND_MANY)

@@ -113,7 +113,7 @@ def test_items_count_towards_the_quota_until_they_are_dropped(forum, drop):
     forum.until(lambda: is_taken(other, 0))
 
 
-def test_method_that_crashes_in_a_search_gets_the_blame(forum):
+def test_method_that_crashes_in_a_search_is_the_culprit(forum):
     assert (
         forum.upgrade(
             {"return self.email, self.changes": "os._exit(1)", "import enum": "import enum, os"}

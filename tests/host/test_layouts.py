@@ -1,4 +1,4 @@
-"""Only values whose pickle surely loads count as plain: their records get no trial load."""
+"""Only values whose pickle surely loads count as data-only: their records get no trial load."""
 
 import collections
 import dataclasses
@@ -54,7 +54,7 @@ class Access(enum.IntFlag):
     READ, WRITE = 1, 2
 
 
-PLAIN = [
+DATA_ONLY = [
     *(Pair(1), Frozen(1), Box(1), Access(3), version3.State.OPEN, version3.Customer(name="bob")),
     *(collections.defaultdict(list), collections.OrderedDict(), collections.Counter(), Pair),
     *(fractions.Fraction(1, 3), pathlib.Path(), datetime.datetime.min, 1j, frozenset()),
@@ -66,10 +66,10 @@ OTHERS = [
 ]
 
 
-def test_usual_values_are_plain():
-    assert [type(it) for it in PLAIN if not layout_of(it).is_plain] == []
-    assert pickle.loads(pickle.dumps(PLAIN)) == PLAIN
+def test_usual_values_are_data_only():
+    assert [type(it) for it in DATA_ONLY if not layout_of(it).is_data_only] == []
+    assert pickle.loads(pickle.dumps(DATA_ONLY)) == DATA_ONLY
 
 
 def test_values_that_run_code_or_may_fail_to_load_are_not():
-    assert [type(it) for it in OTHERS if layout_of(it).is_plain] == []
+    assert [type(it) for it in OTHERS if layout_of(it).is_data_only] == []

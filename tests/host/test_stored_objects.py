@@ -285,7 +285,7 @@ def test_crashing_call_for_a_lost_session_is_dropped_and_its_locks_are_released(
         worker.apply(SKIPPED_WAKE)
         worker.apply(lost(8))
         worker.apply(SKIPPED_WAKE)
-        # The strikes are part of the state.
+        # The failure counts are part of the state.
         worker.checkpoint()
         with continued(worker, version=2) as other:
             other.apply(SKIPPED_WAKE)

@@ -419,7 +419,7 @@ def test_job_with_a_smaller_limit_is_not_overtaken_and_blocks_none_once_cancelle
 def test_call_that_parks_is_checked_alone_for_the_undo(monkeypatch):
     def park(number, value):
         own.park(Command(Client(1, 0), number, "wait"), BlockingReturn(value), wants_json=False)
-        return own.copy_state()[1]
+        return not own.copy_state().has_mutable_parts
 
     own, checked, check = waits.ObjectWaits(), [], waits._is_immutable
     monkeypatch.setattr(waits, "_is_immutable", lambda it: checked.append(it) or check(it))

@@ -32,16 +32,45 @@ pub(crate) fn to_python(interface: &Interface) -> InterfaceTuple {
     (interface.class.clone(), interface.doc.clone(), methods)
 }
 
-pub(crate) fn from_python((class, doc, methods): InterfaceTuple) -> PyResult<Interface> {
-    let parameter = |(name, kind, default, annotation): ParameterTuple| {
-        let kind = KINDS.get(usize::from(kind)).copied();
-        let kind = kind.ok_or_else(|| PyValueError::new_err("invalid kind of parameter"))?;
-        Ok(Parameter { name, kind, default, annotation })
-    };
-    let method = |(name, doc, parameters, returns, read_only): MethodTuple| {
-        let parameters = parameters.into_iter().map(parameter).collect::<PyResult<_>>()?;
-        Ok(Method { name, doc, parameters, returns, read_only })
-    };
-    let methods = methods.into_iter().map(method).collect::<PyResult<_>>()?;
-    Ok(Interface { class, doc, methods })
+/// An `Interface` of Python.
+#[derive(FromPyObject)]
+pub(crate) struct PythonInterface {
+    name: String,
+    doc: String,
+    methods: Vec<PythonMethod>,
+}
+
+#[derive(FromPyObject)]
+struct PythonMethod {
+    name: String,
+    doc: String,
+    parameters: Vec<PythonParameter>,
+    returns: String,
+    read_only: bool,
+}
+
+#[derive(FromPyObject)]
+struct PythonParameter {
+    name: String,
+    kind: usize,
+    default: Option<String>,
+    annotation: String,
+}
+
+impl TryFrom<PythonInterface> for Interface {
+    type Error = PyErr;
+
+    fn try_from(PythonInterface { name, doc, methods }: PythonInterface) -> PyResult<Self> {
+        let parameter = |PythonParameter { name, kind, default, annotation }| {
+            let kind = KINDS.get(kind).copied();
+            let kind = kind.ok_or_else(|| PyValueError::new_err("invalid kind of parameter"))?;
+            Ok(Parameter { name, kind, default, annotation })
+        };
+        let method = |PythonMethod { name, doc, parameters, returns, read_only }| {
+            let parameters = parameters.into_iter().map(parameter).collect::<PyResult<_>>()?;
+            Ok(Method { name, doc, parameters, returns, read_only })
+        };
+        let methods = methods.into_iter().map(method).collect::<PyResult<_>>()?;
+        Ok(Self { class: name, doc, methods })
+    }
 }

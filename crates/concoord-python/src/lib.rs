@@ -52,6 +52,8 @@ mod _concoord {
     #[pymodule_export]
     use super::definitions::Definitions;
     #[pymodule_export]
+    use super::driver::contents::Contents;
+    #[pymodule_export]
     use super::driver::functions::Running;
     #[pymodule_export]
     use super::driver::items::StoredItems;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use concoord_protocol::call::{
     CallId, EncodedOrigin, Guard, ObjectName, Origin, Outcome, Refusal, SessionId,
 };
-use concoord_protocol::message::{CacheLimit, HostedCall, HostedStep, MethodCall, StepProgress};
+use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::Value;
 use concoord_protocol::version::Versions;
@@ -16,18 +16,49 @@ use pyo3::types::PyBool;
 
 use crate::driver::codec::{Codec, Failure};
 use crate::driver::errors::exception;
-use crate::driver::exclusive::Exclusive;
 use crate::driver::functions::Running;
-use crate::driver::objects::records::Records;
 use crate::driver::python::{Any, Arguments, Host, Rules, python_class};
 use crate::driver::{Driver, Entry, queries};
 use crate::value::{Receiver, encode_arguments, encode_result};
 
-/// The class and the name of an object.
-type Key = (String, String);
+/// See `Key` in `_host/local_objects.py`.
+#[derive(FromPyObject)]
+struct Key {
+    class_name: String,
+    name: String,
+}
 
-/// An object, a method, and the object and the token of a guard.
-type Call = (Key, String, Option<(Key, u64)>);
+/// See `Guard` there.
+#[derive(FromPyObject)]
+struct LocalGuard {
+    key: Key,
+    token: u64,
+}
+
+/// See `Call` there.
+#[derive(FromPyObject)]
+struct Call {
+    key: Key,
+    method: String,
+    guard: Option<LocalGuard>,
+}
+
+/// The attributes of a [`LocalStep`].
+#[derive(FromPyObject)]
+struct Request {
+    number: u64,
+    clock_ms: u64,
+    caller: Caller,
+}
+
+/// See `concoord.Caller`.
+#[derive(FromPyObject)]
+struct Caller {
+    name: String,
+    host: String,
+    program: String,
+    session: u64,
+}
 
 python_class! {
     /// `_host/local_objects.py`. Values stay in Python, so a test gets exceptions with their frames.
@@ -37,6 +68,7 @@ python_class! {
         fn raised(error: &Any<'py>);
         fn fenced();
         fn warn(reason: &Any<'py>);
+        fn emitted(class: &str, name: &str, value: &[u8]);
     }
 }
 
@@ -46,11 +78,12 @@ impl Codec for LocalStep {
     }
 
     fn arguments<'py>(&self, py: Python<'py>, _: &MethodCall) -> Result<Arguments<'py>, Failure> {
-        let (args, kwargs) = Self::arguments(self, py)?;
-        if let Err(error) = encode_arguments(&args, kwargs.as_ref(), Receiver::Cluster, |_| None) {
+        let given = Self::arguments(self, py)?;
+        let kwargs = given.kwargs.as_ref();
+        if let Err(error) = encode_arguments(&given.args, kwargs, Receiver::Cluster, |_| None) {
             self.warn(py, error.value(py))?;
         }
-        Ok((args, kwargs))
+        Ok(given)
     }
 
     fn result(&self, value: &Any<'_>) -> PyResult<Bytes> {
@@ -79,65 +112,55 @@ impl Codec for LocalStep {
 }
 
 #[pyclass(frozen, module = "concoord._concoord")]
-pub(crate) struct LocalDriver(Driver);
-
-/// The attributes of a [`LocalStep`].
-#[derive(FromPyObject)]
-struct Request {
-    number: u64,
-    clock_ms: u64,
-    /// The name, host, program and session of the client.
-    caller: (String, String, String, u64),
+pub(crate) struct LocalDriver {
+    driver: Driver,
 }
-
-/// Whether a step has succeeded, and its events.
-type Applied = (bool, Vec<(Key, Vec<u8>)>);
 
 #[pymethods]
 impl LocalDriver {
     #[new]
     fn new(py: Python<'_>, host: Host, rules: Rules) -> PyResult<Self> {
-        let records = Arc::new(Exclusive::new(Records::new(None, CacheLimit::default())));
-        let driver = Driver::open(py, host, records, Arc::default())?;
+        let driver = Driver::open(py, host, Arc::default(), Arc::default())?;
         driver.set_rules(rules);
-        Ok(Self(driver))
+        Ok(Self { driver })
     }
 
     fn running(&self) -> Running {
-        self.0.running()
+        self.driver.running()
     }
 
     fn exists(&self, key: Key) -> PyResult<bool> {
-        Ok(self.0.objects().exists(&self.0.objects().classes.key(&object(key))?))
+        let objects = self.driver.objects();
+        Ok(objects.exists(&objects.classes().key(&key.into())?))
     }
 
     fn names(&self, class_name: &str, prefix: &str, after: Option<&str>) -> Vec<String> {
-        queries::names(self.0.objects(), class_name, prefix, after, usize::MAX)
+        queries::names(self.driver.objects(), class_name, prefix, after, usize::MAX)
     }
 
     fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
-        self.0.wake_at(py)
+        self.driver.wake_at(py)
     }
 
-    fn wake(&self, step: &Any<'_>) -> PyResult<Applied> {
+    fn wake(&self, step: &Any<'_>) -> PyResult<bool> {
         self.apply(step, |_| HostedStep::Wake)
     }
 
-    fn end_session(&self, step: &Any<'_>) -> PyResult<Applied> {
-        self.apply(step, |request| HostedStep::EndSession(SessionId(request.caller.3)))
+    fn end_session(&self, step: &Any<'_>) -> PyResult<bool> {
+        self.apply(step, |request| HostedStep::EndSession(SessionId(request.caller.session)))
     }
 
-    fn call(&self, step: &Any<'_>, call: Call) -> PyResult<Applied> {
+    fn call(&self, step: &Any<'_>, call: Call) -> PyResult<bool> {
         self.apply(step, |request| request.step(call))
     }
 
-    fn read(&self, step: &Any<'_>, call: Call) -> PyResult<Applied> {
+    fn read(&self, step: &Any<'_>, call: Call) -> PyResult<bool> {
         let read = step.extract::<Request>()?.step(call);
-        let outcome = self.0.read(step.py(), &step.extract::<LocalStep>()?, &read)?;
-        Ok((matches!(outcome, Outcome::Returned(_)), Vec::new()))
+        let outcome = self.driver.read(step.py(), &step.extract::<LocalStep>()?, &read)?;
+        Ok(matches!(outcome, Outcome::Returned(_)))
     }
 
-    fn transaction(&self, step: &Any<'_>, calls: Vec<Call>) -> PyResult<Applied> {
+    fn transaction(&self, step: &Any<'_>, calls: Vec<Call>) -> PyResult<bool> {
         self.apply(step, |request| {
             let parts = calls.into_iter().map(|call| request.step(call));
             HostedStep::Transaction(MethodCall::default(), parts.collect())
@@ -146,43 +169,44 @@ impl LocalDriver {
 }
 
 impl LocalDriver {
-    /// Runs a step as an entry of its own.
-    fn apply(
-        &self,
-        local: &Any<'_>,
-        step: impl FnOnce(&Request) -> HostedStep,
-    ) -> PyResult<Applied> {
-        let (py, request, mut progress) = (local.py(), local.extract::<Request>()?, Vec::new());
-        let (number, step) = (request.number, step(&request));
-        let call = HostedCall { number, first_token: number, wants_notes: false, step };
+    /// Runs a step as an entry of its own. Returns whether it has succeeded.
+    fn apply(&self, local: &Any<'_>, step: impl FnOnce(&Request) -> HostedStep) -> PyResult<bool> {
+        let py = local.py();
+        let request: Request = local.extract()?;
+        let local: LocalStep = local.extract()?;
+        let number = request.number;
+        let call =
+            HostedCall { number, first_token: number, wants_notes: false, step: step(&request) };
         let entry = Entry { index: number, time_ms: 0, clock_ms: request.clock_ms };
-        self.0.begin_entry(py, entry, std::slice::from_ref(&call))?;
-        self.0.apply(py, &local.extract::<LocalStep>()?, &call, &mut progress)?;
-        self.0.end_request(py)?;
-        let has_succeeded =
-            matches!(progress.pop(), Some(StepProgress::Ended(_, Outcome::Returned(_))));
-        let events = progress.into_iter().filter_map(|progress| {
-            let StepProgress::Emitted(_, event) = progress else { return None };
-            Some(((event.object.class, event.object.name), event.value.into()))
-        });
-        Ok((has_succeeded, events.collect()))
+        let mut progress = Vec::new();
+        self.driver.begin_entry(py, entry, std::slice::from_ref(&call))?;
+        self.driver.apply(py, &local, &call, &mut progress)?;
+        self.driver.end_request(py)?;
+        for each in &progress {
+            if let StepProgress::Emitted(_, event) = each {
+                local.emitted(py, &event.object.class, &event.object.name, &event.value)?;
+            }
+        }
+        Ok(matches!(progress.last(), Some(StepProgress::Ended(_, Outcome::Returned(_)))))
     }
 }
 
 impl Request {
-    fn step(&self, (key, method, guard): Call) -> HostedStep {
-        let (name, host, program, session) = self.caller.clone();
+    fn step(&self, Call { key, method, guard }: Call) -> HostedStep {
+        let caller = &self.caller;
+        let origin = Origin {
+            host: caller.host.clone(),
+            program: caller.program.clone(),
+            client_name: Some(caller.name.clone()),
+            ..Origin::default()
+        };
+        let guard = guard.map(|LocalGuard { key, token }| Guard { object: key.into(), token });
         let call = MethodCall {
-            id: CallId { session: SessionId(session), sequence: self.number },
-            object: object(key),
+            id: CallId { session: SessionId(caller.session), sequence: self.number },
+            object: key.into(),
             method,
-            origin: EncodedOrigin::new(&Origin {
-                host,
-                program,
-                client_name: Some(name),
-                ..Origin::default()
-            }),
-            guard: guard.map(|(key, token)| Box::new(Guard { object: object(key), token })),
+            origin: EncodedOrigin::new(&origin),
+            guard: guard.map(Box::new),
             ..MethodCall::default()
         };
         if call.method == Operation::Remove.method() {
@@ -193,6 +217,8 @@ impl Request {
     }
 }
 
-fn object((class, name): Key) -> ObjectName {
-    ObjectName { class, name }
+impl From<Key> for ObjectName {
+    fn from(Key { class_name, name }: Key) -> Self {
+        Self { class: class_name, name }
+    }
 }

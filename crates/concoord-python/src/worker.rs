@@ -3,6 +3,7 @@
 //! It receives requests and sends answers over the socket that is its standard input, and ends when
 //! the replica closes that. It has one thread, because it forks to write large states.
 
+mod checkpoints;
 mod connection;
 mod growth;
 mod saving;

@@ -217,6 +217,9 @@ const PLAIN_MODULES: &[&str] = &[
     "crates/concoord-core/src/replica/health",
     "crates/concoord-core/src/replica/requests",
     "crates/concoord-core/src/replica/space",
+    "crates/concoord-python/src/driver",
+    "crates/concoord-python/src/local_driver",
+    "crates/concoord-python/src/worker",
 ];
 
 /// Returns the statements that assign several values at once, or hide a condition in an `Option`.
@@ -272,6 +275,20 @@ fn each_statement_states_one_fact() {
                 packed.is_empty(),
                 "{file}: use `if`, and one `let` for each value: {packed:#?}"
             );
+        }
+    }
+}
+
+/// The types of its cells keep Python from running while one is locked. These words would bypass them.
+#[test]
+fn driver_locks_its_state_only_in_cells() {
+    let folder = "crates/concoord-python/src/driver";
+    let mut sources = files(&[folder], ".rs");
+    sources.push(format!("{folder}.rs"));
+    assert!(text(&format!("{folder}/cells.rs")).contains("Mutex"));
+    for file in sources.iter().filter(|file| !file.ends_with("/cells.rs")) {
+        for word in ["Mutex", "RwLock", "RefCell", "Python::attach", "Python::try_attach"] {
+            assert!(!text(file).contains(word), "{file} has {word}");
         }
     }
 }

@@ -1,13 +1,12 @@
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Final, TypeAlias, final, overload
+from typing import Any, Final, TypeAlias, TypedDict, final, overload, type_check_only
 
 from concoord._host.host import Host
-from concoord._host.local_objects import LocalStep
+from concoord._host.local_objects import Call, Key, LocalStep
 from concoord._host.rules import Rules
-from concoord._host.runtime.sorted_dict import Span
-from concoord._host.waits import Key, ObjectWaits
+from concoord._host.waits import ObjectWaits
 
 __all__ = [
     "BUILTIN_CLASSES",
@@ -21,6 +20,7 @@ __all__ = [
     "SPECIAL_METHODS",
     "TRANSACTION_CALLS_MAX",
     "Client",
+    "Contents",
     "Definitions",
     "Gather",
     "KeptParts",
@@ -289,6 +289,35 @@ class Worker:
         """Execute the requests of the replica with `host` until the connection is closed."""
 
 @final
+class Contents:
+    """The parts of an object's record in memory."""
+
+    def __new__(
+        cls,
+        instance: Any,
+        waits: ObjectWaits | None,
+        sessions_seen: int = 0,
+        extra_records: Any = None,
+    ) -> Contents: ...
+    @property
+    def instance(self) -> Any: ...
+    @property
+    def waits(self) -> ObjectWaits | None: ...
+    @property
+    def sessions_seen(self) -> int:
+        """For how many ended sessions `__concoord_lost__` was called."""
+    @property
+    def extra_records(self) -> Any:
+        """A dict that lists its entries in indexes and its mappings; `None` if it has none."""
+
+@type_check_only
+class _CallerFields(TypedDict):
+    name: str
+    host: str
+    program: str
+    session: int
+
+@final
 class Running:
     """The driver, as the running method sees it. The functions of `concoord` describe the rest."""
 
@@ -321,14 +350,14 @@ class Running:
     def hosted_class(self, name: str) -> type | None: ...
     def emit(self, value: object) -> None: ...
     def fencing_token(self) -> int: ...
-    def caller(self) -> tuple[str, str, str, int] | None: ...
+    def caller(self) -> _CallerFields | None: ...
 
 @final
 class RecordRange:
     """The entries of an index. Each is a pair of the name of an object and its key."""
 
-    def scan(self, span: Span, count: int) -> list[bytes]:
-        """Return the first sort keys in a span."""
+    def scan(self, start: bytes, stop: bytes, is_reverse: bool, count: int) -> list[bytes]:
+        """Return the first sort keys from `start` on and before `stop`."""
     def read_ahead(self, sort_keys: list[bytes]) -> None:
         """Fetch these records with one request."""
     def peek(self, sort_key: bytes) -> Any:
@@ -338,7 +367,7 @@ class RecordRange:
 class StoredItems:
     """The items of a `SortedDict`, as a `RecordRange` that can change. Each has key and value."""
 
-    def scan(self, span: Span, count: int) -> list[bytes]: ...
+    def scan(self, start: bytes, stop: bytes, is_reverse: bool, count: int) -> list[bytes]: ...
     def read_ahead(self, sort_keys: list[bytes]) -> None: ...
     def peek(self, sort_key: bytes) -> Any: ...
     def get(self, sort_key: bytes) -> Any:
@@ -371,23 +400,20 @@ class KeptParts:
     def persistent_id(self, value: object) -> int | None: ...
     def persistent_load(self, address: int) -> Any: ...
 
-_LocalCall: TypeAlias = tuple[Key, str, tuple[Key, int] | None]
-_Applied: TypeAlias = tuple[bool, list[tuple[Key, bytes]]]
-
 @final
 class LocalDriver:
-    """A driver without a replica. A step returns whether it has succeeded, and its events."""
+    """A driver without a replica. A step returns whether it has succeeded."""
 
     def __new__(cls, host: Host, rules: Rules) -> LocalDriver: ...
     def running(self) -> Running: ...
     def exists(self, key: Key) -> bool: ...
     def names(self, class_name: str, prefix: str, after: str | None) -> list[str]: ...
     def wake_at(self) -> int | None: ...
-    def wake(self, step: LocalStep) -> _Applied: ...
-    def end_session(self, step: LocalStep) -> _Applied: ...
-    def call(self, step: LocalStep, call: _LocalCall) -> _Applied: ...
-    def read(self, step: LocalStep, call: _LocalCall) -> _Applied: ...
-    def transaction(self, step: LocalStep, calls: list[_LocalCall]) -> _Applied: ...
+    def wake(self, step: LocalStep) -> bool: ...
+    def end_session(self, step: LocalStep) -> bool: ...
+    def call(self, step: LocalStep, call: Call) -> bool: ...
+    def read(self, step: LocalStep, call: Call) -> bool: ...
+    def transaction(self, step: LocalStep, calls: list[Call]) -> bool: ...
 
 def before_fork() -> None:
     """Copy the record of this process's locks, for a child process."""

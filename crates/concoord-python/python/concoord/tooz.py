@@ -68,7 +68,7 @@ class ConcoordLock(locking.Lock):
         self._client: list[Client] = []
         """One client for each acquisition, the latest last.
 
-        `__exit__` is native (`exit_last` in src/native_method.rs). It removes the last client of
+        `__exit__` is native (`exit_last` in native_method.rs). It removes the last client of
         this list, releases through it, and calls `_failed` if that raises. `_client` and `_failed`
         are part of this interface.
         """
@@ -111,7 +111,7 @@ class ConcoordLock(locking.Lock):
     @native
     def __exit__(self, *_: object) -> None:
         """Release the lock if it is still held."""
-        raise NotImplementedError  # never runs: `exit_last` in src/native_method.rs replaces it
+        raise NotImplementedError  # never runs: `exit_last` in native_method.rs replaces it
 
     def _failed(self, error: Exception) -> None:
         """Raise the error of `__exit__`, unless it says that the lock was no longer held."""

@@ -29,6 +29,13 @@ pub(crate) struct Method {
     pub(crate) refusal: Option<String>,
 }
 
+impl Method {
+    /// Whether a call can't change the object: the method only reads, or is refused.
+    pub(crate) const fn changes_nothing(&self) -> bool {
+        self.is_read_only || self.refusal.is_some()
+    }
+}
+
 /// An index that a class declares.
 pub(crate) struct Index {
     pub(crate) name: String,
@@ -38,9 +45,11 @@ pub(crate) struct Index {
 
 impl Index {
     fn new(reader: Any<'_>) -> PyResult<Self> {
-        let (name, is_unique) =
-            (reader.getattr("name")?.extract()?, reader.getattr("is_unique")?.extract()?);
-        Ok(Self { name, is_unique, python: KeyReader(reader.unbind()) })
+        Ok(Self {
+            name: reader.getattr("name")?.extract()?,
+            is_unique: reader.getattr("is_unique")?.extract()?,
+            python: KeyReader(reader.unbind()),
+        })
     }
 }
 
@@ -86,6 +95,10 @@ impl Class {
     pub(crate) fn public_method(&self, name: &str) -> Option<&Method> {
         self.methods.get(name).filter(|method| !method.is_internal)
     }
+
+    pub(crate) fn has_public_read(&self, name: &str) -> bool {
+        self.public_method(name).is_some_and(|method| method.is_read_only)
+    }
 }
 
 /// The class and the name of an object.
@@ -98,10 +111,6 @@ pub(crate) struct Key {
 impl Key {
     pub(crate) fn new(class: &Arc<Class>, name: &str) -> Self {
         Self { class: Arc::clone(class), name: name.into() }
-    }
-
-    pub(crate) fn names(&self) -> (&str, &str) {
-        (&self.class.name, &self.name)
     }
 
     pub(crate) fn object_name(&self) -> ObjectName {

@@ -1,13 +1,13 @@
 //! Runs the call of a client, from its encoded arguments to its outcome.
 //!
-//! If a hosted object guards the call, that object first runs its overdue timers and its share of
-//! the ended sessions. A read could not do that, so a guarded read goes through the log. Then
+//! If a hosted object guards the call, that object first runs its overdue timers, and the hooks for
+//! ended sessions. A read could not do that, so a guarded read goes through the log. Then
 //! `__concoord_guards__` decides. It only reads, and can't use other objects, whose timers might be
 //! overdue.
 
 use std::sync::Arc;
 
-use concoord_protocol::call::{Guard, Outcome, Refusal};
+use concoord_protocol::call::Outcome;
 use concoord_protocol::interface::INIT;
 use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedStep, MethodCall};
@@ -18,17 +18,13 @@ use pyo3::prelude::*;
 use super::classes::{Key, Method};
 use super::codec::{Codec, Failure};
 use super::errors::{Signal, removed};
-use super::frames::{Caller, Frame, Mode};
+use super::frames::{Frame, Mode};
 use super::object::Object;
-use super::python::{Any, Arguments, Atomicity};
+use super::python::{Any, Arguments, Atomicity, JsonArguments};
 use super::runner::Runner;
+use super::runner::duties::Kind;
+use super::runner::unit::{Access, Cause, Done, Reply, Unit};
 use super::{method_ends, methods, repair};
-
-/// The outcome of a call; `None` if it is parked.
-type Ended = Result<Option<Outcome>, Failure>;
-
-/// What a method has returned or raised, and whether its client wants plain JSON.
-type Returned<'py> = (PyResult<Any<'py>>, bool);
 
 pub(super) struct ClientCall<'a, 'py> {
     pub(super) py: Python<'py>,
@@ -37,193 +33,246 @@ pub(super) struct ClientCall<'a, 'py> {
     pub(super) call: &'a MethodCall,
 }
 
-impl<'py> ClientCall<'_, 'py> {
-    /// Runs a read that is not in the log.
-    pub(super) fn read(&self) -> Result<Outcome, Failure> {
-        let key = self.runner.objects.classes.key(&self.call.object)?;
-        if self.call.method == Operation::Find.method() {
-            return self.search(&key);
-        }
-        // The read may have been sent before an upgrade.
-        self.read_if_possible(&key)?.ok_or_else(|| Failure::no_such_method(self.call))
+/// How a method has ended.
+struct Returned<'py> {
+    result: PyResult<Any<'py>>,
+    /// Whether the client wants the result in plain JSON.
+    wants_json: bool,
+}
+
+impl<'a, 'py> ClientCall<'a, 'py> {
+    /// Runs a call that is a step of its own. Its object counts as changed even if it only reads,
+    /// which the log contains if that acknowledges replies.
+    pub(super) fn run(&self, step: &HostedStep, key: &Key) -> Reply {
+        let method = key.class.public_method(&self.call.method);
+        let is_read = method.is_some_and(Method::changes_nothing);
+        self.run_with(step, key, if is_read { Access::LoggedRead } else { Access::Change })
     }
 
-    /// Runs a step or a part of a transaction. Its object counts as changed, unless it only reads it.
-    pub(super) fn run(&self, step: &HostedStep, object: &Arc<Object>) -> Ended {
-        let (py, runner, key) = (self.py, self.runner, &object.key);
-        if runner.objects.headers.lock().is_blocked(key, &self.call.method) {
-            return Err(Failure::Refused(Refusal::ObjectCrashed));
+    /// Runs a step or a call of a transaction.
+    pub(super) fn run_with(&self, step: &HostedStep, key: &Key, access: Access) -> Reply {
+        let may_create = !matches!(step, HostedStep::WithoutCreation(..));
+        let unit = self.unit(Kind::Call, key, access, may_create);
+        let reply = self.runner.run(self.py, unit, |frame, _| self.perform(step, frame));
+        reply.unwrap_or_else(|failure| self.fail(failure))
+    }
+
+    /// Runs a read or a search that is not in the log.
+    pub(super) fn read(&self) -> Result<Outcome, Failure> {
+        let key = self.runner.objects().classes().key(&self.call.object)?;
+        let unit = self.unit(Kind::Read, &key, Access::Only(Mode::Read), false);
+        let Done(outcome) = self.runner.run(self.py, unit, |frame, _| {
+            if self.call.method == Operation::Find.method() {
+                return self.search(&key).map(Done);
+            }
+            // The read may have been sent before an upgrade.
+            let outcome = self.read_if_possible(frame)?;
+            outcome.map(Done).ok_or_else(|| Failure::no_such_method(self.call))
+        })?;
+        Ok(outcome)
+    }
+
+    pub(super) fn fail(&self, failure: Failure) -> Reply {
+        Reply::Ended(self.codec.failure(self.py, failure))
+    }
+
+    fn unit<'u, T>(
+        &self,
+        kind: Kind,
+        key: &'u Key,
+        access: Access,
+        may_create: bool,
+    ) -> Unit<'u, 'py, T>
+    where
+        'a: 'u,
+    {
+        Unit {
+            method: &self.call.method,
+            cause: Cause::Client { call: self.call, may_create },
+            ..Unit::new(self.py, kind, key, access)
         }
-        self.call.guard.as_deref().map_or(Ok(()), |guard| self.check_guard(guard))?;
-        let refusal =
-            if let HostedStep::WithoutCreation(_, it) = step { Some(&**it) } else { None };
-        if let Some(refusal) = refusal.filter(|_| !object.exists()) {
-            return Ok(self.read_if_possible(key)?.or_else(|| Some(refusal.clone())));
+    }
+
+    /// The code of a call in the log.
+    fn perform(&self, step: &HostedStep, frame: &Frame) -> Result<Reply, Failure> {
+        if let HostedStep::WithoutCreation(_, refusal) = step
+            && !self.runner.objects().exists(&frame.key)
+        {
+            let outcome = self.read_if_possible(frame)?;
+            return Ok(Reply::Ended(outcome.unwrap_or_else(|| (**refusal).clone())));
         }
-        let (operation, method) =
-            (Operation::of(&self.call.method), key.class.public_method(&self.call.method));
-        // The log contains a read if that acknowledges replies.
-        let is_read = method.is_some_and(|method| method.is_read_only || method.refusal.is_some());
-        let mode = if is_read { Mode::Read } else { Mode::Change(Arc::clone(object)) };
-        runner.frames.run(self.frame(key, mode, refusal.is_none()), |frame| {
-            let none = |()| py.None().into_bound(py);
-            let returned = match (step, operation, method) {
-                (HostedStep::Delete(_), ..) => {
-                    (methods::remove(py, runner, frame)?.into_bound_py_any(py), false)
-                }
-                (_, Some(Operation::Create), _) if object.exists() => {
-                    self.with_arguments(|_| false.into_bound_py_any(py))?
-                }
-                (_, Some(Operation::Create), _) => {
-                    // Programs of release 2.1 get `None`.
-                    let created = key.class.is_explicit.then_some(true);
-                    self.change(object, Atomicity::Plain, |it| {
-                        methods::create(runner, frame, it)?;
-                        created.into_bound_py_any(py)
-                    })?
-                }
-                (_, Some(operation @ (Operation::RetryTimers | Operation::DeleteTimers)), _)
-                    if runner.rules().contains_failures =>
-                {
-                    let now = runner.context.lock().clock_ms;
-                    let retry_at = (operation == Operation::RetryTimers).then_some(now);
-                    self.with_arguments(|(numbers, _)| {
-                        object
-                            .ask(py, |it| it.end_failed(py, &numbers, retry_at))?
-                            .into_bound_py_any(py)
-                    })?
-                }
-                (_, Some(Operation::Restore), _) if runner.rules().contains_failures => self
-                    .change(object, Atomicity::Plain, |(it, _)| {
-                        repair::restore(runner, object, &it)?.into_bound_py_any(py)
-                    })?,
-                _ if self.call.method == INIT => self.change(object, Atomicity::Plain, |it| {
-                    methods::reset(runner, frame, it).map(none)
-                })?,
-                (.., Some(method)) if is_read => self.call_read_only(frame, method)?,
-                (.., Some(method)) => self.change(object, method.atomicity, |it| {
-                    methods::create_and_call(runner, frame, method, it)
-                })?,
-                (.., None) => return Err(Failure::no_such_method(self.call)),
-            };
-            self.end_or_park(frame, returned)
+        let returned = if matches!(step, HostedStep::Delete(_)) {
+            let existed = methods::remove(self.py, self.runner, frame)?;
+            Returned { result: existed.into_bound_py_any(self.py), wants_json: false }
+        } else if let Some(object) = frame.changed() {
+            self.call_changing(frame, object)?
+        } else {
+            let method = frame.key.class.public_method(&self.call.method);
+            self.call_read_only(frame, method.expect("only a method is run as a read"))?
+        };
+        self.end_or_park(frame, returned)
+    }
+
+    /// Runs an operation, or a method that may change its object.
+    fn call_changing(&self, frame: &Frame, object: &Arc<Object>) -> Result<Returned<'py>, Failure> {
+        let Self { py, runner, call, .. } = *self;
+        let has_version_3 = runner.rules().contains_failures;
+        match Operation::of(&call.method) {
+            Some(Operation::Create) => return self.create(frame, object),
+            Some(Operation::RetryTimers) if has_version_3 => {
+                return self.end_failed_timers(object, Some(runner.context().clock_ms()));
+            }
+            Some(Operation::DeleteTimers) if has_version_3 => {
+                return self.end_failed_timers(object, None);
+            }
+            Some(Operation::Restore) if has_version_3 => {
+                return self.change(frame, Atomicity::Plain, |given| {
+                    repair::restore(runner, object, &given.args)?.into_bound_py_any(py)
+                });
+            }
+            _ => {}
+        }
+        if call.method == INIT {
+            return self.change(frame, Atomicity::Plain, |given| {
+                methods::reset(runner, frame, given)?;
+                Ok(py.None().into_bound(py))
+            });
+        }
+        let Some(method) = frame.key.class.public_method(&call.method) else {
+            return Err(Failure::no_such_method(call));
+        };
+        self.change(frame, method.atomicity, |given| {
+            methods::create_and_call(runner, frame, method, given)
         })
     }
 
-    fn frame(&self, key: &Key, mode: Mode, may_create: bool) -> Frame {
-        let MethodCall { id, thread, ref method, ref origin, .. } = *self.call;
-        let caller =
-            Caller { id, thread, method: method.clone(), origin: origin.clone(), may_create };
-        Frame { caller: Some(Arc::new(caller)), has_command: true, ..Frame::new(key, mode) }
+    fn create(&self, frame: &Frame, object: &Object) -> Result<Returned<'py>, Failure> {
+        if object.exists() {
+            return self.with_arguments(|_| false.into_bound_py_any(self.py));
+        }
+        // Programs of release 2.1 get `None`.
+        let result = if frame.key.class.is_explicit { Some(true) } else { None };
+        self.change(frame, Atomicity::Plain, |given| {
+            methods::create(self.runner, frame, given)?;
+            result.into_bound_py_any(self.py)
+        })
     }
 
-    /// The hook may only read its own object. Others could have overdue timers that end the lease.
-    fn check_guard(&self, guard: &Guard) -> Result<(), Failure> {
-        let (py, objects) = (self.py, &self.runner.objects);
-        let key = objects.classes.key(&guard.object)?;
-        let instance = objects.find(py, &key).instance(py);
-        let check = |_: &Frame| key.class.python.guards(py, instance, &key.name, guard.token);
-        let is_valid = self.runner.frames.run(Frame::new(&key, Mode::Inspect), check)?;
-        if is_valid { Ok(()) } else { Err(Failure::Refused(guard.refusal())) }
+    /// Deletes the failed timers that the arguments name, or makes them due at a log time.
+    fn end_failed_timers(
+        &self,
+        object: &Object,
+        retry_at: Option<u64>,
+    ) -> Result<Returned<'py>, Failure> {
+        let py = self.py;
+        self.with_arguments(|given| {
+            let count = object.ask(py, |waits| waits.end_failed(py, &given.args, retry_at))?;
+            count.into_bound_py_any(py)
+        })
     }
 
-    /// Passes the arguments to `call`. If they are refused, that does not run, and so creates nothing.
+    /// Passes the arguments to `code`, which may change the object of the frame.
+    fn change(
+        &self,
+        frame: &Frame,
+        atomicity: Atomicity,
+        code: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
+    ) -> Result<Returned<'py>, Failure> {
+        self.with_arguments(|given| {
+            method_ends::run(self.py, self.runner, frame, atomicity, || code(given))
+        })
+    }
+
+    /// Passes the arguments to `code`. If they are refused, that does not run, and so creates nothing.
     fn with_arguments(
         &self,
-        call: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
+        code: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
     ) -> Result<Returned<'py>, Failure> {
-        let (py, host, MethodCall { object, method, .. }) =
-            (self.py, self.runner.host(), self.call);
-        let (mut arguments, mut wants_json) = (self.codec.arguments(py, self.call)?, false);
-        if is_marked(&self.call.arguments) {
-            (arguments, wants_json) = host.json_arguments(py, &object.class, method, arguments)?;
+        let Self { py, call, .. } = *self;
+        let given = self.codec.arguments(py, call)?;
+        if !is_marked(&call.arguments) {
+            return Ok(Returned { result: code(given), wants_json: false });
         }
-        let result = match call(arguments) {
+        let host = self.runner.host();
+        let JsonArguments { args, kwargs, wants_json } = host.json_arguments(
+            py,
+            &call.object.class,
+            &call.method,
+            &given.args,
+            given.kwargs.as_ref(),
+        )?;
+        drop(given);
+        let result = match code(Arguments { args, kwargs }) {
             Ok(value) if wants_json => host.json_result(py, &value),
-            Err(error) if wants_json && Signal::of(py, &error) == Signal::Unblock => {
+            Err(error) if wants_json && Signal::of(py, &error) == Signal::Wake => {
                 let signal = error.value(py);
-                signal.setattr(
-                    "returnvalue",
-                    host.json_result(py, &signal.getattr("returnvalue")?)?,
-                )?;
+                let value = host.json_result(py, &signal.getattr("returnvalue")?)?;
+                signal.setattr("returnvalue", value)?;
                 Err(error)
             }
             other => other,
         };
-        Ok((result, wants_json))
-    }
-
-    /// The same for a `call` that may change its object.
-    fn change(
-        &self,
-        object: &Arc<Object>,
-        atomicity: Atomicity,
-        call: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
-    ) -> Result<Returned<'py>, Failure> {
-        self.with_arguments(|it| {
-            method_ends::run(self.py, self.runner, object, atomicity, || call(it))
-        })
+        Ok(Returned { result, wants_json })
     }
 
     fn search(&self, key: &Key) -> Result<Outcome, Failure> {
-        let (py, given) = (self.py, self.codec.arguments(self.py, self.call)?);
+        let Self { py, runner, codec, call } = *self;
+        let kwargs = codec.arguments(py, call)?.kwargs;
         // A method that hangs or crashes must not block all searches of its class.
-        let called =
-            given.1.as_ref().and_then(|it| it.get_item("call").ok()??.extract::<String>().ok());
-        if let Some(method) =
-            called.filter(|it| key.class.public_method(it).is_some_and(|it| it.is_read_only))
+        if let Some(kwargs) = &kwargs
+            && let Ok(Some(called)) = kwargs.get_item("call")
+            && let Ok(method) = called.extract::<String>()
+            && key.class.has_public_read(&method)
         {
-            self.runner.objects.units.lock().blame(&MethodCall { method, ..self.call.clone() });
+            runner.activity().mark_call(&MethodCall { method, ..call.clone() });
         }
-        self.runner.forget_used();
-        self.runner.frames.run(self.frame(key, Mode::Read, false), |_| {
-            Ok(self.codec.outcome(py, self.runner.host().search(py, &key.class.name, given)))
-        })
+        Ok(codec.outcome(py, runner.host().search(py, &key.class.name, kwargs.as_ref())))
     }
 
     /// Returns `None` if the method may change its object.
-    fn read_if_possible(&self, key: &Key) -> Result<Option<Outcome>, Failure> {
-        let is_json = is_marked(&self.call.arguments);
-        let method = key.class.public_method(&self.call.method);
-        let Some(method) = method.filter(|it| it.is_read_only || it.refusal.is_some() && !is_json)
-        else {
+    fn read_if_possible(&self, frame: &Frame) -> Result<Option<Outcome>, Failure> {
+        let Some(method) = frame.key.class.public_method(&self.call.method) else {
             return Ok(None);
         };
-        self.runner.frames.run(self.frame(key, Mode::Read, false), |frame| {
-            Ok(Some(self.codec.outcome(self.py, self.call_read_only(frame, method)?.0)))
-        })
+        let is_json = is_marked(&self.call.arguments);
+        let is_read = if is_json { method.is_read_only } else { method.changes_nothing() };
+        if !is_read {
+            return Ok(None);
+        }
+        let returned = self.call_read_only(frame, method)?;
+        Ok(Some(self.codec.outcome(self.py, returned.result)))
     }
 
     fn call_read_only(&self, frame: &Frame, method: &Method) -> Result<Returned<'py>, Failure> {
-        let (py, runner) = (self.py, self.runner);
-        if runner.savepoints.lock().depth() == 0 {
-            runner.forget_used();
-        }
-        // Invalid JSON arguments are reported before a constructor that fails, and others after it.
+        let Self { py, runner, call, .. } = *self;
         let find = || methods::instance_to_read(py, runner, frame, method);
-        let found = (!is_marked(&self.call.arguments)).then(find).transpose()?;
-        self.with_arguments(|it| {
-            methods::call(runner, frame, &found.map_or_else(find, Ok)?, method, it)
-        })
+        // Invalid JSON arguments are reported before a constructor that fails, and others after it.
+        if is_marked(&call.arguments) {
+            return self
+                .with_arguments(|given| methods::call(runner, frame, &find()?, method, given));
+        }
+        let instance = find()?;
+        self.with_arguments(move |given| methods::call(runner, frame, &instance, method, given))
     }
 
-    fn end_or_park(&self, frame: &Frame, (result, wants_json): Returned<'py>) -> Ended {
-        let (py, runner) = (self.py, self.runner);
-        if let Err(signal) = &result
-            && Signal::of(py, signal) == Signal::Block
-            && self.codec.can_park()
+    fn end_or_park(&self, frame: &Frame, returned: Returned<'py>) -> Result<Reply, Failure> {
+        let Self { py, runner, codec, .. } = *self;
+        if let Err(signal) = &returned.result
+            && Signal::of(py, signal) == Signal::Park
+            && codec.can_park()
         {
-            if !runner.removals.lock().is_empty() {
+            if !runner.removals().is_empty() {
                 return Err(removed(py, &frame.key.name).into());
             }
-            if let Some((object, command)) =
-                frame.changed().zip(methods::command(py, runner, frame)?)
-                && runner.objects.classes.can_wake
+            if runner.objects().classes().can_wake
+                && let Some(object) = frame.changed()
+                && let Some(command) = methods::command(py, runner, frame)?
             {
-                runner.waits(py, object)?.park(py, &command, signal.value(py), wants_json)?;
-                return Ok(None);
+                let waits = runner.waits(py, object)?;
+                waits.park(py, &command, signal.value(py), returned.wants_json)?;
+                return Ok(Reply::Parked);
             }
         }
-        Ok(Some(self.codec.outcome(py, methods::unblocked(py, runner, result))))
+        Ok(Reply::Ended(codec.outcome(py, methods::wake_calls(py, runner, returned.result))))
     }
 }

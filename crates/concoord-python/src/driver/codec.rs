@@ -15,7 +15,7 @@ use crate::value::{arguments_to_python, encode_raised, encode_result};
 /// The outcome of a step that has no result: `None`.
 pub(crate) const DONE: Outcome = Outcome::Returned(Bytes::from_static(&[0xf6]));
 
-/// Why a call has no result.
+/// Why a unit has no result.
 pub(crate) enum Failure {
     Raised(PyErr),
     Refused(Refusal),
@@ -23,8 +23,20 @@ pub(crate) enum Failure {
 
 impl Failure {
     pub(crate) fn no_such_method(call: &MethodCall) -> Self {
-        let (class, method) = (call.object.class.clone(), call.method.clone());
-        Self::Refused(Refusal::NoSuchMethod { class, method })
+        Self::Refused(Refusal::NoSuchMethod {
+            class: call.object.class.clone(),
+            method: call.method.clone(),
+        })
+    }
+}
+
+impl From<Failure> for PyErr {
+    /// Only calls of clients, timers and hooks can be refused, and their code handles that.
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Raised(error) => error,
+            Failure::Refused(refusal) => unreachable!("this unit can't be refused: {refusal:?}"),
+        }
     }
 }
 
@@ -47,8 +59,10 @@ pub(crate) trait Codec {
     fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome;
 
     fn outcome(&self, py: Python<'_>, result: PyResult<Any<'_>>) -> Outcome {
-        let encoded = result.and_then(|value| self.result(&value));
-        encoded.map_or_else(|error| self.failure(py, error.into()), Outcome::Returned)
+        match result.and_then(|value| self.result(&value)) {
+            Ok(encoded) => Outcome::Returned(encoded),
+            Err(error) => self.failure(py, error.into()),
+        }
     }
 
     /// Returns the outcome of a call that was woken with this value. An exception is raised.
@@ -71,10 +85,10 @@ impl Codec for Wire {
         py: Python<'py>,
         call: &MethodCall,
     ) -> Result<Arguments<'py>, Failure> {
-        match value::Arguments::decode(&call.arguments) {
-            Ok(arguments) => Ok(arguments_to_python(py, &arguments)?),
-            Err(error) => Err(Failure::Refused(Refusal::Malformed(error.to_string()))),
-        }
+        let decoded = value::Arguments::decode(&call.arguments)
+            .map_err(|error| Failure::Refused(Refusal::Malformed(error.to_string())))?;
+        let (args, kwargs) = arguments_to_python(py, &decoded)?;
+        Ok(Arguments { args, kwargs })
     }
 
     fn result(&self, value: &Any<'_>) -> PyResult<Bytes> {

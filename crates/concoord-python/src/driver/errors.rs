@@ -24,18 +24,18 @@ const BLOCKED_METHOD: &str = "blocked_method";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Signal {
     Failure,
-    /// Its call must be parked.
-    Block,
-    /// It has a result, and wakes parked calls.
-    Unblock,
+    /// `BlockingReturn`: its call must be parked.
+    Park,
+    /// `UnblockingReturn`: it has a result, and wakes parked calls.
+    Wake,
 }
 
 impl Signal {
     pub(crate) fn of(py: Python<'_>, error: &PyErr) -> Self {
         if error.is_instance_of::<BlockingReturn>(py) {
-            Self::Block
+            Self::Park
         } else if error.is_instance_of::<UnblockingReturn>(py) {
-            Self::Unblock
+            Self::Wake
         } else {
             Self::Failure
         }
@@ -53,17 +53,21 @@ pub(crate) fn exception<'py>(py: Python<'py>, error: &PyErr) -> Any<'py> {
 
 /// Ends the worker after a failed allocation. Other replicas may have the memory, so it is no result.
 pub(crate) fn exit_if_out_of_memory(py: Python<'_>, error: &PyErr) {
-    // The allocator of Python gives no message. Numpy has a class of its own.
-    let is_of_allocator =
-        |text: &str| text == "MemoryError" || text.contains(": Unable to allocate");
-    if error.is_instance_of::<NoStackError>(py)
-        || error.is_instance_of::<PyMemoryError>(py)
-            && is_of_allocator(&describe(py, error))
-            && !is_from_raise(py, error).unwrap_or(false)
-    {
+    if error.is_instance_of::<NoStackError>(py) || is_from_allocator(py, error) {
         error.display(py);
         std::process::exit(1);
     }
+}
+
+/// Whether an error is a `MemoryError` that no code has raised on purpose.
+fn is_from_allocator(py: Python<'_>, error: &PyErr) -> bool {
+    if !error.is_instance_of::<PyMemoryError>(py) {
+        return false;
+    }
+    // The allocator of Python gives no message. Numpy has a class of its own.
+    let text = describe(py, error);
+    let has_usual_text = text == "MemoryError" || text.contains(": Unable to allocate");
+    has_usual_text && !is_from_raise(py, error).unwrap_or(false)
 }
 
 /// Whether the innermost frame of an error was at a `raise` statement.
@@ -86,11 +90,27 @@ pub(crate) fn removed(py: Python<'_>, name: &str) -> PyErr {
     ObjectRemovedError::new_err(format!("{} was removed", quoted(py, name)))
 }
 
+/// Returns the exception of a unit that the log skips.
+pub(crate) fn skipped() -> PyErr {
+    ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit")
+}
+
+/// Returns the exception for a method that would create an object while a quota refuses that.
+pub(crate) fn over_quota(py: Python<'_>, name: &str) -> PyErr {
+    let name = quoted(py, name);
+    QuotaError::new_err(format!(
+        "the cluster is above a quota, so the object {name:.200} is not created"
+    ))
+}
+
 /// Returns the exception for a method that calls a blocked one.
 pub(crate) fn blocked(py: Python<'_>, method: &str) -> PyErr {
     let error =
         ObjectCrashedError::new_err(format!("{method} is blocked: see `concoord calls list`"));
-    error.value(py).setattr(BLOCKED_METHOD, method).err().unwrap_or(error)
+    match error.value(py).setattr(BLOCKED_METHOD, method) {
+        Ok(()) => error,
+        Err(failure) => failure,
+    }
 }
 
 /// Whether [`blocked`] has made the exception. A class can raise one of the same type.

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use concoord_protocol::call::{CallId, EncodedOrigin};
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::{PyDict, PyString};
 
+use super::cells::{Exclusive, Slot};
 use super::classes::Key;
-use super::exclusive::Exclusive;
 use super::object::Object;
-use super::python::Atomicity;
+use super::python::{Any, Atomicity};
 
+/// What the code in a frame may do.
 #[derive(Clone)]
 pub(crate) enum Mode {
     /// A read-only method runs. It may read other objects.
@@ -20,9 +21,9 @@ pub(crate) enum Mode {
     Construct(Arc<Object>),
     /// An object is shown, or a hook answers a question on it. It may read only its own items.
     Inspect,
-    /// An object is loaded, at a moment that may differ between replicas. So its code
-    /// gets nothing from the driver.
-    Load,
+    /// The code gets nothing from the driver. An object is loaded so, for example, since replicas do
+    /// that at different moments.
+    Isolated,
 }
 
 /// The call of a client.
@@ -35,113 +36,139 @@ pub(crate) struct Caller {
     pub(crate) may_create: bool,
 }
 
-#[derive(Clone)]
-pub(crate) struct Frame {
-    pub(crate) key: Key,
-    /// The name as a method has passed it, if that is of a subclass of `str`.
-    pub(crate) given_name: Option<Arc<Py<PyAny>>>,
-    pub(crate) mode: Mode,
+/// How the code in a frame was reached.
+#[derive(Clone, Default)]
+pub(crate) struct Route {
     /// `None` in a timer or in the hook for a session, and in their inner calls.
     pub(crate) caller: Option<Arc<Caller>>,
-    /// Whether methods get the `Command` of the caller. Without it, they can't make the caller wait.
+    /// Whether methods get the `Command` of the caller. Without it, they can't park the call.
     pub(crate) has_command: bool,
-    /// How many inner calls lead to this frame.
+    /// How many inner calls lead to the frame.
     pub(crate) depth: usize,
+    /// The name as a method has passed it to `concoord.get`, if that is of a subclass of `str`.
+    pub(crate) given_name: Option<Arc<Py<PyAny>>>,
+}
+
+pub(crate) struct Frame {
+    pub(crate) key: Key,
+    pub(crate) mode: Mode,
+    pub(crate) route: Route,
+    /// The pairs of key and value that methods refer to, by the keys of their records. Only the
+    /// outermost frame of an object has any.
+    open_items: Slot<PyDict>,
+    /// Whether the outermost method of the object is atomic, until [`Frame::begin_atomic`].
+    atomicity: Exclusive<Atomicity>,
 }
 
 impl Frame {
-    /// Returns a frame without a caller.
-    pub(crate) fn new(key: &Key, mode: Mode) -> Self {
+    pub(crate) fn new(key: &Key, mode: Mode, route: Route) -> Self {
         Self {
             key: key.clone(),
-            given_name: None,
             mode,
-            caller: None,
-            has_command: false,
-            depth: 0,
+            route,
+            open_items: Slot::empty(),
+            atomicity: Exclusive::default(),
         }
     }
 
-    pub(crate) fn changing(object: &Arc<Object>) -> Self {
-        Self::new(&object.key, Mode::Change(Arc::clone(object)))
+    /// Returns the name of its object.
+    pub(crate) fn name<'py>(&self, py: Python<'py>) -> Any<'py> {
+        match &self.route.given_name {
+            Some(name) => name.bind(py).clone(),
+            None => PyString::new(py, &self.key.name).into_any(),
+        }
     }
 
     /// Returns the object that its code may change.
     pub(crate) const fn changed(&self) -> Option<&Arc<Object>> {
         match &self.mode {
             Mode::Change(object) | Mode::Construct(object) => Some(object),
-            Mode::Read | Mode::Inspect | Mode::Load => None,
+            Mode::Read | Mode::Inspect | Mode::Isolated => None,
         }
     }
 
     /// Returns the call that its code may park.
     pub(crate) fn command(&self) -> Option<&Caller> {
-        self.caller.as_deref().filter(|_| self.has_command && self.changed().is_some())
+        if !self.route.has_command || self.changed().is_none() {
+            return None;
+        }
+        self.route.caller.as_deref()
+    }
+
+    /// Begins the outermost method of its object.
+    pub(crate) fn begin_method(&self, atomicity: Atomicity) {
+        self.atomicity.with(|own| *own = atomicity);
+    }
+
+    /// Begins an atomic method. Returns [`Atomicity::Plain`] unless it is the outermost one of its
+    /// object.
+    pub(crate) fn begin_atomic(&self) -> Atomicity {
+        self.atomicity.with(std::mem::take)
     }
 }
 
-/// What only the outermost frame of each object has.
+/// The right to enter a frame in which code may use its object. The runner has the only one.
 #[derive(Default)]
-struct Outermost {
-    /// The pairs of key and value that methods refer to, by the keys of their records.
-    open_items: Option<Py<PyDict>>,
-    /// Whether the method of the frame is atomic. [`Frames::begin_atomic`] resets it.
-    atomicity: Atomicity,
+pub(crate) struct Entrance(Arc<Frames>);
+
+impl Entrance {
+    pub(crate) const fn frames(&self) -> &Arc<Frames> {
+        &self.0
+    }
+
+    /// Enters a frame, runs code of a user in it, and leaves it.
+    pub(crate) fn enter<T>(&self, frame: Frame, code: impl FnOnce(&Frame) -> T) -> T {
+        self.0.enter(frame, code)
+    }
 }
 
 #[derive(Default)]
-pub(crate) struct Frames(Exclusive<Vec<(Arc<Frame>, Outermost)>>);
+pub(crate) struct Frames(Exclusive<Vec<Arc<Frame>>>);
 
 impl Frames {
-    /// Enters a frame, runs code of a user in it, and leaves it.
-    pub(crate) fn run<T>(&self, frame: Frame, code: impl FnOnce(&Frame) -> T) -> T {
+    /// Loads, pickles or drops a part of an object. The hooks that this runs get nothing from the
+    /// driver, whichever frame is around them.
+    pub(crate) fn isolate<T>(&self, key: &Key, code: impl FnOnce() -> T) -> T {
+        self.enter(Frame::new(key, Mode::Isolated, Route::default()), |_| code())
+    }
+
+    fn enter<T>(&self, frame: Frame, code: impl FnOnce(&Frame) -> T) -> T {
         let frame = Arc::new(frame);
-        let mut stack = self.0.lock();
-        if let Some((outer, _)) = stack.last().filter(|(outer, _)| frame.depth > outer.depth) {
-            let is_allowed = matches!(
-                (&outer.mode, &frame.mode),
-                (Mode::Change(_), Mode::Change(_) | Mode::Read) | (Mode::Read, Mode::Read)
-            );
-            assert!(is_allowed, "only methods make inner calls, and reads only call reads");
-        }
-        stack.push((Arc::clone(&frame), Outermost::default()));
-        drop(stack);
+        self.0.with(|stack| {
+            if let Some(outer) = stack.last() {
+                assert_may_enter(outer, &frame);
+            }
+            stack.push(Arc::clone(&frame));
+        });
         let result = code(&frame);
-        let left = self.0.lock().pop();
-        assert!(left.is_some_and(|it| Arc::ptr_eq(&it.0, &frame)), "inner frames end first");
+        let left = self.0.with(Vec::pop);
+        assert!(left.is_some_and(|left| Arc::ptr_eq(&left, &frame)), "inner frames end first");
         result
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.with(|stack| stack.len())
+    }
+
     pub(crate) fn top(&self) -> Option<Arc<Frame>> {
-        self.0.lock().last().map(|(frame, _)| Arc::clone(frame))
+        self.0.with(|stack| stack.last().cloned())
     }
 
-    /// Returns whether the top frame is the outermost one of its object.
-    pub(crate) fn begin_method(&self, atomicity: Atomicity) -> bool {
-        let mut stack = self.0.lock();
-        let ((frame, own), outer) = stack.split_last_mut().expect("a frame was entered");
-        let is_outermost = outer.iter().all(|(other, _)| other.key != frame.key);
-        if is_outermost {
-            own.atomicity = atomicity;
-        }
-        is_outermost
+    /// Whether no frame around this one is of the same object.
+    pub(crate) fn is_outermost(&self, frame: &Frame) -> bool {
+        self.0.with(|stack| {
+            let outermost = stack.iter().find(|other| other.key == frame.key);
+            outermost.is_some_and(|outermost| std::ptr::eq(&**outermost, frame))
+        })
     }
 
-    /// Begins an atomic method. Returns [`Atomicity::Plain`] unless it is the outermost one of its object.
-    pub(crate) fn begin_atomic(&self) -> Atomicity {
-        self.0
-            .lock()
-            .last_mut()
-            .map(|(_, own)| std::mem::take(&mut own.atomicity))
-            .unwrap_or_default()
+    /// Whether a method that may change this object has not ended.
+    pub(crate) fn is_changing(&self, key: &Key) -> bool {
+        self.0.with(|stack| stack.iter().any(|it| it.changed().is_some() && it.key == *key))
     }
 
-    fn with_outermost<T>(&self, key: &Key, with: impl FnOnce(&mut Outermost) -> T) -> Option<T> {
-        self.0.lock().iter_mut().find(|(frame, _)| frame.key == *key).map(|(_, own)| with(own))
-    }
-
-    pub(crate) fn open_items(&self, py: Python<'_>, key: &Key) -> Option<Py<PyDict>> {
-        self.with_outermost(key, |it| it.open_items.as_ref().map(|open| open.clone_ref(py)))?
+    pub(crate) fn open_items<'py>(&self, py: Python<'py>, key: &Key) -> Option<Bound<'py, PyDict>> {
+        self.outermost(key)?.open_items.get(py)
     }
 
     pub(crate) fn replace_open_items(
@@ -149,11 +176,20 @@ impl Frames {
         key: &Key,
         new: Option<Py<PyDict>>,
     ) -> Option<Py<PyDict>> {
-        self.with_outermost(key, |it| std::mem::replace(&mut it.open_items, new))?
+        self.outermost(key)?.open_items.replace(new)
     }
 
-    /// Whether a method that may change this object has not ended.
-    pub(crate) fn is_changing(&self, key: &Key) -> bool {
-        self.0.lock().iter().any(|(frame, _)| frame.changed().is_some() && frame.key == *key)
+    fn outermost(&self, key: &Key) -> Option<Arc<Frame>> {
+        self.0.with(|stack| stack.iter().find(|frame| frame.key == *key).cloned())
     }
+}
+
+fn assert_may_enter(outer: &Frame, inner: &Frame) {
+    let is_inner_call = inner.route.depth > outer.route.depth;
+    let may_call = match outer.mode {
+        Mode::Change(_) => matches!(inner.mode, Mode::Change(_) | Mode::Read),
+        Mode::Read => matches!(inner.mode, Mode::Read),
+        Mode::Construct(_) | Mode::Inspect | Mode::Isolated => false,
+    };
+    assert!(!is_inner_call || may_call, "only methods make inner calls, and reads only call reads");
 }

@@ -2,29 +2,48 @@
 
 use std::sync::Arc;
 
-use concoord_protocol::call::{EncodedOrigin, Origin};
+use concoord_protocol::call::EncodedOrigin;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
+use super::atomic;
 use super::errors::runtime_error;
 use super::frames::{Frame, Mode};
-use super::inner_calls::{self, Target};
+use super::inner_calls::Target;
 use super::items::{self, StoredItems};
-use super::methods;
 use super::objects::keys;
-use super::python::{Any, ObjectWaits};
+use super::python::{Any, Arguments, ObjectWaits};
 use super::record_range::RecordRange;
 use super::runner::Runner;
 use super::runner::outbox::Outbox;
 use crate::value::encode;
 
 #[pyclass(frozen, module = "concoord._concoord")]
-pub(crate) struct Running(pub(super) Arc<Runner>);
+pub(crate) struct Running {
+    runner: Arc<Runner>,
+}
+
+/// The fields of `concoord.Caller`.
+#[derive(IntoPyObject)]
+struct CallerFields {
+    name: String,
+    host: String,
+    program: String,
+    session: u64,
+}
 
 impl Running {
+    pub(super) const fn new(runner: Arc<Runner>) -> Self {
+        Self { runner }
+    }
+
+    fn frame(&self) -> Option<Arc<Frame>> {
+        self.runner.frames().top()
+    }
+
     /// Returns the running frame, if it may change its object.
     fn changing(&self, function: &str) -> PyResult<Arc<Frame>> {
-        match self.0.frames.top().filter(|frame| frame.changed().is_some()) {
+        match self.frame().filter(|frame| frame.changed().is_some()) {
             Some(frame) => Ok(frame),
             None => runtime_error(format!(
                 "{function} can only be called in methods that may change a replicated object"
@@ -37,35 +56,39 @@ impl Running {
 impl Running {
     #[getter]
     fn name<'py>(&self, py: Python<'py>) -> Any<'py> {
-        let frame = self.0.frames.top();
-        frame.map_or_else(|| PyString::new(py, "").into_any(), |frame| methods::name(py, &frame))
+        match self.frame() {
+            Some(frame) => frame.name(py),
+            None => PyString::new(py, "").into_any(),
+        }
     }
 
     #[getter]
     fn class_name(&self) -> String {
-        self.0.frames.top().map(|frame| frame.key.class.name.clone()).unwrap_or_default()
+        self.frame().map(|frame| frame.key.class.name.clone()).unwrap_or_default()
     }
 
     #[getter]
     fn clock_ms(&self) -> u64 {
-        self.0.context.lock().clock_ms
+        self.runner.context().clock_ms()
     }
 
     #[getter]
     fn waits(&self, py: Python<'_>) -> PyResult<Option<ObjectWaits>> {
-        let frame = self.0.frames.top();
-        frame.as_ref().and_then(|it| it.changed()).map(|it| self.0.waits(py, it)).transpose()
+        let Some(frame) = self.frame() else { return Ok(None) };
+        frame.changed().map(|object| self.runner.waits(py, object)).transpose()
     }
 
     fn timer_number(&self, last: u64) -> PyResult<u64> {
-        if !self.0.rules().has_unique_timer_numbers {
+        if !self.runner.rules().has_unique_timer_numbers {
             return Ok(last + 1);
         }
-        Ok(self.0.objects.unique_number(&self.changing("call_later")?.key.class, last))
+        let frame = self.changing("call_later")?;
+        Ok(self.runner.objects().unique_number(&frame.key.class, last))
     }
 
     fn check_method(&self, method: &Any<'_>, must_exist: bool) -> PyResult<()> {
-        let (py, frame) = (method.py(), self.0.frames.top());
+        let py = method.py();
+        let frame = self.frame();
         let Some(Frame { key, mode: Mode::Change(object), .. }) = frame.as_deref() else {
             return Ok(());
         };
@@ -79,11 +102,11 @@ impl Running {
         args: &Bound<'py, PyTuple>,
         kwargs: &Bound<'py, PyDict>,
     ) -> PyResult<Any<'py>> {
-        inner_calls::run_atomic(&self.0, method, || function.call(args, Some(kwargs)))
+        atomic::run(&self.runner, method, || function.call(args, Some(kwargs)))
     }
 
     fn check_get<'py>(&self, cls: &Any<'py>, name: &Any<'py>) -> PyResult<()> {
-        Target::new(&self.0, cls, name).map(drop)
+        Target::new(&self.runner, cls, name).map(drop)
     }
 
     fn call<'py>(
@@ -94,15 +117,15 @@ impl Running {
         args: Bound<'py, PyTuple>,
         kwargs: Bound<'py, PyDict>,
     ) -> PyResult<Any<'py>> {
-        Target::new(&self.0, cls, name)?.call(method, (args, Some(kwargs)))
+        Target::new(&self.runner, cls, name)?.call(method, Arguments { args, kwargs: Some(kwargs) })
     }
 
     fn exists<'py>(&self, cls: &Any<'py>, name: &Any<'py>) -> PyResult<bool> {
-        Ok(self.0.objects.exists(&Target::new(&self.0, cls, name)?.key))
+        Ok(self.runner.objects().exists(Target::new(&self.runner, cls, name)?.key()))
     }
 
     fn remove<'py>(&self, cls: &Any<'py>, name: &Any<'py>) -> PyResult<bool> {
-        Target::new(&self.0, cls, name)?.remove()
+        Target::new(&self.runner, cls, name)?.remove()
     }
 
     fn create<'py>(
@@ -112,45 +135,45 @@ impl Running {
         args: Bound<'py, PyTuple>,
         kwargs: Bound<'py, PyDict>,
     ) -> PyResult<bool> {
-        Target::new(&self.0, cls, name)?.create((args, Some(kwargs)))
+        Target::new(&self.runner, cls, name)?.create(Arguments { args, kwargs: Some(kwargs) })
     }
 
     fn create_mapping(&self) -> Option<u64> {
-        items::create(&self.0)
+        items::create(&self.runner)
     }
 
     fn items(&self, py: Python<'_>, number: u64) -> PyResult<StoredItems> {
-        StoredItems::of(py, &self.0, number)
+        StoredItems::of(py, &self.runner, number)
     }
 
     fn index_entries(&self, cls: &Any<'_>, index: &str) -> PyResult<RecordRange> {
-        let is_plain = self.0.frames.top().is_some_and(|it| it.changed().is_some())
-            && !self.0.savepoints.lock().is_in_atomic_method();
-        if is_plain {
+        let may_change = self.frame().is_some_and(|frame| frame.changed().is_some());
+        if may_change && !self.runner.savepoints().is_in_atomic_method() {
             return runtime_error(
                 "concoord.find and concoord.count need an atomic or read-only method",
             );
         }
-        let key = Target::new(&self.0, cls, &PyString::new(cls.py(), ""))?.key;
-        Ok(RecordRange::new(&self.0, &key, keys::index_entry(index, b"", "").into()))
+        let any_name = PyString::new(cls.py(), "");
+        let target = Target::new(&self.runner, cls, &any_name)?;
+        Ok(RecordRange::new(&self.runner, target.key(), keys::index_entry(index, b"", "").into()))
     }
 
     fn read_ahead(&self, cls: &Any<'_>, names: Vec<String>) {
-        let objects = &self.0.objects;
-        if let Some(class) = objects.classes.with_type(cls) {
-            objects
-                .records
-                .lock()
-                .fill_cache(class, names.into_iter().map(|it| keys::object(&it)).collect());
+        let objects = self.runner.objects();
+        if let Some(class) = objects.classes().with_type(cls) {
+            let record_keys = names.into_iter().map(|name| keys::object(&name));
+            objects.records().fill_cache(class, record_keys.collect());
         }
     }
 
     fn remove_self(&self) -> PyResult<()> {
-        self.changing("remove_self").map(|frame| self.0.remove_later(&frame.key))
+        let frame = self.changing("remove_self")?;
+        self.runner.remove_later(&frame.key);
+        Ok(())
     }
 
     fn hosted_class(&self, name: &str) -> Option<&Py<PyAny>> {
-        self.0.objects.classes.named(name).ok().map(|class| &class.cls)
+        self.runner.objects().classes().named(name).ok().map(|class| &class.cls)
     }
 
     fn emit(&self, value: &Any<'_>) -> PyResult<()> {
@@ -160,24 +183,27 @@ impl Running {
                 "a constructor also runs without a call of a client: use concoord.emit in a method",
             );
         }
-        let is_limited = self.0.rules().limits_encoding;
+        let is_limited = self.runner.rules().limits_encoding;
         let encoded = if is_limited { Outbox::encode(value)? } else { encode(value)? };
-        self.0.outbox.lock().add(&frame.key, encoded.as_bytes())
+        self.runner.outbox().add(&frame.key, encoded.as_bytes())
     }
 
     /// A token is the number of its step, which also grows when an older state is restored. A step may
     /// issue several, so each class remembers its last one. An undo does not take it back.
     fn fencing_token(&self) -> PyResult<u64> {
-        let (frame, mut headers) = (self.changing("fencing_token")?, self.0.objects.headers.lock());
-        let header = headers.of(&frame.key.class);
-        header.last_token = (header.last_token + 1).max(self.0.context.lock().first_token);
-        Ok(header.last_token)
+        let frame = self.changing("fencing_token")?;
+        let least = self.runner.context().first_token();
+        Ok(self.runner.objects().headers().next_token(&frame.key.class, least))
     }
 
-    fn caller(&self) -> Option<(String, String, String, u64)> {
-        let caller = self.0.frames.top()?.caller.clone()?;
-        let Origin { client_name, host, program, .. } =
-            EncodedOrigin::decode(caller.origin.as_bytes())?;
-        Some((client_name.unwrap_or_default(), host, program, caller.id.session.0))
+    fn caller(&self) -> Option<CallerFields> {
+        let caller = self.frame()?.route.caller.clone()?;
+        let origin = EncodedOrigin::decode(caller.origin.as_bytes())?;
+        Some(CallerFields {
+            name: origin.client_name.unwrap_or_default(),
+            host: origin.host,
+            program: origin.program,
+            session: caller.id.session.0,
+        })
     }
 }

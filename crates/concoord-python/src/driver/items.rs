@@ -13,49 +13,58 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict};
 
 use super::errors::{TooLargeError, grouped, runtime_error};
+use super::extra_records::Mapping;
 use super::frames::Mode;
 use super::object::Object;
+use super::objects::mappings;
 use super::objects::pairs::{self, Pair};
-use super::objects::{keys, mappings};
-use super::owned::Mapping;
+use super::objects::table::Objects;
 use super::parts::is_scalar;
 use super::python::Any;
-use super::record_range::RecordRange;
+use super::record_range::{RecordRange, span};
 use super::runner::Runner;
 
-/// A unit and its inner calls may load, assign and delete at most so many items.
+/// A unit and its inner calls may load, assign and delete at most this many items.
 const TOUCHED_MAX: usize = 100_000;
 
 /// Adds a mapping to the running object, and returns its number. `None` if that object can't change.
 pub(super) fn create(runner: &Runner) -> Option<u64> {
-    let frame = runner.frames.top()?;
-    let mut fields = frame.changed()?.fields.lock();
-    let number = runner.objects.unique_number(&frame.key.class, 0);
-    fields.owned.mappings.insert(number, Mapping::new(number));
+    let frame = runner.frames().top()?;
+    let object = frame.changed()?;
+    let number = runner.objects().unique_number(&frame.key.class, 0);
+    object.with_extra_records(|extra| extra.add_mapping(number, Mapping::new(number)));
     // A forked process could not tell this one which mappings were dropped.
-    fields.is_large = false;
+    object.unset_large();
     Some(number)
 }
 
-/// Saves the open items of an object. One that fails keeps its record, and its error is returned.
+/// Saves the open items of an object. One that fails keeps its record. The first error is returned.
 pub(super) fn write_back(
     runner: &Runner,
     object: &Object,
     open: &Bound<'_, PyDict>,
 ) -> PyResult<()> {
-    let (objects, version) = (&runner.objects, object.fields.lock().version);
     let mut result = Ok(());
     for (key, pair) in open {
-        let saved = Pair::new(objects, &pair).and_then(|pair| {
-            if pair.is_mutable() {
-                let key = Bytes::copy_from_slice(key.cast::<PyBytes>()?.as_bytes());
-                objects.replace_record(&object.key.class, key, version, pair.dump(&object.key)?);
-            }
-            Ok(())
-        });
+        let saved = write_one_back(runner.objects(), object, &key, &pair);
         result = result.and(saved);
     }
     result
+}
+
+fn write_one_back(
+    objects: &Objects,
+    object: &Object,
+    key: &Any<'_>,
+    pair: &Any<'_>,
+) -> PyResult<()> {
+    let pair = Pair::new(objects, pair)?;
+    if pair.is_mutable() {
+        let key = Bytes::copy_from_slice(key.cast::<PyBytes>()?.as_bytes());
+        let record = pair.dump(&object.key)?;
+        objects.replace_record(&object.key.class, key, object.version(), record);
+    }
+    Ok(())
 }
 
 /// A mapping of the running object, for one operation. `_concoord.pyi` describes the methods.
@@ -69,15 +78,17 @@ pub(crate) struct StoredItems {
 
 impl StoredItems {
     pub(super) fn of(py: Python<'_>, runner: &Arc<Runner>, number: u64) -> PyResult<Self> {
-        let Some(frame) = runner.frames.top().filter(|it| !matches!(it.mode, Mode::Load)) else {
+        let frame = runner.frames().top().filter(|frame| !matches!(frame.mode, Mode::Isolated));
+        let Some(frame) = frame else {
             return runtime_error(
                 "only methods can use the items of a SortedDict: pickle it as a whole",
             );
         };
-        let object =
-            frame.changed().cloned().unwrap_or_else(|| runner.objects.find(py, &frame.key));
-        let Some(id) = object.fields.lock().owned.mappings.get(&number).map(|mapping| mapping.id)
-        else {
+        let object = match frame.changed() {
+            Some(object) => Arc::clone(object),
+            None => runner.objects().find(py, &frame.key),
+        };
+        let Some(id) = object.with_extra_records(|extra| Some(extra.mapping(number)?.id())) else {
             return runtime_error(
                 "this SortedDict belongs to another object, or to a change that was undone",
             );
@@ -86,41 +97,35 @@ impl StoredItems {
         Ok(Self { records, object, number, may_change: frame.changed().is_some() })
     }
 
-    fn runner(&self) -> &Runner {
-        &self.records.runner
+    fn objects(&self) -> &Objects {
+        self.records.runner().objects()
     }
 
-    fn mapping<T>(&self, with: impl FnOnce(&mut Mapping) -> T) -> T {
-        with(
-            self.object
-                .fields
-                .lock()
-                .owned
-                .mappings
-                .get_mut(&self.number)
-                .expect("it was just found"),
-        )
+    fn mapping<T>(&self, code: impl FnOnce(&mut Mapping) -> T + Send) -> T {
+        let number = self.number;
+        self.object.with_extra_records(|all| code(all.mapping(number).expect("it was just found")))
     }
 
+    /// Returns the open items of the object.
     fn open<'py>(&self, py: Python<'py>) -> Bound<'py, PyDict> {
-        let (frames, key) = (&self.runner().frames, &self.object.key);
-        if let Some(open) = frames.open_items(py, key) {
-            return open.into_bound(py);
+        let frames = self.objects().frames();
+        if let Some(open) = frames.open_items(py, &self.object.key) {
+            return open;
         }
         let open = PyDict::new(py);
-        frames.replace_open_items(key, Some(open.clone().unbind()));
+        frames.replace_open_items(&self.object.key, Some(open.clone().unbind()));
         open
     }
 
     fn record(&self, sort_key: &[u8]) -> Option<Bytes> {
-        let may_exist = self.mapping(|it| it.length > 0 && *sort_key <= *it.last);
-        may_exist.then(|| self.records.record(sort_key)).flatten()
+        if !self.mapping(|mapping| mapping.may_contain(sort_key)) {
+            return None;
+        }
+        self.records.record(sort_key)
     }
 
     fn touch(&self) -> PyResult<()> {
-        let touched = &mut self.runner().context.lock().touched_items;
-        *touched += 1;
-        if *touched > TOUCHED_MAX {
+        if self.records.runner().context().touch_item() > TOUCHED_MAX {
             return Err(TooLargeError::new_err(format!(
                 "a call may load, assign and delete at most {} items: use start= and limit=, and continue \
                  in another call or a timer",
@@ -131,27 +136,29 @@ impl StoredItems {
     }
 
     fn begin_change(&self) -> PyResult<()> {
-        if self.may_change {
-            self.touch()
-        } else {
-            runtime_error("a read-only method can't change a SortedDict")
+        if !self.may_change {
+            return runtime_error("a read-only method can't change a SortedDict");
         }
+        self.touch()
     }
 
     fn close(&self, py: Python<'_>, key: &[u8]) -> PyResult<()> {
         let open = self.open(py);
-        if open.contains(key)? { open.del_item(key) } else { Ok(()) }
+        if open.contains(key)? {
+            open.del_item(key)?;
+        }
+        Ok(())
     }
 }
 
 #[pymethods]
 impl StoredItems {
     fn length(&self) -> u64 {
-        self.mapping(|it| it.length)
+        self.mapping(|mapping| mapping.length())
     }
 
     fn last(&self) -> Vec<u8> {
-        self.mapping(|it| it.last.clone())
+        self.mapping(|mapping| mapping.last().to_vec())
     }
 
     fn has(&self, sort_key: &[u8]) -> bool {
@@ -159,14 +166,16 @@ impl StoredItems {
     }
 
     fn get<'py>(&self, py: Python<'py>, sort_key: &[u8]) -> PyResult<Option<Any<'py>>> {
-        let (open, key) = (self.open(py), PyBytes::new(py, &self.records.key(sort_key)));
+        let open = self.open(py);
+        let key = PyBytes::new(py, &self.records.key(sort_key));
         if let Some(pair) = open.get_item(&key)? {
             return Ok(Some(pair));
         }
         let Some(record) = self.record(sort_key) else { return Ok(None) };
         self.touch()?;
-        let pair = pairs::load(py, &self.runner().objects, &self.object.key, &record)?;
-        if !is_scalar(&pair.get_item(1)?) {
+        let pair = pairs::load(py, self.objects(), &self.object.key, &record)?;
+        let value = pair.get_item(1)?;
+        if !is_scalar(&value) {
             open.set_item(key, &pair)?;
         }
         Ok(Some(pair))
@@ -179,74 +188,70 @@ impl StoredItems {
 
     fn put(&self, sort_key: &[u8], pair: &Any<'_>) -> PyResult<()> {
         self.begin_change()?;
-        let (objects, owner, key) =
-            (&self.runner().objects, &self.object.key, self.records.key(sort_key));
+        let objects = self.objects();
+        let owner = &self.object.key;
+        let key = self.records.key(sort_key);
         let new = Pair::new(objects, pair)?;
-        let (record, version) = (new.dump(owner)?, self.object.fields.lock().version);
+        let record = new.dump(owner)?;
         if new.is_mutable() {
             self.open(pair.py()).set_item(&*key, pair)?;
         } else {
             self.close(pair.py(), &key)?;
         }
         if self.has(sort_key) {
-            objects.replace_record(&owner.class, key, version, record);
+            objects.replace_record(&owner.class, key, self.object.version(), record);
         } else {
-            objects.add_record(&owner.class, key, version, record);
-            self.mapping(|it| {
-                it.length += 1;
-                (it.first, it.last) =
-                    (sort_key.min(&it.first).into(), sort_key.max(&it.last).into());
-            });
+            objects.add_record(&owner.class, key, self.object.version(), record);
+            self.mapping(|mapping| mapping.add_item(sort_key));
         }
         Ok(())
     }
 
     fn delete(&self, py: Python<'_>, sort_key: &[u8]) -> PyResult<bool> {
         self.begin_change()?;
-        let (exists, key) = (self.has(sort_key), self.records.key(sort_key));
-        if exists {
-            self.close(py, &key)?;
-            self.runner().objects.delete_record(&self.object.key.class, key);
-            self.mapping(|it| it.length -= 1);
+        if !self.has(sort_key) {
+            return Ok(false);
         }
-        Ok(exists)
+        let key = self.records.key(sort_key);
+        self.close(py, &key)?;
+        self.objects().delete_record(&self.object.key.class, key);
+        self.mapping(Mapping::remove_item);
+        Ok(true)
     }
 
     fn clear(&self, py: Python<'_>) -> PyResult<()> {
         self.begin_change()?;
-        let (objects, open, head) = (&self.runner().objects, self.open(py), self.records.key(b""));
+        let open = self.open(py);
+        let head = self.records.key(b"");
         for key in open.keys() {
             if key.cast::<PyBytes>()?.as_bytes().starts_with(&head) {
                 open.del_item(key)?;
             }
         }
-        let empty = Mapping::new(objects.unique_number(&self.object.key.class, 0));
-        mappings::drop_one(
-            objects,
-            &self.object.key,
-            &self.mapping(|it| std::mem::replace(it, empty)),
-        );
+        let empty = Mapping::new(self.objects().unique_number(&self.object.key.class, 0));
+        let old = self.mapping(|mapping| std::mem::replace(mapping, empty));
+        mappings::drop_one(self.objects(), &self.object.key, &old);
         Ok(())
     }
 
     fn scan<'py>(
         &self,
         py: Python<'py>,
-        span: (PyBackedBytes, PyBackedBytes, bool),
+        start: &[u8],
+        stop: &[u8],
+        is_reverse: bool,
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
-        let (start, stop, is_reverse) = (&*span.0, &*span.1, span.2);
-        self.mapping(|Mapping { first, last, length, .. }| {
-            let end = keys::after(last);
-            let span = (start.max(first), stop.min(&end), is_reverse);
-            let found = self.records.sort_keys(py, span, count.min(*length as usize));
-            match found.first().filter(|_| self.may_change).map(|it| it.as_bytes()) {
-                Some(key) if is_reverse && *stop >= *end => *last = key.into(),
-                Some(key) if !is_reverse && *start <= **first => *first = key.into(),
-                Some(_) | None => {}
-            }
-            found
-        })
+        let wanted = span(start, stop, is_reverse);
+        let possible = self.mapping(|mapping| mapping.clamp(&wanted));
+        let found = self.records.sort_keys(py, &possible, count.min(self.length() as usize));
+        if self.may_change
+            && let Some(first) = found.first()
+        {
+            let first = first.as_bytes();
+            self.mapping(|mapping| mapping.tighten(&wanted, first));
+        }
+        found
     }
 
     fn read_ahead(&self, sort_keys: Vec<PyBackedBytes>) {

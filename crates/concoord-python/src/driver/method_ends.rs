@@ -6,68 +6,56 @@
 //! | a key of an index is taken or invalid | is undone | is undone |
 
 use std::cell::Cell;
-use std::sync::Arc;
 
 use pyo3::prelude::*;
 
+use super::classes::Index;
 use super::errors::{DuplicateError, RefusedError, Signal};
+use super::frames::Frame;
 use super::items::write_back;
 use super::object::Object;
 use super::objects::index_entries;
 use super::python::Atomicity;
-use super::runner::Runner;
 use super::runner::savepoints::Owner;
+use super::runner::{Runner, undo};
 
 /// Runs all code that may change the object of the frame that was just entered.
 pub(super) fn run<T>(
     py: Python<'_>,
     runner: &Runner,
-    object: &Arc<Object>,
+    frame: &Frame,
     atomicity: Atomicity,
     code: impl FnOnce() -> PyResult<T>,
 ) -> PyResult<T> {
-    let key = &object.key;
-    if !runner.frames.begin_method(atomicity) {
+    if !runner.frames().is_outermost(frame) {
         return code();
     }
-    let with_items = || {
-        let result = code();
-        let Some(open) = runner.frames.replace_open_items(key, None) else { return result };
-        let Err(error) = write_back(runner, object, open.bind(py)) else { return result };
-        // The other changes stay, so the calls that it has taken from a queue must be woken.
-        if let Err(signal) = &result
-            && Signal::of(py, signal) == Signal::Unblock
-        {
-            runner.host().unblock(py, signal.value(py))?;
-        }
-        Err(in_place_of(py, result, error))
-    };
-    if key.class.indexes.is_empty() {
-        return with_items();
+    frame.begin_method(atomicity);
+    let object = frame.changed().expect("the frame may change its object");
+    if frame.key.class.indexes.is_empty() {
+        return save_items(py, runner, object, code());
     }
     let is_refused = Cell::new(false);
     let with_indexes = || {
         // A wholly atomic method takes an image, which this savepoint then takes over.
         let needs_image = atomicity != Atomicity::Whole || !object.exists();
         // An object that can't be pickled has no image. A method must still be able to repair it.
-        let no_image = needs_image.then(|| runner.prepare_undo(py, object).err()).flatten();
-        let result = with_items();
-        if runner.removals.lock().contains(key) {
+        let image = if needs_image { undo::prepare(py, runner, object) } else { Ok(()) };
+        let result = save_items(py, runner, object, code());
+        if runner.removals().contains(&frame.key) {
             return result;
         }
-        let updated = index_entries::update(py, &runner.objects, object, |index, _| {
-            let error = DuplicateError::new_err(format!(
-                "another object has this key in {}",
-                index.python.0
-            ));
-            error.value(py).setattr("index", &index.name).and(Err(error))
-        });
-        let Err(error) = updated else { return result };
+        let refuse = |index: &Index, _| refuse_duplicate(py, index);
+        let Err(error) = index_entries::update(py, runner.objects(), object, refuse) else {
+            return result;
+        };
         is_refused.set(true);
-        no_image.map_or(Ok(()), |reason| runner.host().fail_undo(py, reason.value(py)))?;
+        if let Err(reason) = image {
+            runner.host().fail_undo(py, reason.value(py))?;
+        }
         Err(in_place_of(py, result, error))
     };
-    runner.with_savepoint(py, Owner::Indexes, with_indexes, |_| is_refused.get())
+    undo::with_savepoint(py, runner, Owner::Indexes, with_indexes, |_| is_refused.get())
 }
 
 /// Saves the open items at the end of the outermost method, while that can still be undone.
@@ -77,12 +65,43 @@ pub(super) fn end_atomic(
     object: &Object,
     atomicity: Atomicity,
 ) -> PyResult<()> {
+    let frames = runner.frames();
     let open = match atomicity {
         Atomicity::Plain => None,
-        Atomicity::Wrapped => runner.frames.open_items(py, &object.key),
-        Atomicity::Whole => runner.frames.replace_open_items(&object.key, None),
+        Atomicity::Wrapped => frames.open_items(py, &object.key),
+        Atomicity::Whole => {
+            frames.replace_open_items(&object.key, None).map(|it| it.into_bound(py))
+        }
     };
-    open.map_or(Ok(()), |open| write_back(runner, object, open.bind(py)))
+    match open {
+        Some(open) => write_back(runner, object, &open),
+        None => Ok(()),
+    }
+}
+
+/// Saves the open items after a method has ended with this result. Returns the result of its call.
+fn save_items<T>(
+    py: Python<'_>,
+    runner: &Runner,
+    object: &Object,
+    result: PyResult<T>,
+) -> PyResult<T> {
+    let Some(open) = runner.frames().replace_open_items(&object.key, None) else { return result };
+    let Err(error) = write_back(runner, object, open.bind(py)) else { return result };
+    // The other changes stay, so the calls that it has taken from a queue must be woken.
+    if let Err(signal) = &result
+        && Signal::of(py, signal) == Signal::Wake
+    {
+        runner.host().unblock(py, signal.value(py))?;
+    }
+    Err(in_place_of(py, result, error))
+}
+
+fn refuse_duplicate(py: Python<'_>, index: &Index) -> PyResult<()> {
+    let error =
+        DuplicateError::new_err(format!("another object has this key in {}", index.python.0));
+    error.value(py).setattr("index", &index.name)?;
+    Err(error)
 }
 
 /// Returns the exception of a method whose end has failed. A hook's refusal of a removal must stay one.

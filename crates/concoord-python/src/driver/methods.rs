@@ -1,28 +1,37 @@
-//! Calls constructors, methods and hooks, in a frame that the caller has entered.
+//! Calls constructors, methods and the hook for a removal, within a unit of their object.
 
 use std::sync::Arc;
 
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyString, PyTuple};
+use pyo3::types::{PyDict, PyString};
 
 use super::classes::{Key, Method, REMOVING_HOOK};
 use super::errors::{NoSuchObjectError, RefusedError, Signal, exception, runtime_error};
 use super::frames::{Frame, Mode};
 use super::method_ends;
 use super::object::Object;
-use super::python::{Any, Arguments, Atomicity};
-use super::runner::Runner;
+use super::python::{Any, Arguments, Atomicity, TimerMethod};
+use super::runner::duties::Kind;
+use super::runner::unit::{Access, Cause, Unit};
+use super::runner::{Runner, undo};
 
-pub(super) fn no_arguments(py: Python<'_>) -> Arguments<'_> {
-    (PyTuple::empty(py), None)
-}
-
-/// Returns the name of the object of a frame.
-pub(super) fn name<'py>(py: Python<'py>, frame: &Frame) -> Any<'py> {
-    let given = frame.given_name.as_ref().map(|name| name.bind(py).clone());
-    given.unwrap_or_else(|| PyString::new(py, &frame.key.name).into_any())
+/// Calls the method of a user.
+pub(super) fn call<'py>(
+    runner: &Runner,
+    frame: &Frame,
+    instance: &Any<'py>,
+    method: &Method,
+    mut arguments: Arguments<'py>,
+) -> PyResult<Any<'py>> {
+    let py = instance.py();
+    if method.wants_command {
+        let kwargs = arguments.kwargs.get_or_insert_with(|| PyDict::new(py));
+        kwargs.set_item(intern!(py, "_concoord_command"), command(py, runner, frame)?)?;
+    }
+    let bound = method.bind.bind(py).call1((instance, &frame.key.class.cls))?;
+    arguments.pass_to(&bound)
 }
 
 /// Returns the `Command` of the call that a frame may park.
@@ -35,21 +44,6 @@ pub(super) fn command<'py>(
     runner.host().command(py, it.id.session.0, it.thread, it.id.sequence, &it.method).map(Some)
 }
 
-pub(super) fn call<'py>(
-    runner: &Runner,
-    frame: &Frame,
-    instance: &Any<'py>,
-    method: &Method,
-    (args, mut kwargs): Arguments<'py>,
-) -> PyResult<Any<'py>> {
-    let py = instance.py();
-    if method.wants_command {
-        let kwargs = kwargs.get_or_insert_with(|| PyDict::new(py));
-        kwargs.set_item(intern!(py, "_concoord_command"), command(py, runner, frame)?)?;
-    }
-    method.bind.bind(py).call1((instance, &frame.key.class.cls))?.call(args, kwargs.as_ref())
-}
-
 /// Returns the instance for a read-only method: a temporary one if the object does not exist.
 pub(super) fn instance_to_read<'py>(
     py: Python<'py>,
@@ -57,14 +51,15 @@ pub(super) fn instance_to_read<'py>(
     frame: &Frame,
     method: &Method,
 ) -> PyResult<Any<'py>> {
+    let key = &frame.key;
     check_runs(method)?;
-    runner.woken.collect(py, runner.host(), None)?;
-    if let Some(instance) = runner.objects.find(py, &frame.key).instance(py) {
+    runner.collect_woken(py)?;
+    if let Some(instance) = runner.objects().find(py, key).instance(py) {
         return Ok(instance);
     }
-    check_implicit(py, &frame.key)?;
-    let create = |_: &Frame| frame.key.class.python.create_temporary(py, &name(py, frame));
-    runner.frames.run(Frame::new(&frame.key, Mode::Load), create)
+    check_implicit(py, key)?;
+    let unit = Unit::new(py, Kind::Constructor, key, Access::Only(Mode::Isolated));
+    Ok(runner.run(py, unit, |_, _| key.class.python.create_temporary(py, &frame.name(py)))?)
 }
 
 /// Calls a method that may change its object. Creates the object first, if need be.
@@ -74,17 +69,17 @@ pub(super) fn create_and_call<'py>(
     method: &Method,
     arguments: Arguments<'py>,
 ) -> PyResult<Any<'py>> {
-    let py = arguments.0.py();
+    let py = arguments.py();
     check_runs(method)?;
     if let Some(instance) = changed(frame).instance(py) {
         return call(runner, frame, &instance, method, arguments);
     }
     if method.atomicity != Atomicity::Plain {
-        runner.savepoints.lock().add_tentative(&frame.key);
+        runner.savepoints().add_tentative(&frame.key);
     }
     let instance = create_default(py, runner, frame);
     let result = instance.and_then(|instance| call(runner, frame, &instance, method, arguments));
-    let is_tentative = runner.savepoints.lock().take_tentative(&frame.key);
+    let is_tentative = runner.savepoints().take_tentative(&frame.key);
     if is_tentative && Signal::Failure.is_in(py, &result) {
         runner.remove(py, &frame.key)?;
     }
@@ -93,14 +88,15 @@ pub(super) fn create_and_call<'py>(
 
 /// Replaces an object by a new one, for `__concoordinit__`.
 pub(super) fn reset(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) -> PyResult<()> {
-    let (py, object) = (arguments.0.py(), changed(frame));
+    let py = arguments.py();
+    let object = changed(frame);
     if !object.exists() {
         create_default(py, runner, frame)?;
     } else if frame.key.class.has(py, REMOVING_HOOK) {
-        return runner.undoing(py, Signal::Failure, object, || {
+        return undo::on_signal(py, runner, Signal::Failure, object, || {
             call_removing_hook(py, runner, frame)?;
             // A removal that the hook has caused concerns only the old object.
-            runner.take_removal(&frame.key);
+            runner.removals().take(&frame.key);
             create(runner, frame, arguments)
         });
     }
@@ -109,7 +105,8 @@ pub(super) fn reset(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) ->
 
 /// Creates an object in place of any old one. If the constructor fails, that stays.
 pub(super) fn create(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) -> PyResult<()> {
-    let (py, object) = (arguments.0.py(), changed(frame));
+    let py = arguments.py();
+    let object = changed(frame);
     let last_old = object.waits(py).map(|waits| waits.latest_number(py)).transpose()?;
     let instance = construct(runner, frame, arguments)?;
     if last_old.is_some() {
@@ -117,37 +114,46 @@ pub(super) fn create(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) -
         let error = PyRuntimeError::new_err("it was initialised anew while the call waited");
         runner.waits(py, object)?.forget_object(py, &exception(py, &error), last_old)?;
     }
-    runner.objects.replace(object, Some(instance.unbind()));
+    runner.objects().replace(object, Some(instance.unbind()));
     Ok(())
 }
 
 fn create_default<'py>(py: Python<'py>, runner: &Runner, frame: &Frame) -> PyResult<Any<'py>> {
     check_implicit(py, &frame.key)?;
-    match construct(runner, frame, no_arguments(py)) {
-        Err(error) if Signal::of(py, &error) != Signal::Failure => {
-            let (class, signal) = (&frame.key.class.name, error.get_type(py).name()?);
-            runtime_error(format!("the constructor of {class} can't raise {signal}"))
-                .inspect_err(|refusal| refusal.set_cause(py, Some(error)))
+    match construct(runner, frame, Arguments::none(py)) {
+        Ok(instance) => {
+            runner.objects().replace(changed(frame), Some(instance.clone().unbind()));
+            Ok(instance)
         }
-        created => {
-            created.inspect(|it| runner.objects.replace(changed(frame), Some(it.clone().unbind())))
+        Err(error) if Signal::of(py, &error) == Signal::Failure => Err(error),
+        Err(signal) => {
+            let class = &frame.key.class.name;
+            let name = signal.get_type(py).name()?;
+            let error =
+                PyRuntimeError::new_err(format!("the constructor of {class} can't raise {name}"));
+            error.set_cause(py, Some(signal));
+            Err(error)
         }
     }
 }
 
 /// Runs the constructor. If that fails, its timers are stopped.
-fn construct<'py>(
-    runner: &Runner,
-    frame: &Frame,
-    (args, kwargs): Arguments<'py>,
-) -> PyResult<Any<'py>> {
-    let (py, object, Key { class, name }) = (args.py(), changed(frame), &frame.key);
+fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
+    let py = arguments.py();
+    let object = changed(frame);
+    let Key { class, name } = &frame.key;
     let last_old = object.ask(py, |waits| waits.latest_number(py))?;
-    let frame = Frame { mode: Mode::Construct(Arc::clone(object)), ..frame.clone() };
-    let created = runner.frames.run(frame, |_| {
-        let instance = class.cls.bind(py).call(args, kwargs.as_ref())?;
+    let access = Access::Only(Mode::Construct(Arc::clone(object)));
+    let unit = Unit {
+        cause: Cause::Outer(frame),
+        arguments,
+        ..Unit::new(py, Kind::Constructor, &frame.key, access)
+    };
+    let created = runner.run(py, unit, |_, given| -> PyResult<_> {
+        let instance = given.pass_to(class.cls.bind(py))?;
         // Only now, since it may set a timer before it stores the function in an attribute.
-        for (method, is_lost_call) in object.ask(py, |waits| waits.methods_after(py, last_old))? {
+        let timers = object.ask(py, |waits| waits.methods_after(py, last_old))?;
+        for TimerMethod { method, is_lost_call } in timers {
             class.python.check_method(py, Some(instance.clone()), name, &method, is_lost_call)?;
         }
         Ok(instance)
@@ -155,53 +161,56 @@ fn construct<'py>(
     if created.is_err() {
         object.ask(py, |waits| waits.stop_timers_after(py, last_old))?;
     }
-    created
+    Ok(created?)
 }
 
 /// Removes the object, unless its hook refuses. Returns whether it existed.
 pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<bool> {
     let key = &frame.key;
-    let events = runner.outbox.lock().count();
-    if key.class.has(py, REMOVING_HOOK)
-        && let Err(error) = method_ends::run(py, runner, changed(frame), Atomicity::Plain, || {
-            call_removing_hook(py, runner, frame)
-        })
-    {
-        if error.value(py).is_exact_instance_of::<RefusedError>() {
-            return Err(error);
+    if key.class.has(py, REMOVING_HOOK) {
+        let earlier_events = runner.outbox().count();
+        let hook = || call_removing_hook(py, runner, frame);
+        if let Err(error) = method_ends::run(py, runner, frame, Atomicity::Plain, hook) {
+            if error.value(py).is_exact_instance_of::<RefusedError>() {
+                return Err(error);
+            }
+            // A broken object must not be able to stay for ever.
+            runner.outbox().truncate(earlier_events);
+            report_failure(runner, key, &PyString::new(py, REMOVING_HOOK), &error)?;
         }
-        // A broken object must not be able to stay for ever.
-        runner.outbox.lock().truncate(events);
-        report_failure(runner, key, &PyString::new(py, REMOVING_HOOK), &error)?;
     }
     runner.remove(py, key)
 }
 
 fn call_removing_hook(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<()> {
     let Some(instance) = changed(frame).instance(py) else { return Ok(()) };
-    let frame = Frame { has_command: false, ..frame.clone() };
-    let result =
-        runner.frames.run(frame, |_| unblocked(py, runner, instance.call_method0(REMOVING_HOOK)));
-    if Signal::Block.is_in(py, &result) {
+    let unit = Unit {
+        cause: Cause::Outer(frame),
+        ..Unit::new(py, Kind::RemovingHook, &frame.key, Access::Only(frame.mode.clone()))
+    };
+    let hook = |_: &Frame, _| wake_calls(py, runner, instance.call_method0(REMOVING_HOOK));
+    let result = runner.run(py, unit, hook).map_err(PyErr::from);
+    if Signal::Park.is_in(py, &result) {
         return runtime_error(format!("{REMOVING_HOOK} can't wait"));
     }
     result.map(drop)
 }
 
 /// If a method has raised `UnblockingReturn`, wakes the calls and returns its result.
-pub(super) fn unblocked<'py>(
+pub(super) fn wake_calls<'py>(
     py: Python<'py>,
     runner: &Runner,
     result: PyResult<Any<'py>>,
 ) -> PyResult<Any<'py>> {
     match result {
-        Err(error) if Signal::of(py, &error) == Signal::Unblock => {
+        Err(error) if Signal::of(py, &error) == Signal::Wake => {
             runner.host().unblock(py, error.value(py))
         }
         other => other,
     }
 }
 
+/// Logs the exception of a timer or a hook.
 pub(super) fn report_failure(
     runner: &Runner,
     key: &Key,
@@ -209,13 +218,8 @@ pub(super) fn report_failure(
     error: &PyErr,
 ) -> PyResult<()> {
     let py = method.py();
-    runner.host().report_failure(
-        py,
-        key.class.cls.bind(py),
-        &key.name,
-        method,
-        &exception(py, error),
-    )
+    let cls = key.class.cls.bind(py);
+    runner.host().report_failure(py, cls, &key.name, method, &exception(py, error))
 }
 
 /// Refuses the call of an absent object, if its class has only those that were created.
@@ -228,7 +232,10 @@ fn check_implicit(py: Python<'_>, key: &Key) -> PyResult<()> {
 
 /// Refuses a generator or a coroutine, whose code a call would not run.
 fn check_runs(method: &Method) -> PyResult<()> {
-    method.refusal.clone().map_or(Ok(()), |reason| Err(PyTypeError::new_err(reason)))
+    match &method.refusal {
+        Some(reason) => Err(PyTypeError::new_err(reason.clone())),
+        None => Ok(()),
+    }
 }
 
 const fn changed(frame: &Frame) -> &Arc<Object> {

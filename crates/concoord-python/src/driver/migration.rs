@@ -5,14 +5,17 @@
 //! entries of indexes are not migrated, but built anew.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::item_key::{self, ItemKey};
 use concoord_protocol::message::{ExportPage, TablePart};
+use concoord_store::Versioned;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 
-use super::classes::{Index, Key};
+use super::classes::{Class, Index, Key};
 use super::errors::{describe, quoted};
 use super::object::Object;
 use super::objects::headers::Header;
@@ -21,15 +24,72 @@ use super::objects::pairs::Pair;
 use super::objects::saver::Saver;
 use super::objects::table::Objects;
 use super::objects::{index_entries, mappings};
+use super::python::{Any, Unstored, Upgrade};
 
-/// The numbers of the mappings that one upgrade creates differ only in so many bytes at their end.
+/// The numbers of the mappings that one upgrade creates differ only in this many bytes at their end.
 const COUNTED_BYTES: usize = 3;
 
-/// With so many duplicate keys, an upgrade fails before its end.
+/// With more duplicate keys than this, an upgrade fails before its end.
 const DUPLICATES_MAX: usize = 10_000;
 
-/// Its error shows so many of them, each with so many names.
+/// Its error shows at most this many of them, each with at most this many names.
 const SHOWN_MAX: usize = 10;
+
+/// See `StoredPage` in `_host/migration/pages.py`.
+#[derive(IntoPyObject)]
+struct StoredPage<'a> {
+    class_name: &'a str,
+    header: Option<&'a [u8]>,
+    objects: Vec<StoredObject<'a>>,
+    items: Vec<StoredItem<'a>>,
+    is_last: bool,
+}
+
+#[derive(IntoPyObject)]
+struct StoredObject<'a> {
+    name: &'a str,
+    record: Option<StoredRecord<'a>>,
+}
+
+#[derive(IntoPyObject)]
+struct StoredItem<'a> {
+    name: &'a str,
+    head: &'a [u8],
+    sort_key: &'a [u8],
+    attribute: Option<&'a [u8]>,
+    record: Option<StoredRecord<'a>>,
+}
+
+#[derive(IntoPyObject)]
+struct StoredRecord<'a> {
+    version: u64,
+    value: &'a [u8],
+}
+
+/// See `MigratedPage` in `_host/migration/pages.py`.
+#[derive(FromPyObject)]
+struct MigratedPage<'py> {
+    class_name: String,
+    header: Option<PyBackedBytes>,
+    objects: Vec<MigratedObject<'py>>,
+    items: Vec<MigratedItem<'py>>,
+    is_last: bool,
+}
+
+#[derive(FromPyObject)]
+struct MigratedObject<'py> {
+    name: String,
+    version: u64,
+    unstored: Option<Unstored<'py>>,
+}
+
+#[derive(FromPyObject)]
+struct MigratedItem<'py> {
+    name: String,
+    record_key: Vec<u8>,
+    version: u64,
+    pair: Option<Any<'py>>,
+}
 
 /// Reads the stored records of a page. Returns the function that exports them, for a forked process.
 pub(crate) fn export(
@@ -38,145 +98,191 @@ pub(crate) fn export(
     page: ExportPage,
 ) -> impl FnOnce() -> PyResult<Bytes> {
     let ExportPage { class, part, renamed, direction, .. } = page;
-    let mut keys = Vec::new();
-    if let TablePart::Records(records) = &part {
-        keys.clone_from(records);
+    let mut record_keys = Vec::new();
+    if let TablePart::Records(keys) = &part {
+        record_keys.clone_from(keys);
         Saver::note_export(objects);
     }
-    let mut wanted: Vec<_> =
-        keys.iter().filter_map(|key| Some(key.slice_ref(ItemKey::parse(key)?.head))).collect();
-    wanted.dedup();
-    wanted.extend(keys.iter().cloned().chain([HEADER.into()]));
-    let records = objects.records.lock().get_stored(&class, &wanted);
-    let records: BTreeMap<_, _> = wanted.into_iter().zip(records).collect();
+    let records = read_with_heads(objects, &class, &record_keys);
     move || {
-        if let TablePart::Types(listed) = &part {
-            return objects
-                .host
-                .describe_types(py, &class, listed, &renamed, direction as u8)
-                .map(Bytes::from_owner);
-        }
-        let stored = |key: &[u8]| records.get(key)?.as_ref().map(|it| (it.version, &*it.value));
-        let (mut page, mut items) = (Vec::new(), Vec::new());
-        for key in &keys {
-            if key.starts_with(OBJECT) {
-                page.push((keys::split::<0>(key).1.into(), stored(key)));
-            } else if let Some(item) = ItemKey::parse(key).filter(|it| !it.sort_key.is_empty()) {
-                let record = stored(item.head).zip(stored(key));
-                let record =
-                    record.map(|((_, attribute), (version, value))| (version, (attribute, value)));
-                items.push((item.name.into(), item.head.into(), item.sort_key.into(), record));
-            }
-        }
-        let page = (class, stored(HEADER).map(|it| it.1), page, items, part == TablePart::End);
-        objects.host.export_page(py, page, &renamed, direction as u8).map(Bytes::from_owner)
+        let host = objects.host();
+        let exported = if let TablePart::Types(listed) = &part {
+            host.describe_types(py, &class, listed, &renamed, direction as u8)
+        } else {
+            let page = stored_page(&class, &record_keys, &records, part == TablePart::End);
+            host.export_page(py, page, &renamed, direction as u8)
+        };
+        exported.map(Bytes::from_owner)
     }
 }
 
-/// The keys of unique indexes that have had two objects, each with its class and index. That is an error
+/// Reads these records, the heads of those that are items, and the header.
+fn read_with_heads(objects: &Objects, class: &str, keys: &[Bytes]) -> BTreeMap<Bytes, Versioned> {
+    let head = |key: &Bytes| Some(key.slice_ref(ItemKey::parse(key)?.head));
+    let mut wanted: Vec<_> = keys.iter().filter_map(head).collect();
+    wanted.dedup();
+    wanted.extend_from_slice(keys);
+    wanted.push(HEADER.into());
+    let found = objects.records().get_stored(class, &wanted);
+    wanted.into_iter().zip(found).filter_map(|(key, record)| Some((key, record?))).collect()
+}
+
+fn stored_page<'a>(
+    class_name: &'a str,
+    record_keys: &'a [Bytes],
+    records: &'a BTreeMap<Bytes, Versioned>,
+    is_last: bool,
+) -> StoredPage<'a> {
+    let value = |key: &[u8]| records.get(key).map(|record| &*record.value);
+    let header = value(HEADER);
+    let mut page = StoredPage { class_name, header, objects: vec![], items: vec![], is_last };
+    for key in record_keys {
+        let record =
+            records.get(key).map(|it| StoredRecord { version: it.version, value: &it.value });
+        if key.starts_with(OBJECT) {
+            page.objects.push(StoredObject { name: keys::name(key), record });
+        } else if let Some(ItemKey { name, head, sort_key, .. }) = ItemKey::parse(key)
+            && !sort_key.is_empty()
+        {
+            page.items.push(StoredItem { name, head, sort_key, attribute: value(head), record });
+        }
+    }
+    page
+}
+
+/// The keys of unique indexes that have had two objects, each with the name of its index. That is an error
 /// only at the end: one of the two may have given the key up, and is then migrated again.
 #[derive(Default)]
-pub(crate) struct Duplicates(BTreeMap<(String, Bytes), String>);
+pub(crate) struct Duplicates(BTreeMap<DuplicateKey, String>);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DuplicateKey {
+    class: String,
+    /// The common beginning of the entries.
+    common: Bytes,
+}
 
 impl Duplicates {
-    /// Fails if more keys than these still have two objects.
+    /// Fails if more than `tolerated` keys still have two objects.
     fn check(&mut self, py: Python<'_>, objects: &Objects, tolerated: usize) -> PyResult<()> {
         let mut lines = Vec::new();
-        self.0.retain(|(class, common), index| {
-            let class = objects.classes.named(class).expect("its objects were migrated");
+        self.0.retain(|DuplicateKey { class, common }, index| {
+            let class = objects.classes().named(class).expect("its objects were migrated");
             let names = index_entries::names(objects, class, common, SHOWN_MAX);
+            if names.len() < 2 {
+                return false;
+            }
             let names: Vec<_> = names.iter().map(|it| format!("{:.80}", quoted(py, it))).collect();
-            lines.extend((names.len() > 1).then(|| format!("\n  {index}: {}", names.join(", "))));
-            names.len() > 1
+            lines.push(format!("\n  {index}: {}", names.join(", ")));
+            true
         });
         if lines.len() <= tolerated {
             return Ok(());
         }
-        if let more @ 1.. = lines.len().saturating_sub(SHOWN_MAX) {
-            lines.splice(SHOWN_MAX.., [format!("\n  and at least {more} more keys")]);
+        if lines.len() > SHOWN_MAX {
+            let more = lines.len() - SHOWN_MAX;
+            lines.truncate(SHOWN_MAX);
+            lines.push(format!("\n  and at least {more} more keys"));
         }
         let text = "objects have the same key in a unique index. Change or remove all but one of each line:";
         Err(PyValueError::new_err(format!("{text}{}", lines.concat())))
     }
 }
 
-/// Replaces the records of an exported page. An `upgrade` has an id, a time and a log time.
+/// Replaces the records of an exported page, which it reads from a pipe.
 pub(crate) fn migrate(
     py: Python<'_>,
     objects: &Objects,
     duplicates: &mut Duplicates,
     pipe: i32,
-    upgrade: (u64, u64, u64),
+    upgrade: Upgrade,
 ) -> PyResult<()> {
-    let (class, header, page, items, is_last) = objects.host.migrate_page(py, pipe, upgrade)?;
-    let class = objects.classes.named(&class)?;
-    let failed = |key: &Key, error| {
-        PyValueError::new_err(format!(
-            "{} can't be migrated: {}",
-            key.described(py),
-            describe(py, &error)
-        ))
-    };
+    let page: MigratedPage<'_> = objects.host().migrate_page(py, pipe, upgrade)?.extract()?;
+    let class = objects.classes().named(&page.class_name)?;
     // Methods get lower numbers, and other upgrades have another id and time.
-    let first_number = 1 << 63 | upgrade.0.wrapping_add(upgrade.1) << (8 * COUNTED_BYTES);
-    let keys: Vec<_> = page.iter().map(|(name, _)| Key::new(class, name)).collect();
+    let of_upgrade = upgrade.id.wrapping_add(upgrade.time_ms) << (8 * COUNTED_BYTES);
+    let first_number = mappings::MIGRATED_BIT | of_upgrade;
+    let keys: Vec<_> = page.objects.iter().map(|object| Key::new(class, &object.name)).collect();
     objects.fetch(&keys);
-    for (key, (_, migrated)) in keys.iter().zip(page) {
-        let object = objects.keep_changed(py, key);
-        if object.exists() {
-            delete_owned(objects, &object, first_number);
-        }
-        let (contents, created) = migrated.map(|(version, it)| ((version, it.0), it.1)).unzip();
-        objects.overwrite(py, &object, contents);
-        let note = |index: &Index, common| {
-            duplicates.0.insert((class.name.clone(), common), index.python.0.to_string());
-            Ok(())
-        };
-        mappings::adopt(objects, &object, &created.unwrap_or_default(), first_number)
-            .and_then(|()| mappings::prepare_save(py, objects, &object))
-            .and_then(|()| index_entries::update(py, objects, &object, note))
-            .map_err(|error| failed(key, error))?;
+    for (key, migrated) in keys.iter().zip(page.objects) {
+        let stored = store_object(py, objects, key, migrated, first_number, duplicates);
+        stored.map_err(|error| failure(py, key, &error))?;
     }
-    for (name, head, sort_key, migrated) in items {
-        let (owner, key) = (Key::new(class, &name), [head, sort_key].concat().into());
-        if let Some((version, pair)) = migrated {
-            let record =
-                Pair::new(objects, &pair)?.dump(&owner).map_err(|it| failed(&owner, it))?;
-            objects.add_record(class, key, version, record);
-        } else {
-            objects.delete_record(class, key);
-        }
+    for item in page.items {
+        store_item(py, objects, class, item)?;
     }
-    if is_last || duplicates.0.len() > 2 * DUPLICATES_MAX {
-        duplicates.check(py, objects, if is_last { 0 } else { DUPLICATES_MAX })?;
+    if page.is_last {
+        duplicates.check(py, objects, 0)?;
+    } else if duplicates.0.len() > 2 * DUPLICATES_MAX {
+        duplicates.check(py, objects, DUPLICATES_MAX)?;
     }
 
-    let mut old = Header::load(py, &objects.host, header.as_deref())?;
-    // The migration has loaded the objects that were set aside, and the new table has all their keys.
-    for name in old.set_aside.objects.clone().keys() {
-        old.take_back(name);
+    let headers = objects.headers();
+    headers.take_over(class, Header::load(py, objects.host(), page.header.as_deref())?);
+    let has_dropped = !objects.records().keys(&class.name, DROPPED, b"", 1).is_empty();
+    headers.set_frees_at_ms(class, if has_dropped { Some(0) } else { None });
+    Ok(())
+}
+
+/// Replaces an object. Its new mappings get the numbers from `first_number` on.
+fn store_object(
+    py: Python<'_>,
+    objects: &Objects,
+    key: &Key,
+    migrated: MigratedObject<'_>,
+    first_number: u64,
+    duplicates: &mut Duplicates,
+) -> PyResult<()> {
+    let object = objects.keep_changed(py, key);
+    if object.exists() {
+        delete_extra_records(objects, &object, first_number);
     }
-    if !class.has_lost_hook {
-        (old.pending, old.walk) = (Vec::new(), None);
-    }
-    old.frees_at_ms = objects.records.lock().keys(&class.name, DROPPED, b"", 1).pop().map(|_| 0);
-    let mut headers = objects.headers.lock();
-    let new = headers.of(class);
-    *new = Header { count: new.count, strikes: new.strikes, ..old };
+    let Some(unstored) = migrated.unstored else {
+        objects.clear(&object);
+        return Ok(());
+    };
+    objects.overwrite(&object, migrated.version, &unstored.contents)?;
+    mappings::adopt(objects, &object, &unstored.mappings, first_number)?;
+    mappings::prepare_save(py, objects, &object)?;
+    index_entries::update(py, objects, &object, |index: &Index, common| {
+        let duplicate = DuplicateKey { class: key.class.name.clone(), common };
+        duplicates.0.insert(duplicate, index.python.0.to_string());
+        Ok(())
+    })
+}
+
+fn store_item(
+    py: Python<'_>,
+    objects: &Objects,
+    class: &Arc<Class>,
+    item: MigratedItem<'_>,
+) -> PyResult<()> {
+    let Some(pair) = item.pair else {
+        objects.delete_record(class, item.record_key.into());
+        return Ok(());
+    };
+    let owner = Key::new(class, &item.name);
+    let record = Pair::new(objects, &pair)?.dump(&owner).map_err(|it| failure(py, &owner, &it))?;
+    objects.add_record(class, item.record_key.into(), item.version, record);
     Ok(())
 }
 
 /// Deletes the further records that an earlier migration of an object has written.
-fn delete_owned(objects: &Objects, object: &Object, first_number: u64) {
+fn delete_extra_records(objects: &Objects, object: &Object, first_number: u64) {
     let Key { class, name } = &object.key;
     index_entries::delete(objects, object);
     mappings::drop_all(objects, object);
+    let tombstones = [DROPPED, &item_key::prefix(name)].concat();
     let mut created = item_key::head(name, first_number);
     created.truncate(created.len() - COUNTED_BYTES);
-    for prefix in [[DROPPED, &item_key::prefix(name)].concat(), created] {
-        let found = objects.records.lock().keys(&class.name, &prefix, b"", usize::MAX);
-        for key in found {
+    for prefix in [tombstones, created] {
+        for key in objects.records().keys(&class.name, &prefix, b"", usize::MAX) {
             objects.delete_record(class, key);
         }
     }
+}
+
+fn failure(py: Python<'_>, key: &Key, error: &PyErr) -> PyErr {
+    let object = key.described(py);
+    PyValueError::new_err(format!("{object} can't be migrated: {}", describe(py, error)))
 }

@@ -6,6 +6,7 @@
 //! any time.
 
 mod backlog;
+mod changed;
 pub(crate) mod headers;
 pub(crate) mod index_entries;
 mod instance_cache;
@@ -16,6 +17,8 @@ mod record_cache;
 pub(crate) mod records;
 pub(crate) mod saver;
 pub(crate) mod set_aside;
+pub(crate) mod sweep;
 pub(crate) mod table;
 mod type_list;
+pub(crate) mod version2;
 pub(crate) mod wait_indexes;

@@ -1,8 +1,8 @@
 //! Takes the state of an object apart, without running code of its classes.
 //!
 //! The result lists each container and instance in the state, with the values that it has now. That
-//! is enough to undo a change in place, to list the types, and to tell whether the state is *plain*:
-//! whether its pickle loads without code of a user.
+//! is enough to undo a change in place, to list the types, and to tell whether the state is
+//! *data-only*: whether its pickle loads without code of a user.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,15 +14,15 @@ use pyo3::exceptions::PyAttributeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType};
 
-use super::exclusive::Exclusive;
+use super::cells::Exclusive;
 use super::python::{Any, Host};
 
-/// So many characters or bytes weigh as much as one part.
-const CHARACTERS_PER_PART: usize = 64;
+/// This many characters or bytes count as one value.
+const CHARACTERS_PER_VALUE: usize = 64;
 
-const SAMPLE_PARTS: usize = 4096;
+const SAMPLE_VALUES: usize = 4096;
 
-/// Keys that nest deeper don't count as plain.
+/// Keys that nest deeper don't count as data-only.
 const KEY_DEPTH_MAX: usize = 4;
 
 /// See `Layout` in `_host/state/layouts.py`.
@@ -32,7 +32,7 @@ pub(crate) struct Layout {
     pub(crate) name: String,
     pub(crate) is_opaque: bool,
     pub(crate) is_mutable: bool,
-    is_plain: bool,
+    is_data_only: bool,
     pub(crate) stays_in_object: bool,
     pub(crate) attributes: Vec<(String, Py<PyAny>)>,
     read_items: Option<Py<PyAny>>,
@@ -41,7 +41,7 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Appends the attributes of a value, and at most so many of its items.
+    /// Appends the attributes of a value, and at most `max` of its items.
     pub(crate) fn read(
         &self,
         value: &Any<'_>,
@@ -78,28 +78,37 @@ impl Layout {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     Any,
-    /// A plain state of at most so many parts.
-    Plain {
-        weight_max: usize,
+    /// A data-only state with at most this many values.
+    DataOnly {
+        values_max: usize,
     },
-    /// Only the first [`SAMPLE_PARTS`] or so, of any state.
+    /// Only the first [`SAMPLE_VALUES`] or so, of any state.
     Sample,
 }
 
-/// The layouts by the addresses of their classes, and by whether the class itself is the value.
 #[derive(Default)]
-pub(crate) struct Layouts(Exclusive<HashMap<(usize, bool), Arc<Layout>>>);
+pub(crate) struct Layouts(Exclusive<HashMap<LayoutId, Arc<Layout>>>);
+
+/// The address of a class.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum LayoutId {
+    /// The value is the class itself.
+    Class(usize),
+    InstanceOf(usize),
+}
 
 impl Layouts {
     pub(crate) fn of(&self, host: &Host, value: &Any<'_>) -> PyResult<Arc<Layout>> {
-        let is_class = value.is_instance_of::<PyType>();
-        let key =
-            (if is_class { value.as_ptr().addr() } else { value.get_type_ptr().addr() }, is_class);
-        if let Some(layout) = self.0.lock().get(&key) {
-            return Ok(Arc::clone(layout));
+        let id = if value.is_instance_of::<PyType>() {
+            LayoutId::Class(value.as_ptr().addr())
+        } else {
+            LayoutId::InstanceOf(value.get_type_ptr().addr())
+        };
+        if let Some(layout) = self.0.with(|layouts| layouts.get(&id).cloned()) {
+            return Ok(layout);
         }
         let layout = Arc::new(host.layout(value.py(), value)?.extract::<Layout>()?);
-        self.0.lock().insert(key, Arc::clone(&layout));
+        self.0.with(|layouts| layouts.insert(id, Arc::clone(&layout)));
         Ok(layout)
     }
 
@@ -111,35 +120,43 @@ impl Layouts {
         roots: impl IntoIterator<Item = Py<PyAny>>,
         wanted: Wanted,
     ) -> PyResult<Option<Parts>> {
-        let (is_plain_wanted, weight_max) = match wanted {
-            Wanted::Any => (false, usize::MAX),
-            Wanted::Plain { weight_max } => (true, weight_max),
-            Wanted::Sample => (false, SAMPLE_PARTS),
+        let must_be_data_only = matches!(wanted, Wanted::DataOnly { .. });
+        let values_max = match wanted {
+            Wanted::Any => usize::MAX,
+            Wanted::DataOnly { values_max } => values_max,
+            Wanted::Sample => SAMPLE_VALUES,
         };
         let mut nodes = IndexMap::with_capacity_and_hasher(8, RandomState::default());
-        let (mut all, mut next, mut characters) = (Vec::with_capacity(32), 0, 0);
+        let mut all = Vec::with_capacity(32);
         all.extend(roots);
+        let mut next = 0;
+        let mut characters = 0;
         while let Some(value) = all.get(next).map(|it: &Py<PyAny>| it.bind(py)) {
             next += 1;
             if is_text(value) {
                 characters += value.len()?;
             } else if !is_scalar(value) && !nodes.contains_key(&value.as_ptr().addr()) {
-                let (value, start) = (value.clone(), all.len());
+                let value = value.clone();
+                let start = all.len();
                 let layout = self.of(host, &value)?;
-                if is_plain_wanted && !layout.is_plain {
+                if must_be_data_only && !layout.is_data_only {
                     return Ok(None);
                 }
-                layout.read(&value, &mut all, weight_max)?;
-                let (value, parts) = (value.unbind(), start..all.len());
-                nodes.insert(value.as_ptr().addr(), Node { value, layout, parts });
+                layout.read(&value, &mut all, values_max)?;
+                let node = Node { value: value.unbind(), layout, parts: start..all.len() };
+                nodes.insert(node.value.as_ptr().addr(), node);
             }
-            if is_plain_wanted && all.len() + characters / CHARACTERS_PER_PART > weight_max {
+            if must_be_data_only && all.len() + characters / CHARACTERS_PER_VALUE > values_max {
                 return Ok(None);
-            } else if all.len() > weight_max {
+            } else if all.len() > values_max {
                 break;
             }
         }
-        Ok(Some(Parts { nodes, all }).filter(|it| !is_plain_wanted || it.has_plain_keys()))
+        let parts = Parts { nodes, all };
+        if must_be_data_only && !parts.has_data_only_keys() {
+            return Ok(None);
+        }
+        Ok(Some(parts))
     }
 }
 
@@ -183,22 +200,27 @@ impl Parts {
 
     /// Returns the length of all long texts and bytes. A pickle has at least that size.
     pub(crate) fn text_bytes(&self, py: Python<'_>) -> usize {
-        let texts = self.all.iter().map(|it| it.bind(py)).filter(|it| is_text(it));
-        let lengths = texts.map(|it| (it.as_ptr().addr(), it.len().unwrap_or(0)));
-        let long: HashMap<_, _> = lengths.filter(|it| it.1 > CHARACTERS_PER_PART).collect();
+        // By their addresses, since a pickle has each text once.
+        let mut long = HashMap::default();
+        for text in self.all.iter().map(|it| it.bind(py)).filter(|it| is_text(it)) {
+            let length = text.len().unwrap_or(0);
+            if length > CHARACTERS_PER_VALUE {
+                long.insert(text.as_ptr().addr(), length);
+            }
+        }
         long.values().sum()
     }
 
-    fn has_plain_keys(&self) -> bool {
-        self.nodes().flat_map(|node| self.keys(node)).all(|key| self.is_plain_key(key, 0))
+    fn has_data_only_keys(&self) -> bool {
+        self.nodes().flat_map(|node| self.keys(node)).all(|key| self.is_data_only_key(key, 0))
     }
 
     /// Loading hashes each key. For an instance, that may run its code or fail in a cycle.
-    fn is_plain_key(&self, key: &Py<PyAny>, depth: usize) -> bool {
+    fn is_data_only_key(&self, key: &Py<PyAny>, depth: usize) -> bool {
         self.node(key).is_none_or(|node| {
             !node.layout.is_mutable
                 && depth < KEY_DEPTH_MAX
-                && self.of(node).iter().all(|part| self.is_plain_key(part, depth + 1))
+                && self.of(node).iter().all(|part| self.is_data_only_key(part, depth + 1))
         })
     }
 }

@@ -1,29 +1,31 @@
 //! All that the driver calls in Python. The Python classes of the same names describe the methods.
+//!
+//! Each value that crosses has a name. Python gets parameters, or a dict with the fields of a struct.
+//! It returns an object whose attributes are the fields of a struct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::version::Version;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyDict, PyString, PyTuple};
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
-use super::owned::Owned;
+use super::contents::Contents;
 
 pub(crate) type Any<'py> = Bound<'py, PyAny>;
-
-/// Positional and keyword arguments.
-pub(crate) type Arguments<'py> = (Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
 
 /// Declares a type for a Python object, with the signatures of its methods.
 macro_rules! python_class {
     ($(#[$doc:meta])* $class:ident {
-        $(fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
+        $($(#[$attribute:meta])* fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
     }) => {
         $(#[$doc])*
         #[derive(FromPyObject, IntoPyObject, IntoPyObjectRef)]
         pub(crate) struct $class(pub(crate) Py<PyAny>);
 
         impl<'py> $class {$(
+            $(#[$attribute])*
             pub(crate) fn $method(&self, py: Python<'py>, $($name: $type),*)
                 -> PyResult<python_class!(@type $($result)?)>
             {
@@ -45,18 +47,22 @@ python_class! {
     Host {
         fn load(names: &[String], sources: Option<BTreeMap<&str, &[u8]>>, default: &str) -> Any<'py>;
         fn unrecorded() -> BTreeMap<String, Option<BTreeSet<String>>>;
-        fn take_objects() -> Vec<(String, String, Unstored<'py>)>;
+        fn take_objects() -> Vec<Adopted<'py>>;
         fn activate(running: impl IntoPyObject<'py>);
         fn classes() -> Vec<Any<'py>>;
 
         fn begin_entry(index: u64, time_ms: u64);
         fn begin_reads(time_ms: u64);
-        fn begin_unit(seed: impl IntoPyObject<'py>);
         fn end_request();
+        #[expect(clippy::too_many_arguments, reason = "a dict would slow each call")]
+        fn seed_step(session: u64, sequence: u64, thread: u64, method: &str, class: Option<&str>, name: Option<&str>);
+        fn seed_timer(class: &str, name: &str, number: u64);
+        fn seed_lost_hook(class: &str, name: &str, session: u64);
+        fn reset_budget();
 
         fn new_waits() -> ObjectWaits;
         fn command(session: u64, thread: u64, sequence: u64, method: &str) -> Any<'py>;
-        fn take_woken(waits: &ObjectWaits) -> Vec<(u64, u64, String, Py<PyAny>)>;
+        fn take_woken(waits: &ObjectWaits) -> Vec<EndedCall>;
         fn unblock(signal: &Any<'py>) -> Any<'py>;
         fn check_stack();
         fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
@@ -74,25 +80,25 @@ python_class! {
         fn load_opaque(pickled: &Py<PyAny>, kept: &Any<'py>, name: &str) -> Vec<Py<PyAny>>;
         fn report_dropped(method: &str, reason: &str);
         fn fail_undo(error: &Any<'py>);
-        fn dump_header(fields: impl IntoPyObject<'py>) -> PyBackedBytes;
+        fn dump_header(header: impl IntoPyObject<'py>) -> PyBackedBytes;
         fn load_header(pickled: &[u8]) -> Any<'py>;
-        fn dump_pair(pair: &Any<'py>, is_plain: bool) -> PyBackedBytes;
+        fn dump_pair(pair: &Any<'py>, is_data_only: bool) -> PyBackedBytes;
         fn load_pair(pickled: &[u8]) -> Any<'py>;
-        fn take_items(mapping: &Any<'py>, number: u64) -> Vec<(Vec<u8>, Any<'py>)>;
-        fn search(class: &str, given: Arguments<'py>) -> Any<'py>;
+        fn take_items(mapping: &Any<'py>, number: u64) -> Vec<Item<'py>>;
+        fn search(class: &str, kwargs: Option<&Bound<'py, PyDict>>) -> Any<'py>;
         fn collect_garbage();
 
-        fn json_arguments(class: &str, method: &str, given: Arguments<'py>) -> (Arguments<'py>, bool);
+        fn json_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> JsonArguments<'py>;
         fn json_result(result: &Any<'py>) -> Any<'py>;
         fn json_schemas() -> Any<'py>;
-        fn show_state(object: &Contents, start_ms: i64, path: Vec<Any<'py>>, offset: usize) -> Any<'py>;
-        fn show_waits(object: &Contents, name: &str, start_ms: i64) -> Any<'py>;
-        fn show_held(object: &Contents, class: &str, name: &str) -> Option<Any<'py>>;
+        fn show_state(object: &Bound<'py, Contents>, start_ms: i64, path: Vec<Any<'py>>, offset: usize) -> Any<'py>;
+        fn show_waits(object: &Bound<'py, Contents>, name: &str, start_ms: i64) -> Any<'py>;
+        fn show_held(object: &Bound<'py, Contents>, class: &str, name: &str) -> Any<'py>;
 
-        fn export_page(page: StoredPage<'_>, renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
+        fn export_page(page: impl IntoPyObject<'py>, renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
         fn describe_types(class: &str, listed: &[u8], renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
         fn compare_types(pipe: i32);
-        fn migrate_page(pipe: i32, upgrade: (u64, u64, u64)) -> MigratedPage<'py>;
+        fn migrate_page(pipe: i32, upgrade: Upgrade) -> Any<'py>;
     }
 }
 
@@ -102,7 +108,7 @@ python_class! {
         fn create_temporary(name: &Any<'py>) -> Any<'py>;
         fn atomicity(method: &Any<'py>) -> Atomicity;
         fn is_wholly_atomic(method: &Any<'py>) -> bool;
-        fn guards(instance: Option<Any<'py>>, name: &str, token: u64) -> bool;
+        fn guards(instance: Option<Any<'py>>, name: &str, token: u64) -> Any<'py>;
         fn check_method(instance: Option<Any<'py>>, name: &str, method: &Any<'py>, must_exist: bool);
     }
 }
@@ -118,14 +124,14 @@ python_class! {
 python_class! {
     /// `_host/state/records.py`.
     RecordFormat {
-        fn load(name: &str, pickled: &[u8]) -> Contents;
-        fn dump(contents: &Contents) -> PyBackedBytes;
-        fn round_trip(name: &str, contents: &Contents) -> (PyBackedBytes, Contents);
-        fn check_part(name: &str, instance: &Any<'py>, part: impl IntoPyObject<'py>);
-        fn find_mappings(name: &str, contents: &Contents) -> BTreeMap<u64, String>;
-        fn has_sets(contents: &Contents) -> bool;
-        fn pickle_for_undo(instance: &Option<Py<PyAny>>, others: impl IntoPyObject<'py>) -> Py<PyAny>;
-        fn undo(name: &str, instance: &Option<Py<PyAny>>, pickled: &Py<PyAny>) -> (Option<Py<PyAny>>, Any<'py>);
+        fn load(name: &str, pickled: &[u8]) -> Bound<'py, Contents>;
+        fn dump(contents: &Bound<'py, Contents>) -> PyBackedBytes;
+        fn round_trip(name: &str, contents: &Bound<'py, Contents>) -> RoundTrip<'py>;
+        fn check_arguments(name: &str, instance: &Any<'py>, args: &Bound<'py, PyTuple>, kwargs: &Bound<'py, PyDict>);
+        fn find_mappings(name: &str, contents: &Bound<'py, Contents>) -> BTreeMap<u64, String>;
+        fn has_sets(contents: &Bound<'py, Contents>) -> bool;
+        fn pickle_for_undo(instance: Option<&Py<PyAny>>, waits: Option<&Py<PyAny>>, arguments: Option<&Py<PyList>>) -> Py<PyAny>;
+        fn undo(name: &str, instance: Option<&Py<PyAny>>, pickled: &Py<PyAny>) -> Undone<'py>;
     }
 }
 
@@ -133,27 +139,27 @@ python_class! {
     /// `_host/waits.py`.
     ObjectWaits {
         fn state() -> Any<'py>;
-        fn copy_state() -> (Py<PyAny>, bool);
+        fn copy_state() -> StateCopy;
         fn restore(state: Option<&Py<PyAny>>);
         fn latest_number() -> u64;
 
         fn first_timers() -> Vec<Timer<'py>>;
         fn lost_calls(session: u64) -> Vec<Timer<'py>>;
-        fn methods_after(number: u64) -> Vec<(Any<'py>, bool)>;
+        fn methods_after(number: u64) -> Vec<TimerMethod<'py>>;
         fn signatures() -> Vec<String>;
         fn stop_timer(number: u64) -> bool;
         fn stop_timers_after(number: u64);
-        fn keep(due_and_number: (u64, u64), call: impl IntoPyObject<'py>, error: Option<String>);
+        fn keep(timer: Timer<'py>, error: Option<String>);
         fn failed_timers() -> Vec<Any<'py>>;
         fn end_failed(numbers: &Bound<'py, PyTuple>, retry_at: Option<u64>) -> usize;
 
-        fn sessions() -> (Vec<(u64, u64)>, bool, bool, bool);
+        fn summary() -> WaitsSummary;
         fn concerns(session: u64) -> bool;
         fn is_parked(session: u64, sequence: u64) -> bool;
         fn park(command: &Any<'py>, signal: &Any<'py>, wants_json: bool);
         fn cancel(session: u64, sequence: u64) -> Any<'py>;
         fn end_session(session: u64);
-        fn take_over(saved: Option<ObjectWaits>, error: &Any<'py>, with_timers: bool);
+        fn take_over(saved: Option<&Py<PyAny>>, error: &Any<'py>, with_timers: bool);
         fn forget_object(error: &Any<'py>, last_number: Option<u64>);
     }
 }
@@ -164,23 +170,134 @@ impl ObjectWaits {
     }
 }
 
-/// What the record of an object contains: its instance, its waits, how many ends of sessions it has seen,
-/// and its further records.
-pub(crate) type Contents = (Py<PyAny>, Option<ObjectWaits>, u64, Option<Owned>);
+/// The arguments of a call.
+#[derive(Clone, FromPyObject)]
+pub(crate) struct Arguments<'py> {
+    pub(crate) args: Bound<'py, PyTuple>,
+    pub(crate) kwargs: Option<Bound<'py, PyDict>>,
+}
 
-/// The same, with each `SortedDict` that was created for the object and still has its items in memory.
-pub(crate) type Unstored<'py> = (Contents, Vec<Any<'py>>);
+impl<'py> Arguments<'py> {
+    pub(crate) fn none(py: Python<'py>) -> Self {
+        Self { args: PyTuple::empty(py), kwargs: None }
+    }
 
-/// See `Page` in `_host/migration/pages.py`.
-type Page<Header, Object, Item> = (
-    String,
-    Option<Header>,
-    Vec<(String, Option<(u64, Object)>)>,
-    Vec<(String, Vec<u8>, Vec<u8>, Option<(u64, Item)>)>,
-    bool,
-);
-type StoredPage<'a> = Page<&'a [u8], &'a [u8], (&'a [u8], &'a [u8])>;
-type MigratedPage<'py> = Page<PyBackedBytes, Unstored<'py>, Any<'py>>;
+    pub(crate) fn py(&self) -> Python<'py> {
+        self.args.py()
+    }
+
+    pub(crate) fn pass_to(self, function: &Any<'py>) -> PyResult<Any<'py>> {
+        function.call(self.args, self.kwargs.as_ref())
+    }
+}
+
+/// Arguments that came as JSON, in their annotated types.
+#[derive(FromPyObject)]
+pub(crate) struct JsonArguments<'py> {
+    pub(crate) args: Bound<'py, PyTuple>,
+    pub(crate) kwargs: Option<Bound<'py, PyDict>>,
+    /// Whether the client wants the result in plain JSON.
+    pub(crate) wants_json: bool,
+}
+
+/// An object that has no record yet.
+#[derive(FromPyObject)]
+pub(crate) struct Unstored<'py> {
+    pub(crate) contents: Bound<'py, Contents>,
+    /// Each `SortedDict` that was created for it, and still has its items in memory.
+    pub(crate) mappings: Vec<Any<'py>>,
+}
+
+/// An object that a new driver takes over.
+#[derive(FromPyObject)]
+pub(crate) struct Adopted<'py> {
+    pub(crate) class_name: String,
+    pub(crate) name: String,
+    pub(crate) unstored: Unstored<'py>,
+}
+
+/// An item of a `SortedDict` that has no record yet.
+#[derive(FromPyObject)]
+pub(crate) struct Item<'py> {
+    pub(crate) sort_key: Vec<u8>,
+    pub(crate) pair: Any<'py>,
+}
+
+/// The record of an object, and what that loads as.
+#[derive(FromPyObject)]
+pub(crate) struct RoundTrip<'py> {
+    pub(crate) pickled: PyBackedBytes,
+    pub(crate) copy: Bound<'py, Contents>,
+}
+
+/// The copies that an undo has loaded together with the instance.
+#[derive(FromPyObject)]
+pub(crate) struct Undone<'py> {
+    pub(crate) waits: Option<Py<PyAny>>,
+    pub(crate) arguments: Any<'py>,
+}
+
+/// A shallow copy of the state of an object's waits.
+#[derive(FromPyObject)]
+pub(crate) struct StateCopy {
+    pub(crate) state: Py<PyAny>,
+    /// Whether an undo must also restore the parts of the state.
+    pub(crate) has_mutable_parts: bool,
+}
+
+/// What the indexes of sessions must say about an object.
+#[derive(Default, FromPyObject)]
+pub(crate) struct WaitsSummary {
+    /// The sequence numbers of the parked calls, by their sessions. A session that owns a lock or has
+    /// a `call_when_lost` also has the number 0.
+    pub(crate) sessions: BTreeMap<u64, Vec<u64>>,
+    pub(crate) has_owned_locks: bool,
+    pub(crate) has_lost_calls: bool,
+    pub(crate) has_failed_timers: bool,
+}
+
+/// A call that was parked, and has ended.
+#[derive(FromPyObject)]
+pub(crate) struct EndedCall {
+    session: u64,
+    sequence: u64,
+    pub(crate) method: String,
+    /// Its result, or its exception.
+    pub(crate) value: Py<PyAny>,
+}
+
+impl EndedCall {
+    pub(crate) const fn id(&self) -> CallId {
+        CallId { session: SessionId(self.session), sequence: self.sequence }
+    }
+}
+
+/// A call that an object makes to itself.
+#[derive(Clone, FromPyObject, IntoPyObject)]
+pub(crate) struct Timer<'py> {
+    pub(crate) due: u64,
+    pub(crate) number: u64,
+    pub(crate) method: Bound<'py, PyString>,
+    pub(crate) args: Bound<'py, PyTuple>,
+    pub(crate) kwargs: Bound<'py, PyDict>,
+}
+
+/// The method of a timer, or of a `call_when_lost`.
+#[derive(FromPyObject)]
+pub(crate) struct TimerMethod<'py> {
+    pub(crate) method: Any<'py>,
+    pub(crate) is_lost_call: bool,
+}
+
+/// The upgrade that a migration is for.
+#[derive(Clone, Copy, IntoPyObject)]
+pub(crate) struct Upgrade {
+    pub(crate) id: u64,
+    /// The time of day.
+    pub(crate) time_ms: u64,
+    /// The log time.
+    pub(crate) clock_ms: u64,
+}
 
 /// See `Atomicity` in `_host/code/classes.py`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -201,16 +318,6 @@ impl FromPyObject<'_, '_> for Atomicity {
             _ => Self::Whole,
         })
     }
-}
-
-/// A call that an object makes to itself.
-#[derive(FromPyObject)]
-pub(crate) struct Timer<'py> {
-    pub(crate) due: u64,
-    pub(crate) number: u64,
-    pub(crate) method: Bound<'py, PyString>,
-    pub(crate) args: Bound<'py, PyTuple>,
-    pub(crate) kwargs: Bound<'py, PyDict>,
 }
 
 /// The fields of `_host/rules.py` that concern the driver.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use concoord_protocol::call::{ObjectName, Outcome};
-use concoord_protocol::classes::ClassKind;
+use concoord_protocol::classes::{ClassKind, ClassList};
 use concoord_protocol::message::{Listed, Query};
 use concoord_protocol::state_part::{PathStep, StatePart};
 use concoord_protocol::unit::LOAD;
@@ -14,81 +14,103 @@ use pyo3::prelude::*;
 
 use super::classes::{Class, HOLDERS_HOOK, Key};
 use super::codec::Codec;
-use super::frames::{Frame, Mode};
+use super::contents::Contents;
+use super::frames::Mode;
 use super::objects::keys::{self, FAILED, LOCKED, LOST_CALL};
+use super::objects::set_aside::FailedLoad;
 use super::objects::table::Objects;
-use super::python::{Any, Contents};
+use super::python::Any;
+use super::runner::Runner;
+use super::runner::duties::Kind;
+use super::runner::unit::{Access, Unit};
 
 const NOT_LOADED: &str = "loading the object has crashed the worker or exceeded the time limit";
 
-/// So many objects with holders or failed timers are in one page.
+/// A page has at most this many objects with holders or failed timers.
 const PAGE_OBJECTS: usize = 50;
 
 pub(super) fn answer(
     py: Python<'_>,
-    objects: &Objects,
+    runner: &Runner,
     codec: &dyn Codec,
     name: &ObjectName,
     query: &Query,
 ) -> PyResult<Outcome> {
-    let (host, key) = (&objects.host, objects.classes.key(name).ok());
+    let objects = runner.objects();
+    let host = runner.host();
+    let key = objects.classes().key(name).ok();
     Ok(match query {
         Query::Describe(described, missing) => {
-            if key.is_some_and(|key| objects.exists(&key)) { described } else { missing }.clone()
+            let exists = key.is_some_and(|key| objects.exists(&key));
+            if exists { described.clone() } else { missing.clone() }
         }
         Query::State(part, missing, start_ms) => {
-            let show =
-                |it: &Contents| host.show_state(py, it, *start_ms, path(py, part)?, part.offset);
-            let shown = key.and_then(|key| inspect(py, objects, &key, show));
-            shown.map_or_else(|| missing.clone(), |it| codec.outcome(py, it))
+            let show = |it: &_| host.show_state(py, it, *start_ms, path(py, part)?, part.offset);
+            match key.and_then(|key| inspect(py, runner, &key, show).transpose()) {
+                Some(shown) => codec.outcome(py, shown),
+                None => missing.clone(),
+            }
         }
         Query::Waits(described, missing, start_ms) => {
-            let show = |it: &Contents| host.show_waits(py, it, &name.name, *start_ms);
-            let shown = key.and_then(|key| inspect(py, objects, &key, show));
-            shown.map_or_else(|| missing.clone(), |it| merged(described, codec.outcome(py, it)))
+            let show = |contents: &_| host.show_waits(py, contents, &name.name, *start_ms);
+            match key.and_then(|key| inspect(py, runner, &key, show).transpose()) {
+                Some(shown) => merged(described, codec.outcome(py, shown)),
+                None => missing.clone(),
+            }
         }
         Query::Held(after) => {
-            codec.outcome(py, held(py, objects, after.as_ref())?.into_bound_py_any(py))
+            let page = held(py, runner, after.as_ref())?;
+            codec.outcome(py, page.into_bound_py_any(py))
         }
         Query::FailedTimers(after) => {
-            codec.outcome(py, failed_timers(py, objects, after.as_ref())?.into_bound_py_any(py))
+            let page = failed_timers(py, objects, after.as_ref())?;
+            codec.outcome(py, page.into_bound_py_any(py))
         }
         Query::Schemas => codec.outcome(py, host.json_schemas(py)),
-        Query::Classes(list) => {
-            let mut list = list.clone();
-            for listed in list.classes.iter_mut().filter(|it| it.kind == ClassKind::Hosted) {
-                let class = objects.classes.named(&listed.name);
-                listed.objects = class.map_or(0, |class| objects.headers.lock().of(class).count);
-            }
-            returned(&list.to_value())
-        }
-        Query::Names(parts, count) => {
-            let mut pairs = Vec::new();
-            for part in parts {
-                let (class, names) = match (part, count - pairs.len()) {
-                    (_, 0) => break,
-                    (Listed::Object(object), _) => (&object.class, vec![object.name.clone()]),
-                    (Listed::Class(class, prefix, after), left) => {
-                        (class, names(objects, class, prefix, after.as_deref(), left))
-                    }
-                };
-                let pair = |name| Value::Tuple(vec![class.as_str().into(), Value::Str(name)]);
-                pairs.extend(names.into_iter().map(pair));
-            }
-            returned(&Value::List(pairs))
-        }
+        Query::Classes(list) => returned(&with_counts(objects, list.clone()).to_value()),
+        Query::Names(parts, count) => returned(&listed_names(objects, parts, *count)),
     })
 }
 
-/// Shows an object, if it exists.
-fn inspect<T>(
-    py: Python<'_>,
-    objects: &Objects,
+/// Shows an object. Returns `None` if it does not exist.
+fn inspect<'py>(
+    py: Python<'py>,
+    runner: &Runner,
     key: &Key,
-    show: impl FnOnce(&Contents) -> T,
-) -> Option<T> {
-    let contents = objects.find(py, key).contents(py)?;
-    Some(objects.frames.run(Frame::new(key, Mode::Inspect), |_| show(&contents)))
+    show: impl FnOnce(&Bound<'py, Contents>) -> PyResult<Any<'py>>,
+) -> PyResult<Option<Any<'py>>> {
+    let Some(contents) = runner.objects().find(py, key).contents(py)? else { return Ok(None) };
+    let unit = Unit::new(py, Kind::Inspection, key, Access::Only(Mode::Inspect));
+    Ok(Some(runner.run(py, unit, |_, _| show(&contents))?))
+}
+
+/// Adds the numbers of objects to the hosted classes in a list.
+fn with_counts(objects: &Objects, mut list: ClassList) -> ClassList {
+    for listed in list.classes.iter_mut().filter(|listed| listed.kind == ClassKind::Hosted) {
+        let class = objects.classes().named(&listed.name);
+        listed.objects = class.map_or(0, |class| objects.headers().count(class));
+    }
+    list
+}
+
+/// Returns the class and the name of at most `count` objects.
+fn listed_names(objects: &Objects, parts: &[Listed], count: usize) -> Value {
+    let entry = |class: &str, name: String| Value::Tuple(vec![class.into(), Value::Str(name)]);
+    let mut entries = Vec::new();
+    for part in parts {
+        let left = count - entries.len();
+        if left == 0 {
+            break;
+        }
+        match part {
+            Listed::Object(object) => entries.push(entry(&object.class, object.name.clone())),
+            Listed::Class(class, prefix, after) => {
+                let found = names(objects, class, prefix, after.as_deref(), left);
+                entries.extend(found.into_iter().map(|name| entry(class, name)));
+            }
+        }
+    }
+    Value::List(entries)
 }
 
 /// Returns the first names with a prefix in a class, or those after a name.
@@ -99,12 +121,9 @@ pub(crate) fn names(
     after: Option<&str>,
     count: usize,
 ) -> Vec<String> {
+    let Ok(class) = objects.classes().named(class) else { return Vec::new() };
     let start = after.map(|name| keys::after(&keys::object(name))).unwrap_or_default();
-    objects
-        .classes
-        .named(class)
-        .map(|it| objects.names(it, prefix, &start, count))
-        .unwrap_or_default()
+    objects.names(class, prefix, &start, count)
 }
 
 pub(crate) fn path<'py>(py: Python<'py>, part: &StatePart) -> PyResult<Vec<Any<'py>>> {
@@ -115,34 +134,24 @@ pub(crate) fn path<'py>(py: Python<'py>, part: &StatePart) -> PyResult<Vec<Any<'
     steps.collect()
 }
 
-/// Returns the class, the name and the failed timers of the next objects that have any.
+/// Returns the next objects with failed timers. The reply has the class, name and timers of each.
 fn failed_timers<'py>(
     py: Python<'py>,
     objects: &Objects,
     after: Option<&ObjectName>,
-) -> PyResult<Vec<(String, String, Vec<Any<'py>>)>> {
+) -> PyResult<Vec<Any<'py>>> {
     let mut page = Vec::new();
-    for class in &objects.classes.by_name {
+    for class in &objects.classes().by_name {
         let start = match after {
             Some(it) if it.class > class.name => continue,
             Some(it) if it.class == class.name => keys::after(&keys::join(FAILED, &[], &it.name)),
             Some(_) | None => Vec::new(),
         };
-        for key in
-            objects.wait_indexes.session_keys(py, &class.name, FAILED, &start, PAGE_OBJECTS)?
-        {
-            let ([], name) = keys::split(&key);
-            let key = Key::new(class, name);
-            let unloaded = objects
-                .headers
-                .lock()
-                .unloaded(&key)
-                .map(|it| (it.number, LOAD, it.time_ms, NOT_LOADED));
-            let timers = match unloaded {
-                Some(timer) => vec![timer.into_bound_py_any(py)?],
-                None => objects.find(py, &key).ask(py, |it| it.failed_timers(py))?,
-            };
-            page.push((class.name.clone(), name.into(), timers));
+        let indexes = objects.wait_indexes();
+        for in_index in indexes.session_keys(py, &class.name, FAILED, &start, PAGE_OBJECTS)? {
+            let name = keys::name(&in_index);
+            let timers = failed_timers_of(py, objects, &Key::new(class, name))?;
+            page.push((&class.name, name, timers).into_bound_py_any(py)?);
         }
         if !page.is_empty() {
             break;
@@ -151,36 +160,59 @@ fn failed_timers<'py>(
     Ok(page)
 }
 
+/// The reply has the number, method, time and error of each.
+fn failed_timers_of<'py>(py: Python<'py>, objects: &Objects, key: &Key) -> PyResult<Vec<Any<'py>>> {
+    match objects.headers().sweep(&key.class, |sweep| sweep.set_aside().failed_load(&key.name)) {
+        Some(FailedLoad { number, time_ms }) => {
+            Ok(vec![(number, LOAD, time_ms, NOT_LOADED).into_bound_py_any(py)?])
+        }
+        None => objects.find(py, key).ask(py, |waits| waits.failed_timers(py)),
+    }
+}
+
 /// Describes the next objects that have holders.
 fn held<'py>(
     py: Python<'py>,
-    objects: &Objects,
+    runner: &Runner,
     after: Option<&ObjectName>,
 ) -> PyResult<Vec<Any<'py>>> {
+    let objects = runner.objects();
     let mut page = Vec::new();
-    for class in
-        objects.classes.by_name.iter().filter(|it| after.is_none_or(|after| it.name >= after.class))
-    {
-        let mut last = after.filter(|it| it.class == class.name).map(|it| it.name.clone());
+    for class in &objects.classes().by_name {
+        let mut last = match after {
+            Some(after) if after.class > class.name => continue,
+            Some(after) if after.class == class.name => Some(after.name.clone()),
+            Some(_) | None => None,
+        };
         loop {
-            let names = maybe_held(py, objects, class, last.take().as_deref())?;
+            let names = maybe_held(py, objects, class, last.as_deref())?;
+            if names.is_empty() {
+                break;
+            }
             for name in names.into_iter().take(PAGE_OBJECTS) {
-                let key = Key::new(class, &name);
-                let show = |it: &Contents| objects.host.show_held(py, it, &class.name, &name);
-                if !objects.is_set_aside(&key) {
-                    page.extend(inspect(py, objects, &key, show).transpose()?.flatten());
+                if let Some(line) = describe_if_held(py, runner, &Key::new(class, &name))? {
+                    page.push(line);
                 }
                 if page.len() == PAGE_OBJECTS {
                     return Ok(page);
                 }
                 last = Some(name);
             }
-            if last.is_none() {
-                break;
-            }
         }
     }
     Ok(page)
+}
+
+fn describe_if_held<'py>(
+    py: Python<'py>,
+    runner: &Runner,
+    key: &Key,
+) -> PyResult<Option<Any<'py>>> {
+    if runner.objects().is_set_aside(key) {
+        return Ok(None);
+    }
+    let show = |contents: &_| runner.host().show_held(py, contents, &key.class.name, &key.name);
+    Ok(inspect(py, runner, key, show)?.filter(|line| !line.is_none()))
 }
 
 /// Returns the next names of objects that may have holders. The first [`PAGE_OBJECTS`] have no gap.
@@ -190,22 +222,25 @@ fn maybe_held(
     class: &Arc<Class>,
     after: Option<&str>,
 ) -> PyResult<BTreeSet<String>> {
+    let mut indexes = vec![LOCKED];
+    if class.has(py, HOLDERS_HOOK) {
+        indexes.push(LOST_CALL);
+    }
     let mut names = BTreeSet::new();
-    for index in [LOCKED].into_iter().chain(class.has(py, HOLDERS_HOOK).then_some(LOST_CALL)) {
+    for index in indexes {
         let start =
             after.map(|name| keys::after(&keys::join(index, &[], name))).unwrap_or_default();
         let found =
-            objects.wait_indexes.session_keys(py, &class.name, index, &start, PAGE_OBJECTS)?;
-        names.extend(found.iter().map(|key| keys::split::<0>(key).1.to_owned()));
+            objects.wait_indexes().session_keys(py, &class.name, index, &start, PAGE_OBJECTS)?;
+        names.extend(found.iter().map(|key| keys::name(key).to_owned()));
     }
     Ok(names)
 }
 
 /// Adds the timers, holders and waiters of an object to its description.
 fn merged(described: &Outcome, waits: Outcome) -> Outcome {
-    let (Some(mut fields), Some(added)) = (fields_of(described), fields_of(&waits)) else {
-        return waits;
-    };
+    let Some(mut fields) = fields_of(described) else { return waits };
+    let Some(added) = fields_of(&waits) else { return waits };
     for (key, value) in added {
         match (fields.iter_mut().find(|(known, _)| *known == key), value) {
             // The replica has counted the parked calls of watchers.

@@ -16,7 +16,7 @@ use super::runner::Runner;
 /// Its methods take and return keys without the prefix. `_concoord.pyi` describes them.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct RecordRange {
-    pub(super) runner: Arc<Runner>,
+    runner: Arc<Runner>,
     /// An object of the class that has the records.
     owner: Key,
     prefix: Vec<u8>,
@@ -27,25 +27,35 @@ impl RecordRange {
         Self { runner: Arc::clone(runner), owner: owner.clone(), prefix }
     }
 
+    pub(super) fn runner(&self) -> &Runner {
+        &self.runner
+    }
+
     pub(super) fn key(&self, sort_key: &[u8]) -> Bytes {
         [&self.prefix, sort_key].concat().into()
     }
 
+    /// Returns the first sort keys in a range of sort keys.
     pub(super) fn sort_keys<'py>(
         &self,
         py: Python<'py>,
-        (start, stop, is_reverse): (&[u8], &[u8], bool),
+        span: &KeyRange,
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
         // The prefix itself may be the key of a head.
-        let range = KeyRange { start: self.key(start.max(&[0])), stop: self.key(stop), is_reverse };
-        let keys =
-            self.runner.objects.records.lock().keys_in(&self.owner.class.name, &range, count);
-        keys.iter().map(|key| PyBytes::new(py, key.split_at(self.prefix.len()).1)).collect()
+        let start = if span.start.is_empty() { &[0] } else { &*span.start };
+        let range = KeyRange {
+            start: self.key(start),
+            stop: self.key(&span.stop),
+            is_reverse: span.is_reverse,
+        };
+        let keys = self.runner.objects().records().keys_in(&self.owner.class.name, &range, count);
+        let sort_keys = keys.iter().filter_map(|key| key.get(self.prefix.len()..));
+        sort_keys.map(|sort_key| PyBytes::new(py, sort_key)).collect()
     }
 
     pub(super) fn record(&self, sort_key: &[u8]) -> Option<Bytes> {
-        Some(self.runner.objects.records.lock().get(&self.owner.class, self.key(sort_key))?.value)
+        Some(self.runner.objects().records().get(&self.owner.class, self.key(sort_key))?.value)
     }
 }
 
@@ -54,19 +64,29 @@ impl RecordRange {
     fn scan<'py>(
         &self,
         py: Python<'py>,
-        span: (PyBackedBytes, PyBackedBytes, bool),
+        start: &[u8],
+        stop: &[u8],
+        is_reverse: bool,
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
-        self.sort_keys(py, (&span.0, &span.1, span.2), count)
+        self.sort_keys(py, &span(start, stop, is_reverse), count)
     }
 
     pub(super) fn read_ahead(&self, sort_keys: Vec<PyBackedBytes>) {
-        let keys = sort_keys.into_iter().map(|it| self.key(&it)).collect();
-        self.runner.objects.records.lock().fill_cache(&self.owner.class, keys);
+        let keys = sort_keys.into_iter().map(|sort_key| self.key(&sort_key)).collect();
+        self.runner.objects().records().fill_cache(&self.owner.class, keys);
     }
 
     pub(super) fn peek<'py>(&self, py: Python<'py>, sort_key: &[u8]) -> PyResult<Option<Any<'py>>> {
-        let record = self.record(sort_key);
-        record.map(|it| pairs::load(py, &self.runner.objects, &self.owner, &it)).transpose()
+        let Some(record) = self.record(sort_key) else { return Ok(None) };
+        pairs::load(py, self.runner.objects(), &self.owner, &record).map(Some)
+    }
+}
+
+pub(super) fn span(start: &[u8], stop: &[u8], is_reverse: bool) -> KeyRange {
+    KeyRange {
+        start: Bytes::copy_from_slice(start),
+        stop: Bytes::copy_from_slice(stop),
+        is_reverse,
     }
 }

@@ -1,99 +1,299 @@
-//! The state of the running step: its frames, its savepoints, and the effects that these undo.
+//! The one way into the code of users, and the state of the running step.
 //!
-//! The code of users returns here through the functions of `concoord`. So all methods take `&self`,
-//! and none keeps a part locked while such code runs.
+//! [`Runner::run`] runs a *unit*: a call, an inner call, a timer, a hook, a constructor or a read. It
+//! performs the *duties* around that code, in one order for all kinds. The table in [`duties`] says
+//! which kind has which.
+//!
+//! The code of users returns here through the functions of `concoord`. So all methods take `&self`, and
+//! each part keeps its state in [cells](super::cells), which are never locked while such code runs.
 
 mod before_image;
-pub(crate) mod notes;
+mod context;
+pub(crate) mod duties;
+mod nesting;
+mod notes;
 pub(crate) mod outbox;
+mod removals;
 pub(crate) mod savepoints;
-pub(crate) mod woken;
+pub(crate) mod steps;
+pub(crate) mod undo;
+pub(crate) mod unit;
+mod woken;
 
 use std::sync::Arc;
-use std::time::Instant;
 
-use foldhash::HashSet;
-use pyo3::exceptions::{PyException, PyTypeError};
+use concoord_protocol::call::{Guard, Refusal};
+use concoord_protocol::unit::UnitKind;
 use pyo3::prelude::*;
 
-use self::before_image::BeforeImage;
 pub(crate) use self::before_image::KeptParts;
+use self::context::Context;
+use self::duties::{Block, Duties, Events, History, Kind, Limit, Loading, Nesting, Removals};
+use self::nesting::UsedObjects;
 use self::notes::Notes;
 use self::outbox::Outbox;
-use self::savepoints::{Owner, Savepoint, Savepoints};
+use self::removals::PendingRemovals;
+use self::savepoints::Savepoints;
+use self::unit::{Access, Cause, Done, Output, Unit};
 use self::woken::Woken;
+use super::activity::Activity;
 use super::classes::Key;
-use super::errors::{Signal, describe, exception, exit_if_out_of_memory, removed};
-use super::exclusive::Exclusive;
-use super::frames::{Frame, Frames, Mode};
+use super::codec::Failure;
+use super::errors::{blocked, exception, over_quota, removed, skipped};
+use super::frames::{Entrance, Frame, Frames, Mode};
 use super::object::Object;
 use super::objects::records::Records;
 use super::objects::table::Objects;
 use super::objects::{index_entries, mappings};
-use super::python::{Host, ObjectWaits, Rules};
-use super::units::Units;
-
-/// What is known about the running step.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Context {
-    pub(crate) rules: Rules,
-    /// The log time, and the time of day.
-    pub(crate) clock_ms: u64,
-    pub(crate) time_ms: u64,
-    /// The least fencing token that the step may issue.
-    pub(crate) first_token: u64,
-    /// How many items its running unit has loaded, assigned and deleted.
-    pub(crate) touched_items: usize,
-}
+use super::python::{Arguments, Host, ObjectWaits, Rules};
 
 pub(crate) struct Runner {
-    pub(crate) objects: Objects,
-    pub(crate) frames: Arc<Frames>,
-    pub(crate) context: Exclusive<Context>,
-    pub(crate) savepoints: Exclusive<Savepoints>,
-    pub(crate) outbox: Exclusive<Outbox>,
-    pub(crate) woken: Woken,
-    pub(crate) notes: Notes,
-    /// The objects that the running call has used through `concoord.get`.
-    pub(crate) used: Exclusive<HashSet<Key>>,
-    /// The objects that are removed once their methods have ended.
-    pub(crate) removals: Exclusive<Vec<Key>>,
+    objects: Objects,
+    activity: Arc<Activity>,
+    entrance: Entrance,
+    context: Context,
+    savepoints: Savepoints,
+    outbox: Outbox,
+    woken: Woken,
+    notes: Notes,
+    used: UsedObjects,
+    removals: PendingRemovals,
 }
 
+/// Running a unit.
 impl Runner {
-    pub(crate) fn new(
-        py: Python<'_>,
-        host: Host,
-        records: Arc<Exclusive<Records>>,
-        units: Arc<Exclusive<Units>>,
-    ) -> PyResult<Self> {
-        let (frames, context, savepoints, outbox, woken, used, removals) = Default::default();
-        let objects = Objects::open(py, host, records, units, Arc::clone(&frames))?;
-        let notes = Notes::new(objects.host.unrecorded(py)?);
-        Ok(Self { objects, frames, context, savepoints, outbox, woken, notes, used, removals })
-    }
-
-    pub(crate) const fn host(&self) -> &Host {
-        &self.objects.host
-    }
-
-    pub(crate) fn rules(&self) -> Rules {
-        self.context.lock().rules
-    }
-
-    /// Begins a call, a timer or a hook, with a seed for its random numbers.
-    pub(crate) fn begin_unit<'py>(
+    /// Runs the code of a unit in a frame, with the duties of its kind.
+    pub(crate) fn run<'py, T: Output<'py>, E: Into<Failure>>(
         &self,
         py: Python<'py>,
-        seed: impl IntoPyObject<'py>,
-    ) -> PyResult<()> {
-        self.context.lock().touched_items = 0;
-        self.host().begin_unit(py, seed)
+        mut unit: Unit<'_, 'py, T>,
+        code: impl FnOnce(&Frame, Arguments<'py>) -> Result<T, E>,
+    ) -> Result<T, Failure> {
+        let duties = unit.kind.duties();
+        self.admit(py, duties, &mut unit)?;
+        self.begin_limit(duties, &unit);
+        self.begin_history(duties, &unit);
+        let earlier_events = self.outbox.count();
+        let arguments = std::mem::replace(&mut unit.arguments, Arguments::none(py));
+
+        let mut result = self.prepare(py, duties, &unit).and_then(|mode| {
+            self.entrance.enter(unit.frame(mode), |frame| {
+                let mut output = code(frame, arguments).map_err(Into::into)?;
+                if duties.nesting == Nesting::Inner
+                    && let Some(value) = output.value()
+                {
+                    nesting::replace_by_copy(self.host(), value)?;
+                }
+                Ok(output)
+            })
+        });
+
+        self.end_history(py, duties, &mut result);
+        self.end_events(duties, earlier_events, result.is_ok());
+        if let Err(Failure::Raised(error)) = result {
+            result = self.recover(py, duties, &mut unit, error).map_err(Failure::Raised);
+        }
+        let left = self.leave(py, duties, &unit);
+        self.end_limit(duties);
+        left?;
+        result
     }
 
+    /// Decides whether a unit begins at all.
+    fn admit<'py, T>(
+        &self,
+        py: Python<'py>,
+        duties: Duties,
+        unit: &mut Unit<'_, 'py, T>,
+    ) -> Result<(), Failure> {
+        if duties.block == Block::Postpone && self.is_blocked(unit) {
+            return Err(Failure::Refused(Refusal::ObjectCrashed));
+        }
+        if duties.block == Block::Raise && self.is_blocked(unit) {
+            return Err(blocked(py, &format!("{}.{}", unit.key.class.name, unit.method)).into());
+        }
+        if duties.nesting == Nesting::Outermost && self.savepoints.depth() == 0 {
+            self.used.clear();
+        }
+        if duties.nesting == Nesting::Inner
+            && let Cause::Get { outer, .. } = unit.cause
+        {
+            self.count_use(py, unit.key)?;
+            nesting::check_depth(outer)?;
+            unit.arguments = nesting::copy_arguments(self.host(), &unit.arguments)?;
+        }
+        Ok(())
+    }
+
+    fn begin_limit<T>(&self, duties: Duties, unit: &Unit<'_, '_, T>) {
+        let is_hook = unit.session().is_some() || unit.kind == Kind::Loading;
+        let shown = if is_hook { UnitKind::Hook } else { UnitKind::Timer };
+        match duties.limit {
+            Limit::OfOuter => {}
+            Limit::OfStep => self.activity.begin_call(unit.client_call()),
+            Limit::Own => self.activity.begin_next(shown, unit.key, unit.method),
+            Limit::OwnUnmeasured => {
+                self.activity.begin_next_unmeasured(shown, unit.key, unit.method);
+            }
+        }
+    }
+
+    fn begin_history<T>(&self, duties: Duties, unit: &Unit<'_, '_, T>) {
+        let Unit { key, method, arguments, .. } = unit;
+        match duties.history {
+            History::None | History::ByStep => {}
+            History::OwnRecord => {
+                self.notes.begin_timer_or_hook(key, method, arguments, unit.session());
+            }
+            History::InnerRecord => {
+                let is_read = matches!(unit.access, Access::Only(Mode::Read));
+                self.notes.begin_inner(key, method, arguments, is_read);
+            }
+        }
+    }
+
+    /// Loads the object of a unit that has begun, and decides whether its code runs.
+    fn prepare<T>(
+        &self,
+        py: Python<'_>,
+        duties: Duties,
+        unit: &Unit<'_, '_, T>,
+    ) -> Result<Mode, Failure> {
+        let has_own_place = matches!(duties.limit, Limit::Own | Limit::OwnUnmeasured);
+        if has_own_place && self.follow_verdict() {
+            return Err(skipped().into());
+        }
+        let mode = match &unit.access {
+            Access::Change => Mode::Change(self.load(py, duties, unit)?),
+            Access::LoggedRead => {
+                self.load(py, duties, unit)?;
+                Mode::Read
+            }
+            Access::Only(mode) => mode.clone(),
+        };
+        if duties.block == Block::Refuse && self.is_blocked(unit) {
+            return Err(Failure::Refused(Refusal::ObjectCrashed));
+        }
+        if duties.checks_guard
+            && let Some(guard) = &unit.client_call().guard
+        {
+            self.check_guard(py, guard)?;
+        }
+        Ok(mode)
+    }
+
+    fn load<T>(
+        &self,
+        py: Python<'_>,
+        duties: Duties,
+        unit: &Unit<'_, '_, T>,
+    ) -> PyResult<Arc<Object>> {
+        let key = unit.key;
+        if duties.loading == Loading::WithinQuota && !unit.may_create() && !self.objects.exists(key)
+        {
+            return Err(over_quota(py, &key.name));
+        }
+        let object = self.change(py, key)?;
+        if duties.loading == Loading::WithImage {
+            self.take_image(py, &object)?;
+        }
+        Ok(object)
+    }
+
+    /// The hook may only read its own object. Others could have overdue timers that end the lease.
+    fn check_guard(&self, py: Python<'_>, guard: &Guard) -> Result<(), Failure> {
+        let key = self.objects.classes().key(&guard.object)?;
+        let instance = self.objects.find(py, &key).instance(py);
+        let unit = Unit::new(py, Kind::Inspection, &key, Access::Only(Mode::Inspect));
+        let ask = |_: &Frame, _| key.class.python.guards(py, instance, &key.name, guard.token);
+        if self.run(py, unit, ask)?.is_truthy()? {
+            Ok(())
+        } else {
+            Err(Failure::Refused(guard.refusal()))
+        }
+    }
+
+    fn end_history<'py>(
+        &self,
+        py: Python<'py>,
+        duties: Duties,
+        result: &mut Result<impl Output<'py>, Failure>,
+    ) {
+        if matches!(duties.history, History::None | History::ByStep) {
+            return;
+        }
+        let ending = match result {
+            Ok(output) => Ok(&*output.value().expect("only the result for a client is encoded")),
+            Err(Failure::Raised(error)) => Err(&*error),
+            Err(Failure::Refused(_)) => unreachable!("only a client's call is refused once begun"),
+        };
+        self.notes.end(py, ending);
+    }
+
+    fn end_events(&self, duties: Duties, earlier: usize, has_succeeded: bool) {
+        match duties.events {
+            Events::Publish => self.outbox.end(has_succeeded),
+            Events::DropOnFailure if !has_succeeded => self.outbox.truncate(earlier),
+            Events::DropOnFailure | Events::OfOuter | Events::ByStep => {}
+        }
+    }
+
+    /// Returns what a unit ends with, whose code has raised this exception.
+    fn recover<T>(
+        &self,
+        py: Python<'_>,
+        duties: Duties,
+        unit: &mut Unit<'_, '_, T>,
+        error: PyErr,
+    ) -> PyResult<T> {
+        if duties.nesting == Nesting::Inner {
+            return Err(nesting::copy_error(py, self.host(), &error));
+        }
+        match &mut unit.recover {
+            Some(recover) => recover(error),
+            None => Err(error),
+        }
+    }
+
+    /// Removes the objects that are due at the end of a unit, and turns back to the calling object.
+    fn leave<T>(&self, py: Python<'_>, duties: Duties, unit: &Unit<'_, '_, T>) -> PyResult<()> {
+        if duties.removals == Removals::All {
+            self.finish_removals(py)?;
+        }
+        let Cause::Get { outer, .. } = unit.cause else { return Ok(()) };
+        if duties.removals == Removals::OwnObject
+            && outer.changed().is_some()
+            && !self.frames().is_changing(unit.key)
+            && self.removals.take(unit.key)
+        {
+            self.remove(py, unit.key)?;
+        }
+        self.woken.turn_to(py, self.host(), &outer.key)
+    }
+
+    fn end_limit(&self, duties: Duties) {
+        if duties.limit != Limit::OfOuter {
+            self.activity.end_unit();
+        }
+    }
+
+    fn is_blocked<T>(&self, unit: &Unit<'_, '_, T>) -> bool {
+        self.objects.headers().is_blocked(unit.key, unit.method)
+    }
+
+    /// Returns whether the log skips the present place. If so, the blocks of that verdict apply.
+    fn follow_verdict(&self) -> bool {
+        let Some(verdict) = self.activity.verdict() else { return false };
+        self.objects.headers().set_blocks(self.objects.classes(), &verdict.blocks);
+        true
+    }
+}
+
+/// Changing objects, in a unit or between units.
+impl Runner {
     /// Returns an object or its absence, for a step that may change it.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
-        self.woken.collect(py, self.host(), Some(key))?;
+        self.woken.turn_to(py, self.host(), key)?;
         self.objects.change(py, key)
     }
 
@@ -104,20 +304,52 @@ impl Runner {
             return Ok(waits);
         }
         let waits = self.host().new_waits(py)?;
-        object.fields.lock().waits = Some(waits.clone_ref(py));
-        self.objects.wait_indexes.invalidate(object);
+        object.set_waits(Some(waits.clone_ref(py)));
+        self.objects.wait_indexes().invalidate(object);
         Ok(waits)
     }
 
-    /// Changes the waits of an object in a frame, since its locks may wake calls then.
-    pub(crate) fn with_waits<T>(
+    /// Changes the waits of an object in a unit, since its locks may wake calls then.
+    pub(crate) fn change_waits<T>(
         &self,
         py: Python<'_>,
         key: &Key,
         change: impl FnOnce(ObjectWaits) -> PyResult<T>,
     ) -> PyResult<T> {
         let object = self.change(py, key)?;
-        self.frames.run(Frame::changing(&object), |_| change(self.waits(py, &object)?))
+        self.upkeep(py, &object, |_| change(self.waits(py, &object)?))
+    }
+
+    /// Lets the innermost savepoint undo the next changes of an object that has no frame yet.
+    pub(crate) fn take_image(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<()> {
+        if !self.savepoints.needs(&object.key) {
+            return Ok(());
+        }
+        self.upkeep(py, object, |_| undo::prepare(py, self, object))
+    }
+
+    /// Runs work of the driver on a changed object as a unit.
+    pub(crate) fn upkeep<T>(
+        &self,
+        py: Python<'_>,
+        object: &Arc<Object>,
+        work: impl FnOnce(&Frame) -> PyResult<T>,
+    ) -> PyResult<T> {
+        let access = Access::Only(Mode::Change(Arc::clone(object)));
+        let unit = Unit::new(py, Kind::Upkeep, &object.key, access);
+        let Done(result) = self.run(py, unit, |frame, _| work(frame).map(Done))?;
+        Ok(result)
+    }
+
+    /// Takes the woken calls from the object that the step has last changed.
+    pub(crate) fn collect_woken(&self, py: Python<'_>) -> PyResult<()> {
+        self.woken.collect(py, self.host())
+    }
+
+    /// Counts an object that a method uses through `concoord.get`.
+    pub(crate) fn count_use(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
+        self.host().check_stack(py)?;
+        self.used.add(key)
     }
 
     /// Removes an object now. Returns whether it existed.
@@ -127,143 +359,95 @@ impl Runner {
         }
         let object = self.change(py, key)?;
         self.objects.replace(&object, None);
-        self.frames.replace_open_items(key, None);
+        self.frames().replace_open_items(key, None);
         index_entries::delete(&self.objects, &object);
         mappings::drop_all(&self.objects, &object);
-        if object.waits(py).is_some() {
+        if object.has_waits() {
             let error = exception(py, &removed(py, &key.name));
-            self.with_waits(py, key, |waits| waits.forget_object(py, &error, None))?;
+            self.change_waits(py, key, |waits| waits.forget_object(py, &error, None))?;
         }
         Ok(true)
     }
 
     /// Removes an object once its methods have ended.
     pub(crate) fn remove_later(&self, key: &Key) {
-        let mut removals = self.removals.lock();
-        if !removals.contains(key) {
+        if !self.removals.contains(key) {
             self.notes.add_removal(key);
-            removals.push(key.clone());
+            self.removals.add(key);
         }
-    }
-
-    /// Returns whether an object was to be removed.
-    pub(crate) fn take_removal(&self, key: &Key) -> bool {
-        self.removals.lock().extract_if(.., |each| each == key).count() > 0
     }
 
     /// Removes the objects whose methods have asked for that.
-    pub(crate) fn finish_removals(&self, py: Python<'_>) -> PyResult<()> {
-        let removals = std::mem::take(&mut *self.removals.lock());
-        removals.iter().rev().try_for_each(|key| self.remove(py, key).map(drop))
-    }
-
-    /// Runs code within a savepoint, and undoes its effects if `is_undone` says so.
-    pub(crate) fn with_savepoint<T>(
-        &self,
-        py: Python<'_>,
-        owner: Owner,
-        code: impl FnOnce() -> PyResult<T>,
-        is_undone: impl FnOnce(&PyResult<T>) -> bool,
-    ) -> PyResult<T> {
-        let depth = self.savepoints.lock().depth();
-        if depth == 0 {
-            self.forget_used();
+    fn finish_removals(&self, py: Python<'_>) -> PyResult<()> {
+        for key in self.removals.take_all().iter().rev() {
+            self.remove(py, key)?;
         }
-        let woken = self.woken.detach(py, self.host())?;
-        let (events, removals) = (self.outbox.lock().count(), self.removals.lock().clone());
-        let (images, notes) = (Default::default(), self.notes.count());
-        let records = self.objects.records.lock().begin_savepoint();
-        self.savepoints.lock().push(Savepoint { owner, images, woken, events, notes, removals });
-        let result = code();
-        let savepoint = self.savepoints.lock().pop();
-        assert_eq!(self.savepoints.lock().depth(), depth, "inner savepoints end first");
-        let is_undone = is_undone(&result);
-        self.objects.records.lock().end_savepoint(is_undone.then_some(records));
-        if is_undone && let Err(error) = self.undo(py, &savepoint, result.as_ref().err()) {
-            self.host().fail_undo(py, &exception(py, &error))?;
-        }
-        for (key, image) in savepoint.images {
-            if self.savepoints.lock().needs(&key) {
-                self.savepoints.lock().add(key, image);
-            }
-        }
-        result
-    }
-
-    /// Runs code that changes an object, and undoes its effects if it raises this signal.
-    pub(crate) fn undoing<T>(
-        &self,
-        py: Python<'_>,
-        signal: Signal,
-        object: &Arc<Object>,
-        code: impl FnOnce() -> PyResult<T>,
-    ) -> PyResult<T> {
-        let code = || self.prepare_undo(py, object).and_then(|()| code());
-        self.with_savepoint(py, Owner::Method, code, |result| signal.is_in(py, result))
-    }
-
-    fn take_image(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<BeforeImage> {
-        // Only the undo of a whole timer restores its arguments.
-        let arguments = object.fields.lock().timer_arguments.as_ref().and_then(|it| {
-            (self.savepoints.lock().depth() <= it.depth).then(|| it.list.clone_ref(py))
-        });
-        let has_arguments = arguments.is_some();
-        match BeforeImage::take(py, &self.objects, object, arguments, self.rules()) {
-            // A timer runs even if its arguments can't be pickled.
-            Err(error) if has_arguments && error.is_instance_of::<PyException>(py) => {
-                exit_if_out_of_memory(py, &error);
-                object.fields.lock().timer_arguments = None;
-                self.take_image(py, object)
-            }
-            image => image,
-        }
-    }
-
-    /// Lets the innermost savepoint undo the next changes of an object.
-    pub(crate) fn prepare_undo(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<()> {
-        if !self.savepoints.lock().needs(&object.key) {
-            return Ok(());
-        }
-        let start = Instant::now();
-        let image = self.take_image(py, object).map_err(|error| {
-            if self.rules().contains_failures {
-                exit_if_out_of_memory(py, &error);
-            }
-            if !error.is_instance_of::<PyException>(py) {
-                return error;
-            }
-            PyTypeError::new_err(format!(
-                "a transaction or an atomic method can't use {}, which can't be pickled: {}",
-                object.key.described(py),
-                describe(py, &error)
-            ))
-        })?;
-        self.objects.units.lock().add_undo(&object.key, start.elapsed());
-        self.savepoints.lock().add(object.key.clone(), image);
         Ok(())
     }
+}
 
-    fn undo(&self, py: Python<'_>, savepoint: &Savepoint, cause: Option<&PyErr>) -> PyResult<()> {
-        self.woken.collect(py, self.host(), None)?;
-        // The exception may contain parts of an object. It keeps them as they were when it was raised.
-        let cause = cause.filter(|_| self.rules().undoes_in_place).map(|it| it.value(py));
-        let copies = cause.map(|cause| self.host().copy_parts(py, cause)).transpose()?;
-        for (key, image) in &savepoint.images {
-            self.frames.run(Frame::new(key, Mode::Load), |_| image.restore(py, &self.objects))?;
-        }
-        if let Some((cause, copies)) = cause.zip(copies) {
-            self.host().replace_parts(py, cause, &copies)?;
-        }
-        self.woken.truncate(savepoint.woken);
-        self.outbox.lock().truncate(savepoint.events);
-        self.notes.undo(savepoint.notes);
-        self.removals.lock().clone_from(&savepoint.removals);
-        Ok(())
+/// Its parts.
+impl Runner {
+    pub(crate) fn new(
+        py: Python<'_>,
+        host: Host,
+        records: Arc<Records>,
+        activity: Arc<Activity>,
+    ) -> PyResult<Self> {
+        let entrance = Entrance::default();
+        let objects = Objects::open(py, host, records, Arc::clone(entrance.frames()))?;
+        let notes = Notes::new(objects.host().unrecorded(py)?);
+        Ok(Self {
+            objects,
+            activity,
+            entrance,
+            context: Context::default(),
+            savepoints: Savepoints::default(),
+            outbox: Outbox::default(),
+            woken: Woken::default(),
+            notes,
+            used: UsedObjects::default(),
+            removals: PendingRemovals::default(),
+        })
     }
 
-    pub(crate) fn forget_used(&self) {
-        let mut used = self.used.lock();
-        used.clear();
-        used.shrink_to(16);
+    pub(crate) const fn objects(&self) -> &Objects {
+        &self.objects
+    }
+
+    pub(crate) const fn host(&self) -> &Host {
+        self.objects.host()
+    }
+
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.activity
+    }
+
+    pub(crate) fn frames(&self) -> &Frames {
+        self.entrance.frames()
+    }
+
+    pub(crate) const fn context(&self) -> &Context {
+        &self.context
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        self.context.rules()
+    }
+
+    pub(crate) const fn savepoints(&self) -> &Savepoints {
+        &self.savepoints
+    }
+
+    pub(crate) const fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    pub(crate) const fn notes(&self) -> &Notes {
+        &self.notes
+    }
+
+    pub(crate) const fn removals(&self) -> &PendingRemovals {
+        &self.removals
     }
 }

@@ -11,25 +11,35 @@ const GROWTH_DIVISOR: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Growth {
-    /// When the memory was last read, and its least size since the last growth or reset.
-    last: Option<(Instant, usize)>,
+    last: Option<Reading>,
+}
+
+#[derive(Clone, Copy)]
+struct Reading {
+    at: Instant,
+    /// The least size since the last growth or reset.
+    least_bytes: usize,
 }
 
 impl Growth {
     /// Counts from the present size. Call it when all objects were saved or dropped.
     pub(super) fn reset(&mut self) {
-        self.last = Some((Instant::now(), concoord_os::resident_bytes().unwrap_or(0)));
+        self.last = Some(Reading { at: Instant::now(), least_bytes: resident_bytes() });
     }
 
     /// Returns whether the process is a quarter larger than at some time since the last growth or reset.
     pub(super) fn has_grown(&mut self, now: Instant) -> bool {
-        if self.last.is_some_and(|(at, _)| now < at + INTERVAL) {
+        if self.last.is_some_and(|last| now < last.at + INTERVAL) {
             return false;
         }
-        let bytes = concoord_os::resident_bytes().unwrap_or(0);
-        let least = self.last.map_or(bytes, |(_, least)| least.min(bytes));
+        let bytes = resident_bytes();
+        let least = self.last.map_or(bytes, |last| last.least_bytes.min(bytes));
         let has_grown = bytes > least + least / GROWTH_DIVISOR;
-        self.last = Some((now, if has_grown { bytes } else { least }));
+        self.last = Some(Reading { at: now, least_bytes: if has_grown { bytes } else { least } });
         has_grown
     }
+}
+
+fn resident_bytes() -> usize {
+    concoord_os::resident_bytes().unwrap_or(0)
 }

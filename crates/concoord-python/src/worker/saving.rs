@@ -1,42 +1,78 @@
 //! Writes a state to the replica, in this process or in a forked one.
 
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use bytes::Bytes;
-use concoord_protocol::message::{SnapshotId, Written};
+use concoord_protocol::message::{FromWorker, SnapshotId, Written};
 use pyo3::prelude::*;
 
 use crate::driver::errors::describe;
+use crate::driver::objects::saver::Unsaved;
 
 /// Limit for the status of a process, in bytes. It is one sentence at most.
 const STATUS_BYTES: usize = 4 << 10;
 
-/// A state and its [`Written::has_sets`], or the reason why there is none.
-pub(super) type Pickled = Result<(Bytes, bool), String>;
+/// The first byte of a status. `has_sets` and the size follow the first, and a reason the second.
+const WRITTEN: u8 = 0;
+const FAILED: u8 = 1;
+const NO_LONGER_LARGE: u8 = 2;
 
-pub(super) fn unpicklable(py: Python<'_>, error: &PyErr) -> String {
-    format!("the state can't be pickled: {}", describe(py, error))
+/// What is to be written.
+pub(super) enum Pickled {
+    State(Bytes),
+    /// A state of version 1 that contains sets.
+    StateWithSets(Bytes),
+    Unsaved(Unsaved),
 }
 
-pub(super) fn write(to: OwnedFd, pickled: Pickled) -> Result<Written, String> {
-    let cut =
-        |reason: String| reason.split_at(reason.floor_char_boundary(STATUS_BYTES - 1)).0.to_owned();
-    let (state, has_sets) = pickled.map_err(cut)?;
-    PipeWriter::from(to)
-        .write_all(&state)
-        .map_err(|it| format!("the state can't be sent: {it}"))?;
-    Ok(Written { bytes: state.len() as u64, has_sets })
+impl Pickled {
+    pub(super) fn or_unpicklable(py: Python<'_>, result: PyResult<Self>) -> Self {
+        result.unwrap_or_else(|error| {
+            let reason = format!("the state can't be pickled: {}", describe(py, &error));
+            Self::Unsaved(Unsaved::Failed(reason))
+        })
+    }
+}
+
+/// What was written, or why nothing was.
+pub(super) type Ended = Result<Written, Unsaved>;
+
+/// Returns the message that tells the replica how the writing of a state has ended.
+pub(super) fn answer(id: SnapshotId, ended: Ended) -> FromWorker {
+    let written = match ended {
+        Ok(written) => Ok(written),
+        // As for a state with sets, the replica then asks for another checkpoint.
+        Err(Unsaved::NoLongerLarge) => Ok(Written { bytes: 0, has_sets: true }),
+        Err(Unsaved::Failed(reason)) => Err(reason.into()),
+    };
+    FromWorker::Snapshot(id, written)
+}
+
+pub(super) fn write(to: OwnedFd, pickled: Pickled) -> Ended {
+    let has_sets = matches!(pickled, Pickled::StateWithSets(_));
+    let state = match pickled {
+        Pickled::State(state) | Pickled::StateWithSets(state) => state,
+        Pickled::Unsaved(Unsaved::NoLongerLarge) => return Err(Unsaved::NoLongerLarge),
+        Pickled::Unsaved(Unsaved::Failed(mut reason)) => {
+            reason.truncate(reason.floor_char_boundary(STATUS_BYTES - 1));
+            return Err(Unsaved::Failed(reason));
+        }
+    };
+    match PipeWriter::from(to).write_all(&state) {
+        Ok(()) => Ok(Written { bytes: state.len() as u64, has_sets }),
+        Err(error) => Err(Unsaved::Failed(format!("the state can't be sent: {error}"))),
+    }
 }
 
 /// A forked process that writes a state.
 pub(super) struct Writer {
-    pub(super) id: SnapshotId,
+    id: SnapshotId,
     process: i32,
-    /// Brings its status: a zero byte, `has_sets` and the size; or a byte 1 and a reason.
-    pub(super) pipe: PipeReader,
+    /// Brings its status.
+    pipe: PipeReader,
     status: Vec<u8>,
-    pub(super) is_closed: bool,
+    is_closed: bool,
 }
 
 impl Writer {
@@ -46,16 +82,23 @@ impl Writer {
         to: OwnedFd,
         pickle: impl FnOnce() -> Pickled,
     ) -> PyResult<Self> {
-        let (os, (pipe, mut status)) = (py.import("os")?, io::pipe()?);
+        let os = py.import("os")?;
+        let (pipe, mut status) = io::pipe()?;
         let process = os.call_method0("fork")?.extract()?;
         if process == 0 {
-            let sent = status.write_all(&match write(to, pickle()) {
-                Ok(it) => [&[0, it.has_sets.into()], &it.bytes.to_le_bytes()[..]].concat(),
-                Err(reason) => [&[1], reason.as_bytes()].concat(),
-            });
+            let sent = status.write_all(&encode_status(write(to, pickle())));
             os.call_method1("_exit", (sent.is_err(),))?;
         }
         Ok(Self { id, process, pipe, status: vec![], is_closed: false })
+    }
+
+    pub(super) const fn id(&self) -> SnapshotId {
+        self.id
+    }
+
+    /// Whether its status is complete.
+    pub(super) const fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     /// Waits for the next part of the status.
@@ -67,20 +110,41 @@ impl Writer {
         Ok(())
     }
 
-    /// Waits for the end, and returns what was written.
-    pub(super) fn finish(mut self, py: Python<'_>) -> PyResult<Result<Written, String>> {
+    /// Waits for the end of the process.
+    pub(super) fn finish(mut self, py: Python<'_>) -> PyResult<Ended> {
         while !self.is_closed {
             self.read_status()?;
         }
-        let (_, code): (i32, i32) =
-            py.import("os")?.call_method1("waitpid", (self.process, 0))?.extract()?;
-        Ok(match (code, self.status.as_slice()) {
-            (0, [0, has_sets, bytes @ ..]) => {
-                let bytes = bytes.try_into().map_or(u64::MAX, u64::from_le_bytes);
-                Ok(Written { bytes, has_sets: *has_sets != 0 })
-            }
-            (0, [1, reason @ ..]) => Err(String::from_utf8_lossy(reason).into()),
-            _ => Err("the process that wrote the state died".into()),
-        })
+        let waited = py.import("os")?.call_method1("waitpid", (self.process, 0))?;
+        let (_, exit_status): (i32, i32) = waited.extract()?;
+        Ok(decode_status(if exit_status == 0 { &self.status } else { &[] }))
+    }
+}
+
+impl AsFd for Writer {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.pipe.as_fd()
+    }
+}
+
+fn encode_status(ended: Ended) -> Vec<u8> {
+    match ended {
+        Ok(Written { bytes, has_sets }) => {
+            [&[WRITTEN, has_sets.into()], &bytes.to_le_bytes()[..]].concat()
+        }
+        Err(Unsaved::Failed(reason)) => [&[FAILED], reason.as_bytes()].concat(),
+        Err(Unsaved::NoLongerLarge) => vec![NO_LONGER_LARGE],
+    }
+}
+
+fn decode_status(status: &[u8]) -> Ended {
+    match status {
+        [WRITTEN, has_sets, bytes @ ..] => {
+            let bytes = bytes.try_into().map_or(u64::MAX, u64::from_le_bytes);
+            Ok(Written { bytes, has_sets: *has_sets != 0 })
+        }
+        [FAILED, reason @ ..] => Err(Unsaved::Failed(String::from_utf8_lossy(reason).into())),
+        [NO_LONGER_LARGE] => Err(Unsaved::NoLongerLarge),
+        _ => Err(Unsaved::Failed("the process that wrote the state died".into())),
     }
 }

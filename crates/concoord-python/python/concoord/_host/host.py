@@ -6,17 +6,26 @@ import gc
 import os
 import pickle
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord import _traceback, _waits
+from concoord._concoord import Contents
 from concoord._host import rules
 from concoord._host.migration import pages, stored_types
 from concoord._host.migration.rollback import Direction
 from concoord._host.runtime import copies, determinism, scope, searches, sorted_dict
 from concoord._host.runtime.determinism import Apart, draws
-from concoord._host.state import inspection, layouts, mappings, records, undo
+from concoord._host.state import headers, inspection, layouts, mappings, undo
+from concoord._host.state.records import Adopted, Unstored
 from concoord._host.state.serializer import describe
-from concoord._host.waits import Client, Command, ObjectWaits, PlainCommand, call_id, report_dropped
+from concoord._host.waits import (
+    Client,
+    Command,
+    EndedCall,
+    ObjectWaits,
+    PlainCommand,
+    report_dropped,
+)
 from concoord._index import Search
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
@@ -30,11 +39,29 @@ if TYPE_CHECKING:
 
     from concoord._concoord import Running
     from concoord._host.code.classes import Classes, HostedClass
-    from concoord._host.state.records import Unstored
+    from concoord._interface import Interface
     from concoord.exception import UnblockingReturn
 
 FRAMES_RESERVED = 200
-"""Python's stack keeps so much room to load and pickle objects."""
+"""Python's stack keeps this much room to load and pickle objects."""
+
+
+class Loaded(NamedTuple):
+    """The code that a worker has loaded."""
+
+    interfaces: list[Interface]
+    fingerprint: dict[str, str]
+    sources: dict[str, bytes]
+    warnings: list[str]
+
+
+class JsonArguments(NamedTuple):
+    """Arguments that came as JSON, in their annotated types."""
+
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    wants_json: bool
+    """Whether the client wants the result in plain JSON."""
 
 
 class Host:
@@ -55,8 +82,8 @@ class Host:
     refill = staticmethod(layouts.refill)
     dump_opaque = staticmethod(undo.dump_opaque)
     load_opaque = staticmethod(undo.load_opaque)
-    dump_header = staticmethod(records.dump_header)
-    load_header = staticmethod(records.load_header)
+    dump_header = staticmethod(headers.dump)
+    load_header = staticmethod(headers.load)
 
     dump_pair = staticmethod(mappings.dump_pair)
     load_pair = staticmethod(pickle.loads)
@@ -68,28 +95,30 @@ class Host:
 
     def __init__(self, hosted: Classes, failures: deque[BaseException] | None = None) -> None:
         """`failures` gets the exception of each timer or hook, after it was logged."""
-        self.hosted, self._failures = hosted, failures
+        self.hosted = hosted
+        self._failures = failures
         self._json_by_rule: dict[bool, JsonMethods] = {}
         self.first: Unstored | None = None
         """The object that was created with the first class, until it is taken."""
         self.default_class: str | None = None
         """The name of that class, if this is the default object."""
 
-    def load(self, names: list[str], sources: dict[str, bytes] | None, default: str) -> Any:
-        """Load the classes as `Classes.load` does. Add the warnings to its result."""
+    def load(self, names: list[str], sources: dict[str, bytes] | None, default: str) -> Loaded:
+        """Load the classes as `Classes.load` does."""
         separate = scope.Separate()
         with separate:
             (first, created), code = self.hosted.load(names, sources)
-        self.first = ((first, separate.waits, 0, None), created) if names else None
+        self.first = Unstored(Contents(first, separate.waits), created) if names else None
         has_default = names[:1] == [default] and not self.hosted[default].is_explicit
         self.default_class = default if has_default else None
         # Stored code got its warnings when it was deployed.
-        return *code, self.hosted.warnings() if sources is None else []
+        return Loaded(*code, warnings=self.hosted.warnings() if sources is None else [])
 
-    def take_objects(self) -> list[tuple[str, str, Unstored]]:
-        """Return the default object with its class and name, if it is here."""
-        first, self.first = self.first, None
-        return [(self.default_class, "", first)] if first and self.default_class else []
+    def take_objects(self) -> list[Adopted]:
+        """Return the default object, if it is here."""
+        first = self.first
+        self.first = None
+        return [Adopted(self.default_class, "", first)] if first and self.default_class else []
 
     def classes(self) -> list[HostedClass]:
         """Return the classes in the order in which they were loaded."""
@@ -106,20 +135,45 @@ class Host:
         """Make the functions of `concoord` use this driver."""
         scope.current = scope.running = running
 
-    def begin_unit(self, seed: tuple[Any, ...] | None) -> None:
-        """Begin a call, a timer or a hook. A read has no seed, and continues the random numbers."""
+    # Random numbers are derived from the `repr` of a seed, so its form never changes.
+
+    def seed_step(
+        self,
+        session: int,
+        sequence: int,
+        thread: int,
+        method: str,
+        class_name: str | None,
+        name: str | None,
+    ) -> None:
+        """Begin the random numbers and the budget of a step. Only a call has a class and a name."""
         call_budget.steps = 0
-        draws.step = seed or draws.step
+        called = None if class_name is None else (class_name, name)
+        draws.step = session, sequence, thread, method, called
+
+    def seed_timer(self, class_name: str, name: str, number: int) -> None:
+        """Begin the random numbers and the budget of a timer."""
+        call_budget.steps = 0
+        draws.step = "timer", (class_name, name), number
+
+    def seed_lost_hook(self, class_name: str, name: str, session: int) -> None:
+        """Begin the random numbers and the budget of `__concoord_lost__`."""
+        call_budget.steps = 0
+        draws.step = "lost", (class_name, name), session
+
+    def reset_budget(self) -> None:
+        """Begin the budget of a read, which continues the random numbers."""
+        call_budget.steps = 0
 
     def command(self, session: int, thread: int, sequence: int, method: str) -> Command:
         """Return the value of the parameter `_concoord_command`."""
         return Command(Client(session, thread), sequence, method)
 
-    def take_woken(self, waits: ObjectWaits) -> list[tuple[int, int, str, Any]]:
-        """Return the id, the method and the result of each parked call that has ended."""
+    def take_woken(self, waits: ObjectWaits) -> list[EndedCall]:
+        """Return the parked calls that have ended."""
         return [
-            (*call_id(it), it.command, plain_outcome(value) if type(it) is PlainCommand else value)
-            for it, value in waits.take_woken()
+            EndedCall.of(command, plain_outcome(value) if type(command) is PlainCommand else value)
+            for command, value in waits.take_woken()
         ]
 
     def unblock(self, signal: UnblockingReturn) -> Any:
@@ -171,17 +225,22 @@ class Host:
         with Apart(), scope.Separate():
             gc.collect()
 
-    def search(self, class_name: str, given: Any) -> Any:
+    def search(self, class_name: str, kwargs: dict[str, Any] | None) -> Any:
         """Return a page for the operation `Find`."""
-        hosted, search = self.hosted[class_name], Search(**given[1] or {})
+        hosted = self.hosted[class_name]
+        search = Search(**kwargs or {})
         if search.call in hosted.methods and hosted.methods[search.call].is_internal:
             raise TypeError(f"{hosted.cls.__name__} has no read-only method {search.call!r}")
         page = searches.read_page(searches.index_named(hosted.cls, search.index_name), search)
         return plain(page) if search.is_plain else page
 
-    def json_arguments(self, class_name: str, method: str, given: Any) -> tuple[Any, bool]:
+    def json_arguments(
+        self, class_name: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> JsonArguments:
         """Convert marked arguments, as `JsonMethod.convert` does."""
-        return self._json.get(class_name, INIT if method == CREATE else method).convert(*given)
+        converter = self._json.get(class_name, INIT if method == CREATE else method)
+        (args, kwargs), wants_json = converter.convert(args, kwargs)
+        return JsonArguments(args, kwargs, wants_json)
 
     def json_schemas(self) -> str:
         """Return the schemas of all methods, for the gateway."""
@@ -197,7 +256,7 @@ class Host:
                 self._json_by_rule[rule] = JsonMethods(classes)
         return self._json_by_rule[rule]
 
-    def export_page(self, page: pages.Page, renamed: dict[str, str], direction: int) -> bytes:
+    def export_page(self, page: pages.StoredPage, renamed: dict[str, str], direction: int) -> bytes:
         """Pickle records for a worker with other code."""
         return pages.export_page(self.hosted, page, renamed, Direction(direction))
 
@@ -211,7 +270,7 @@ class Host:
         """Read such a description. Raise the reason if the table needs a migration."""
         stored_types.compare(self.hosted, pipe)
 
-    def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.Page:
+    def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.MigratedPage:
         """Read such a page, and adapt its objects to this code."""
         return pages.migrate_page(self.hosted, pipe, upgrade)
 

@@ -47,12 +47,8 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from concoord._block import Placeholder
-    from concoord._host.waits import Key
 
 T = TypeVar("T")
-
-Guard = tuple["Key", int]
-"""An object, and its fencing token."""
 
 _one_step = threading.RLock()
 """Threads take turns, since the functions of `concoord` know only one driver at a time."""
@@ -62,13 +58,34 @@ os.register_at_fork(
 )
 
 
+class Key(NamedTuple):
+    """Names an object."""
+
+    class_name: str
+    name: str
+
+
+class Guard(NamedTuple):
+    """An object, and its fencing token."""
+
+    key: Key
+    token: int
+
+
+class Arguments(NamedTuple):
+    """The arguments of a call."""
+
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
 class Call(NamedTuple):
-    """The driver gets the first three fields."""
+    """A call of a step."""
 
     key: Key
     method: str
     guard: Guard | None
-    arguments: tuple[tuple[Any, ...], dict[str, Any]]
+    arguments: Arguments
 
 
 class LocalStep:
@@ -76,19 +93,22 @@ class LocalStep:
 
     def __init__(self, number: int, clock_ms: int, caller: Caller, calls: list[Call]) -> None:
         """Describe a step that has not run."""
-        self.number, self.clock_ms, self.caller = number, clock_ms, dataclasses.astuple(caller)
+        self.number = number
+        self.clock_ms = clock_ms
+        self.caller = caller
         self._calls = calls
         self.results: list[Any] = []
         self.error: BaseException | None = None
         self.copied_error: Any = None
         """A copy of the error, taken before a transaction is undone."""
         self.warnings: dict[str, str] = {}
+        self.events: dict[Key, list[bytes]] = {}
 
     @property
     def _call(self) -> Call:
         return self._calls[len(self.results)]
 
-    def arguments(self) -> Any:
+    def arguments(self) -> Arguments:
         """Return those of the running call."""
         return self._call.arguments
 
@@ -99,7 +119,7 @@ class LocalStep:
     def raised(self, error: BaseException) -> None:
         """End it with an exception."""
         if isinstance(error, BlockingReturn):
-            method = f"{self._call.key[0]}.{self._call.method}"
+            method = f"{self._call.key.class_name}.{self._call.method}"
             error = RuntimeError(f"{method} would wait: test that with concoord.testing.Cluster")
         self.error, self.copied_error = error, detached(error)
 
@@ -112,8 +132,12 @@ class LocalStep:
 
     def warn(self, reason: BaseException) -> None:
         """Note that a cluster could not send its arguments or its result."""
-        method = f"{self._call.key[0]}.{self._call.method}"
+        method = f"{self._call.key.class_name}.{self._call.method}"
         self.warnings[method] = f"a call of {method} would fail in a cluster: {reason}"
+
+    def emitted(self, class_name: str, name: str, value: bytes) -> None:
+        """Note an event that the step has published."""
+        self.events.setdefault(Key(class_name, name), []).append(value)
 
 
 class LocalObjects:
@@ -159,7 +183,7 @@ class LocalObjects:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         key = self._key(cls, name)
         if arguments and is_explicit(cls):
-            raise TypeError(f"objects of {key[0]} need concoord.create(proxy, ...)")
+            raise TypeError(f"objects of {key.class_name} need concoord.create(proxy, ...)")
         if arguments:
             self._call(key, None, CREATE, **arguments)
         return cast("T", _Proxy(self, _hosted(cls), key))
@@ -192,7 +216,7 @@ class LocalObjects:
         while True:
             left = limit and limit - len(rows)
             search = Search(index.name, values, start, stop, reverse, left, after, call)
-            read = Call(self._key(index.owner, ""), FIND, None, ((), search._asdict()))
+            read = Call(self._key(index.owner, ""), FIND, None, Arguments((), search._asdict()))
             page, after = self._result(self._driver.read, read)
             rows += map(Row._make, page)
             if after is None or len(rows) == limit:
@@ -270,16 +294,16 @@ class LocalObjects:
         if (cls := _hosted(cls)) not in self._names:
             message = f"{cls.__name__} is not among the classes of LocalObjects(...)"
             raise TypeError(message)
-        return self._names[cls], name
+        return Key(self._names[cls], name)
 
-    def _run(self, apply: Callable[[LocalStep], Any], calls: list[Call]) -> tuple[bool, LocalStep]:
+    def _run(self, apply: Callable[[LocalStep], bool], calls: list[Call]) -> tuple[bool, LocalStep]:
         """Run one step. Return whether it has succeeded."""
         with _one_step, self._activated():
             self._step += 1
             step = LocalStep(self._step, self._clock_ms, self.caller, calls)
-            has_succeeded, events = apply(step)
-            for key, value in events:
-                self._published.setdefault(key, []).append(value)
+            has_succeeded = apply(step)
+            for key, values in step.events.items():
+                self._published.setdefault(key, []).extend(values)
         new = [text for it, text in step.warnings.items() if it not in self._warned]
         _findings.report(_findings.LOCAL_TITLE, new)
         self._warned.update(step.warnings)
@@ -305,17 +329,16 @@ class LocalObjects:
         pickling.dumps((args, kwargs), reducer_override=_check)
         if (block := open_block()) is not None:
             return block.join((self, key, guard), method, args, kwargs)
-        return self._result(self._driver.call, Call(key, method, guard, (args, kwargs)))
+        return self._result(self._driver.call, Call(key, method, guard, Arguments(args, kwargs)))
 
     def _result(self, run: Callable[..., Any], call: Call) -> Any:
-        _, step = self._run(lambda step: run(step, call[:3]), [call])
+        _, step = self._run(lambda step: run(step, call), [call])
         if step.error is not None:
             raise step.error
         return step.results[0]
 
     def _run_together(self, calls: list[Call]) -> list[Any]:
-        parts = [call[:3] for call in calls]
-        has_succeeded, step = self._run(lambda step: self._driver.transaction(step, parts), calls)
+        has_succeeded, step = self._run(lambda step: self._driver.transaction(step, calls), calls)
         if has_succeeded:
             return step.results
         if step.error is None:
@@ -359,7 +382,9 @@ class _Transaction(Block):
         if len(self._calls) == TRANSACTION_CALLS_MAX:
             message = f"a transaction may have at most {TRANSACTION_CALLS_MAX} calls"
             raise TooLargeError(message)
-        return self._add(Call(callee[1], method, callee[2], (args, kwargs)), callee[1], method)
+        return self._add(
+            Call(callee[1], method, callee[2], Arguments(args, kwargs)), callee[1], method
+        )
 
     def _run(self, calls: list[Any]) -> Any:
         return self._objects._run_together(calls)  # noqa: SLF001 - of this module
@@ -393,10 +418,10 @@ class _Proxy(InProcess):
         if not isinstance(token, int):
             message = f"guarded_by needs a fencing token, as an int, but the token is {token!r}"
             raise TypeError(message)
-        return _Proxy(self._objects, self._class, self._key, (holder._key, token))
+        return _Proxy(self._objects, self._class, self._key, Guard(holder._key, token))
 
     def _concoord_exists(self) -> bool:
-        return self._objects.exists(self._class, self._key[1])
+        return self._objects.exists(self._class, self._key.name)
 
     def _concoord_create(self, args: Any, kwargs: Any) -> Any:
         return self._call(CREATE, *args, **kwargs)

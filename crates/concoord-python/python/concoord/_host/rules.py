@@ -35,7 +35,7 @@ class Rules:
     has_unique_timer_numbers: bool = True
     """No two objects get the same number for a timer."""
     saves_early: bool = True
-    """Small plain objects are also saved between checkpoints."""
+    """Small data-only objects are also saved between checkpoints."""
     lists_types: bool = True
     """Each table lists the types in its records."""
     contains_failures: bool = True

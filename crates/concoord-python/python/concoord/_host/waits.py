@@ -8,7 +8,7 @@ from __future__ import annotations
 import bisect
 import copyreg
 import sys
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 
 from concoord._host import rules
 from concoord._host.runtime import determinism
@@ -109,6 +109,51 @@ class Timer(NamedTuple):
     kwargs: dict[str, Any]
 
 
+class KeptTimer(TypedDict):
+    """A timer that the driver gives back to its object."""
+
+    due: int
+    number: int
+    method: str
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class TimerMethod(NamedTuple):
+    """The method of a timer, or of a `call_when_lost`."""
+
+    method: str
+    is_lost_call: bool
+
+
+class EndedCall(NamedTuple):
+    """A call that was parked, and has ended."""
+
+    session: int
+    sequence: int
+    method: str
+    value: Any
+    """Its result, or its exception."""
+
+    @classmethod
+    def of(cls, command: Command, value: Any) -> EndedCall:
+        """Describe the call of this command."""
+        return cls(*call_id(command), command.command, value)
+
+
+class Summary(NamedTuple):
+    """What the indexes of sessions must say about an object."""
+
+    sessions: dict[int, list[int]]
+    """The sequence numbers of the parked calls, by their sessions.
+
+    A session that owns a lock or has a `call_when_lost` also has the number 0.
+    """
+    has_owned_locks: bool
+    has_lost_calls: bool
+    has_failed_timers: bool
+
+
 UNCHANGING = IMMUTABLE | {Command}
 
 State = tuple[Any, ...]
@@ -118,9 +163,17 @@ The failed timers follow, if there are any.
 """
 
 FAILED_MAX = 100
-"""An object keeps so many failed timers: the first ones."""
+"""An object keeps at most this many failed timers: the first ones."""
 
 ERROR_LENGTH_MAX = 300
+
+
+class StateCopy(NamedTuple):
+    """A shallow copy of a `State`."""
+
+    state: State
+    has_mutable_parts: bool
+    """Whether an undo must also restore the parts of the state."""
 
 
 class ObjectWaits:
@@ -160,8 +213,8 @@ class ObjectWaits:
         """Return whether these waits are like new ones."""
         return not (self.last_number or self.parked or self._woken)
 
-    def copy_state(self) -> tuple[State, bool]:
-        """Return a shallow copy of the state, and whether that is enough for an undo."""
+    def copy_state(self) -> StateCopy:
+        """Return a shallow copy of the state, for an undo."""
         if not self._has_immutable_calls:
             self._has_immutable_calls = all(map(_is_immutable, self.parked.values()))
         is_enough = self._has_immutable_calls and not self.owned
@@ -170,7 +223,7 @@ class ObjectWaits:
                 is_enough and not timer.kwargs and UNCHANGING.issuperset(map(type, timer.args))
             )
         copies = self.parked.copy(), self.pending.copy(), self.owned.copy(), self._lost.copy()
-        return (*copies, self.last_number, *self._failed), is_enough
+        return StateCopy((*copies, self.last_number, *self._failed), not is_enough)
 
     def latest_number(self) -> int:
         """Return the highest number of a timer or lock so far."""
@@ -203,7 +256,7 @@ class ObjectWaits:
         self.last_number = max(self.last_number, saved.last_number)
         for parked in saved.parked.values():
             _leave_queue(parked)
-        for session in sorted({session for session, _ in saved.sessions()[0]}):
+        for session in sorted(saved.summary().sessions):
             self.end_session(session)
             for call in saved.lost_calls(session):
                 if call.number not in self._lost and call.number not in self._due:
@@ -257,9 +310,10 @@ class ObjectWaits:
         """Return the calls to make at the end of a session, in the order in which they were set."""
         return [call for call in self._lost.values() if call.due == session]
 
-    def methods_after(self, number: int) -> list[tuple[str, bool]]:
-        """Return the method of each call with a greater number, and whether it is for a session."""
-        return [(it.method, it.number in self._lost) for it in self.timers if it.number > number]
+    def methods_after(self, number: int) -> list[TimerMethod]:
+        """Return the method of each call with a greater number."""
+        later = (timer for timer in self.timers if timer.number > number)
+        return [TimerMethod(timer.method, timer.number in self._lost) for timer in later]
 
     def signatures(self) -> list[str]:
         """Return each call's method, its number of positional arguments, and the other names."""
@@ -268,9 +322,9 @@ class ObjectWaits:
 
     # Failed timers.
 
-    def keep(self, due_and_number: tuple[int, int], call: Any, error: str | None) -> None:
-        """Take back a method with its arguments: as a pending timer, or as a failed one."""
-        timer = Timer(*due_and_number, self.key, *call)
+    def keep(self, kept: KeptTimer, error: str | None) -> None:
+        """Take a call back: as a pending timer, or with an error as a failed one."""
+        timer = Timer(key=self.key, **kept)
         self.last_number = max(self.last_number, timer.number)
         if error is None:
             self.add_timer(timer)
@@ -347,18 +401,23 @@ class ObjectWaits:
             del owned.__dict__["_number"]
             del self.owned[number]
 
-    def sessions(self) -> tuple[list[tuple[int, int]], bool, bool, bool]:
-        """Return each session that concerns the object: with a parked call's number, or with 0.
-
-        Also return whether there are owned locks, calls of `call_when_lost`, and failed timers.
-        """
-        owners = [(it, 0) for _, lock in self.owned.values() for it in lock._concoord_owners()]  # noqa: SLF001 - of `Owned`
-        lost = [(call.due, 0) for call in self._lost.values()]
-        return [*self.parked, *owners, *lost], bool(self.owned), bool(lost), bool(self._failed)
+    def summary(self) -> Summary:
+        """Return the sessions that concern the object, and the kinds of its waits."""
+        sessions: dict[int, list[int]] = {}
+        for session, sequence in self.parked:
+            sessions.setdefault(session, []).append(sequence)
+        for session in self._holding_sessions():
+            sessions.setdefault(session, []).append(0)
+        return Summary(sessions, bool(self.owned), bool(self._lost), bool(self._failed))
 
     def concerns(self, session: int) -> bool:
-        """Return whether a session is one of these."""
-        return any(each == session for each, _ in self.sessions()[0])
+        """Return whether a session waits here, owns a lock, or has a `call_when_lost`."""
+        return session in self._holding_sessions() or any(it == session for it, _ in self.parked)
+
+    def _holding_sessions(self) -> list[int]:
+        """Return the sessions that own a lock or have a `call_when_lost`."""
+        owners = [it for _, lock in self.owned.values() for it in lock._concoord_owners()]  # noqa: SLF001 - of `Owned`
+        return owners + [call.due for call in self._lost.values()]
 
     def end_session(self, session: int) -> None:
         """Drop the parked calls of a session that ended, and release its locks."""

@@ -6,10 +6,11 @@ use concoord_protocol::message::CacheLimit;
 use foldhash::HashMap;
 use hashlink::LinkedHashMap;
 
+use crate::driver::cells::Exclusive;
 use crate::driver::classes::Key;
 use crate::driver::object::Object;
 
-/// An object with a larger record is never evicted. Without sets, it is *large*.
+/// An object with a larger record is *resident*: it is never evicted. Without sets, it is *large*.
 pub(super) const RESIDENT_BYTES: usize = 1 << 20;
 
 /// The estimated memory of an instance: a constant, and a multiple of the size of its record.
@@ -21,10 +22,16 @@ const GARBAGE_BYTES_MIN: usize = 32 << 20;
 
 pub(super) struct InstanceCache {
     limit: CacheLimit,
+    state: Exclusive<State>,
+}
+
+#[derive(Default)]
+struct State {
     /// These stay here while they are changed, too.
     resident: HashMap<Key, Arc<Object>>,
     /// The one that was unused for the longest time comes first.
     evictable: LinkedHashMap<Key, Arc<Object>>,
+    /// How much of the limit the evictable ones take.
     size: usize,
     dropped_bytes: usize,
     /// The estimated memory of the resident objects at the last collection.
@@ -33,8 +40,7 @@ pub(super) struct InstanceCache {
 
 impl InstanceCache {
     pub(super) fn new(limit: CacheLimit) -> Self {
-        let (resident, evictable) = Default::default();
-        Self { limit, resident, evictable, size: 0, dropped_bytes: 0, visited_bytes: 0 }
+        Self { limit, state: Exclusive::default() }
     }
 
     pub(super) const fn limit(&self) -> usize {
@@ -44,66 +50,88 @@ impl InstanceCache {
 
     /// Returns how much of the limit an object takes.
     pub(super) fn size_of(&self, object: &Object) -> usize {
-        match (object.fields.lock().size, self.limit) {
-            (0, _) => 0,
-            (bytes, CacheLimit::Bytes(_)) => OBJECT_BYTES + BYTES_FACTOR * bytes,
-            (_, CacheLimit::Objects(_)) => 1,
+        let bytes = object.size().bytes;
+        match self.limit {
+            _ if bytes == 0 => 0,
+            CacheLimit::Bytes(_) => OBJECT_BYTES + BYTES_FACTOR * bytes,
+            CacheLimit::Objects(_) => 1,
         }
     }
 
-    pub(super) fn get(&mut self, key: &Key) -> Option<Arc<Object>> {
-        self.resident.get(key).cloned().or_else(|| self.evictable.to_back(key).cloned())
+    pub(super) fn get(&self, key: &Key) -> Option<Arc<Object>> {
+        self.state.with(|state| {
+            state.resident.get(key).cloned().or_else(|| state.evictable.to_back(key).cloned())
+        })
     }
 
     pub(super) fn is_resident(&self, key: &Key) -> bool {
-        self.resident.contains_key(key)
+        self.state.with(|state| state.resident.contains_key(key))
     }
 
     /// Returns an object that is about to change.
-    pub(super) fn take(&mut self, key: &Key) -> Option<Arc<Object>> {
-        let object = self.evictable.remove(key).inspect(|it| self.size -= self.size_of(it));
-        object.or_else(|| self.resident.get(key).cloned())
+    pub(super) fn take(&self, key: &Key) -> Option<Arc<Object>> {
+        self.state.with(|state| {
+            let Some(object) = state.evictable.remove(key) else {
+                return state.resident.get(key).cloned();
+            };
+            state.size -= self.size_of(&object);
+            Some(object)
+        })
     }
 
-    /// Keeps an object if it is never evicted. Returns whether it is such a one.
-    pub(super) fn keep_resident(&mut self, object: &Arc<Object>) -> bool {
-        let fields = object.fields.lock();
-        let is_resident = fields.is_large || fields.size > RESIDENT_BYTES;
-        self.resident.extend(is_resident.then(|| (object.key.clone(), Arc::clone(object))));
+    /// Keeps an object if it is resident. Returns whether it is.
+    pub(super) fn keep_resident(&self, object: &Arc<Object>) -> bool {
+        let size = object.size();
+        let is_resident = size.is_large || size.bytes > RESIDENT_BYTES;
+        if is_resident {
+            self.state.with(|state| state.resident.insert(object.key.clone(), Arc::clone(object)));
+        }
         is_resident
     }
 
-    /// Keeps an object. Cached records take so many bytes of the limit.
-    pub(super) fn keep(&mut self, object: &Arc<Object>, record_bytes: usize) {
+    /// Keeps an object, and evicts others. Cached records take `record_bytes` of the limit.
+    pub(super) fn keep(&self, object: &Arc<Object>, record_bytes: usize) {
         if self.keep_resident(object) {
             return;
         }
         let taken = if matches!(self.limit, CacheLimit::Bytes(_)) { record_bytes } else { 0 };
-        self.size += self.size_of(object);
-        while self.size + taken > self.limit()
-            && let Some((_, evicted)) = self.evictable.pop_front()
-        {
-            self.size -= self.size_of(&evicted);
-            self.dropped_bytes += evicted.fields.lock().size;
-        }
-        self.evictable.insert(object.key.clone(), Arc::clone(object));
+        let evicted = self.state.with(|state| {
+            let mut evicted = Vec::new();
+            state.size += self.size_of(object);
+            while state.size + taken > self.limit()
+                && let Some((_, oldest)) = state.evictable.pop_front()
+            {
+                state.size -= self.size_of(&oldest);
+                state.dropped_bytes += oldest.size().bytes;
+                evicted.push(oldest);
+            }
+            evicted
+        });
+        drop(evicted);
+        self.state.with(|state| state.evictable.insert(object.key.clone(), Arc::clone(object)));
     }
 
-    /// A changed instance leaves the memory. Its record has so many bytes.
-    pub(super) fn drop_changed(&mut self, key: &Key, bytes: usize) {
-        self.resident.remove(key);
-        self.dropped_bytes += bytes;
+    /// Notes that a changed instance leaves the memory. `bytes` is the size of its record.
+    pub(super) fn drop_changed(&self, key: &Key, bytes: usize) {
+        self.state.with(|state| {
+            state.dropped_bytes += bytes;
+            state.resident.remove(key)
+        });
     }
 
     /// Returns true whenever garbage must be collected. Only that frees an instance with cycles, and
     /// Python schedules it by the number of containers, however large their contents are.
-    pub(super) fn take_collection_due(&mut self) -> bool {
-        // A collection visits all objects in memory. So wait until as many were dropped.
-        let is_due = self.dropped_bytes > self.limit().max(GARBAGE_BYTES_MIN) + self.visited_bytes;
-        if is_due {
-            let resident: usize = self.resident.values().map(|it| it.fields.lock().size).sum();
-            (self.dropped_bytes, self.visited_bytes) = (0, BYTES_FACTOR * resident);
-        }
-        is_due
+    pub(super) fn take_collection_due(&self) -> bool {
+        self.state.with(|state| {
+            // A collection visits all objects in memory. So wait until as many were dropped.
+            let limit = self.limit().max(GARBAGE_BYTES_MIN) + state.visited_bytes;
+            if state.dropped_bytes <= limit {
+                return false;
+            }
+            let resident_bytes: usize = state.resident.values().map(|it| it.size().bytes).sum();
+            state.dropped_bytes = 0;
+            state.visited_bytes = BYTES_FACTOR * resident_bytes;
+            true
+        })
     }
 }

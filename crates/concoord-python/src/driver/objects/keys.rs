@@ -46,10 +46,21 @@ pub(crate) fn index_entry(index: &str, sort_keys: &[u8], name: &str) -> Bytes {
     [INDEX_ENTRY, index.as_bytes(), &[0], sort_keys, name.as_bytes()].concat().into()
 }
 
-/// Returns the numbers and the name in a key.
-pub(crate) fn split<const N: usize>(mut key: &[u8]) -> ([u64; N], &str) {
+/// What follows the first byte of a key.
+pub(crate) struct Split<'a, const N: usize> {
+    pub(crate) numbers: [u64; N],
+    pub(crate) name: &'a str,
+}
+
+pub(crate) fn split<const N: usize>(mut key: &[u8]) -> Split<'_, N> {
     key.advance(1);
-    ([(); N].map(|()| key.get_u64()), str::from_utf8(key).expect("a worker has written the name"))
+    let numbers = [(); N].map(|()| key.get_u64());
+    Split { numbers, name: str::from_utf8(key).expect("a worker has written the name") }
+}
+
+/// Returns the name in a key without numbers.
+pub(crate) fn name(key: &[u8]) -> &str {
+    split::<0>(key).name
 }
 
 /// Returns the least key that is greater.

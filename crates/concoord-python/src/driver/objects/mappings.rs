@@ -3,11 +3,10 @@
 //! 1. A mapping belongs to the object in whose method it is created. The value in Python is only a number.
 //! 2. Whenever the object is saved, each mapping with items gets its [head](item_key). One that is no
 //!    longer part of the state is *dropped*. So is one that is cleared, or whose object is removed.
-//! 3. Dropping replaces the head by a mark. Later log entries delete the items, a part at a time.
+//! 3. Dropping replaces the head by a tombstone. Later log entries delete the items, a part at a time.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use concoord_protocol::item_key;
 use pyo3::prelude::*;
 
@@ -15,11 +14,14 @@ use super::keys::{self, DROPPED};
 use super::pairs::Pair;
 use super::table::Objects;
 use crate::driver::classes::{Class, Key};
+use crate::driver::extra_records::Mapping;
 use crate::driver::object::Object;
-use crate::driver::owned::Mapping;
-use crate::driver::python::Any;
+use crate::driver::python::{Any, Item};
 
-/// A log entry frees so many items of a class, in so many mappings.
+/// Only a migration gives a mapping a number with this bit.
+pub(crate) const MIGRATED_BIT: u64 = 1 << 63;
+
+/// A log entry frees at most this many items of a class, in at most this many mappings.
 const FREED_ITEMS_MAX: usize = 1000;
 const FREED_MAPPINGS_MAX: usize = 100;
 
@@ -33,88 +35,92 @@ pub(crate) fn adopt(
     created: &[Any<'_>],
     first: u64,
 ) -> PyResult<()> {
-    let (key, version) = (&object.key, object.fields.lock().version);
+    let key = &object.key;
     for (number, value) in (first..).zip(created) {
-        let (mut mapping, head) = (Mapping::new(number), item_key::head(&key.name, number));
-        for (sort_key, pair) in objects.host.take_items(value.py(), value, number)? {
+        let mut mapping = Mapping::new(number);
+        let head = item_key::head(&key.name, number);
+        for Item { sort_key, pair } in objects.host().take_items(value.py(), value, number)? {
             let record = Pair::new(objects, &pair)?.dump(key)?;
-            objects.add_record(&key.class, [&*head, &sort_key].concat().into(), version, record);
-            (mapping.length, mapping.last) = (mapping.length + 1, sort_key);
+            let record_key = [&*head, &sort_key].concat().into();
+            objects.add_record(&key.class, record_key, object.version(), record);
+            mapping.add_item(&sort_key);
         }
-        object.fields.lock().owned.mappings.insert(number, mapping);
+        object.with_extra_records(|extra| extra.add_mapping(number, mapping));
     }
     Ok(())
 }
 
 /// Does step 2 for an object that is about to be saved.
 pub(crate) fn prepare_save(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
-    if object.fields.lock().owned.mappings.is_empty() {
+    if !object.has_mappings() {
         return Ok(());
     }
-    let (key, contents) =
-        (&object.key, object.contents(py).expect("an object with mappings exists"));
+    let key = &object.key;
+    let contents = object.contents(py)?.expect("an object with mappings exists");
     let mut attributes = key.class.format.find_mappings(py, &key.name, &contents)?;
-    object.fields.lock().owned.mappings.retain(|number, mapping| {
-        let Some(attribute) = attributes.remove(number) else {
-            drop_one(objects, key, mapping);
-            return false;
+    for (number, mut mapping) in object.with_extra_records(|extra| extra.take_mappings()) {
+        let Some(attribute) = attributes.remove(&number) else {
+            drop_one(objects, key, &mapping);
+            continue;
         };
-        if mapping.length > 0 && mapping.head.as_ref() != Some(&attribute) {
-            let head = item_key::head(&key.name, mapping.id).into();
+        if mapping.length() > 0 && mapping.head() != Some(&attribute) {
+            let head = item_key::head(&key.name, mapping.id()).into();
             objects.add_record(&key.class, head, 0, attribute.clone().into());
-            mapping.head = Some(attribute);
+            mapping.set_head(attribute);
         }
-        true
-    });
+        object.with_extra_records(|extra| extra.add_mapping(number, mapping));
+    }
     Ok(())
 }
 
-pub(crate) fn drop_all(objects: &Objects, Object { key, fields }: &Object) {
-    for mapping in std::mem::take(&mut fields.lock().owned.mappings).values() {
-        drop_one(objects, key, mapping);
+pub(crate) fn drop_all(objects: &Objects, object: &Object) {
+    for mapping in object.with_extra_records(|extra| extra.take_mappings()).values() {
+        drop_one(objects, &object.key, mapping);
     }
 }
 
 pub(crate) fn drop_one(objects: &Objects, Key { class, name }: &Key, mapping: &Mapping) {
-    let head = item_key::head(name, mapping.id);
-    if mapping.length > 0 {
+    let head = item_key::head(name, mapping.id());
+    if mapping.length() > 0 {
         objects.add_record(class, [DROPPED, &head].concat().into(), 0, head.clone().into());
-        objects.headers.lock().of(class).frees_at_ms = Some(0);
+        objects.headers().set_frees_at_ms(class, Some(0));
     }
-    if mapping.head.is_some() {
+    if mapping.head().is_some() {
         objects.delete_record(class, head.into());
     }
 }
 
 /// Frees the next items of dropped mappings, if it is time for that.
 pub(crate) fn free_due(objects: &Objects, clock_ms: u64) {
-    for class in &objects.classes.by_name {
-        if objects.headers.lock().of(class).frees_at_ms.is_some_and(|due| due <= clock_ms) {
+    for class in &objects.classes().by_name {
+        if objects.headers().frees_at_ms(class).is_some_and(|due| due <= clock_ms) {
             let has_more = free_next(objects, class);
-            objects.headers.lock().of(class).frees_at_ms = has_more.then_some(clock_ms + PAUSE_MS);
+            let next = if has_more { Some(clock_ms + PAUSE_MS) } else { None };
+            objects.headers().set_frees_at_ms(class, next);
         }
     }
 }
 
-/// Returns whether more may be left. The value of a mark is the key at which to continue.
+/// Returns whether more may be left. The value of a tombstone is the key at which to continue.
 fn free_next(objects: &Objects, class: &Arc<Class>) -> bool {
-    let marks = objects.records.lock().keys(&class.name, DROPPED, b"", FREED_MAPPINGS_MAX);
+    let records = objects.records();
+    let tombstones = records.keys(&class.name, DROPPED, b"", FREED_MAPPINGS_MAX);
     let mut left = FREED_ITEMS_MAX;
-    for mark in &marks {
-        let start =
-            objects.records.lock().get(class, mark.clone()).expect("it was just listed").value;
-        let items =
-            objects.records.lock().keys(&class.name, &mark.slice(DROPPED.len()..), &start, left);
+    for tombstone in &tombstones {
+        let start = records.get(class, tombstone.clone()).expect("it was just listed").value;
+        let head = tombstone.slice(DROPPED.len()..);
+        let items = records.keys(&class.name, &head, &start, left);
         left -= items.len();
-        let next = items.last().filter(|_| left == 0).map(|last| Bytes::from(keys::after(last)));
-        for item in items {
-            objects.delete_record(class, item);
+        for item in &items {
+            objects.delete_record(class, item.clone());
         }
-        if let Some(next) = next {
-            objects.replace_record(class, mark.clone(), 0, next);
+        if left == 0
+            && let Some(last) = items.last()
+        {
+            objects.replace_record(class, tombstone.clone(), 0, keys::after(last).into());
             return true;
         }
-        objects.delete_record(class, mark.clone());
+        objects.delete_record(class, tombstone.clone());
     }
-    marks.len() == FREED_MAPPINGS_MAX
+    tombstones.len() == FREED_MAPPINGS_MAX
 }

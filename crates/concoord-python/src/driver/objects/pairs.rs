@@ -6,26 +6,25 @@ use pyo3::prelude::*;
 use super::table::Objects;
 use crate::driver::classes::Key;
 use crate::driver::errors::exit_if_out_of_memory;
-use crate::driver::frames::{Frame, Mode};
 use crate::driver::parts::{Parts, Wanted};
 use crate::driver::python::Any;
 
-/// A heavier pair is not taken apart.
-const WEIGHT_MAX: usize = 1 << 18;
+/// A pair with more values than this is not taken apart.
+const VALUES_MAX: usize = 1 << 18;
 
 /// A pair that is about to be saved.
 pub(crate) struct Pair<'a, 'py> {
     objects: &'a Objects,
     value: &'a Any<'py>,
-    /// `None` unless it is plain, and so needs no checks.
+    /// `None` unless it is data-only, and so needs no checks.
     parts: Option<Parts>,
 }
 
 impl<'a, 'py> Pair<'a, 'py> {
     pub(crate) fn new(objects: &'a Objects, value: &'a Any<'py>) -> PyResult<Self> {
-        let (roots, wanted) = ([value.clone().unbind()], Wanted::Plain { weight_max: WEIGHT_MAX });
-        let parts = objects.layouts.take_apart(value.py(), &objects.host, roots, wanted)?;
-        let parts = parts.filter(|it| !it.nodes().any(|node| node.layout.stays_in_object));
+        let wanted = Wanted::DataOnly { values_max: VALUES_MAX };
+        let parts = objects.take_apart(value.py(), [value.clone().unbind()], wanted)?;
+        let parts = parts.filter(|parts| !parts.nodes().any(|node| node.layout.stays_in_object));
         Ok(Self { objects, value, parts })
     }
 
@@ -35,13 +34,14 @@ impl<'a, 'py> Pair<'a, 'py> {
 
     /// Returns a record that can be loaded.
     pub(crate) fn dump(&self, owner: &Key) -> PyResult<Bytes> {
-        let (py, Self { objects, value, parts }) = (self.value.py(), self);
-        let pickled =
-            apart(py, objects, owner, || objects.host.dump_pair(py, value, parts.is_some()))?;
-        objects.with_types(&owner.class, |types| match parts {
-            Some(parts) => types.add(parts, Vec::new()),
-            None => types.add_unknown(),
-        });
+        let Self { objects, value, parts } = self;
+        let py = value.py();
+        let dump = || objects.host().dump_pair(py, value, parts.is_some());
+        let pickled = isolated(py, objects, owner, dump)?;
+        match parts {
+            Some(parts) => objects.types().add(&owner.class, parts, &[]),
+            None => objects.types().add_unknown(&owner.class),
+        }
         Ok(Bytes::copy_from_slice(&pickled))
     }
 }
@@ -53,16 +53,14 @@ pub(crate) fn load<'py>(
     owner: &Key,
     record: &[u8],
 ) -> PyResult<Any<'py>> {
-    apart(py, objects, owner, || objects.host.load_pair(py, record))
+    isolated(py, objects, owner, || objects.host().load_pair(py, record))
 }
 
-/// Runs code that must get nothing from the driver.
-fn apart<T>(
+fn isolated<T>(
     py: Python<'_>,
     objects: &Objects,
     owner: &Key,
     code: impl FnOnce() -> PyResult<T>,
 ) -> PyResult<T> {
-    let result = objects.frames.run(Frame::new(owner, Mode::Load), |_| code());
-    result.inspect_err(|error| exit_if_out_of_memory(py, error))
+    objects.frames().isolate(owner, code).inspect_err(|error| exit_if_out_of_memory(py, error))
 }

@@ -15,8 +15,11 @@ const VALUE_BYTES_MAX: usize = 4 << 10;
 /// five slots for each, and the heap has gaps.
 const OVERHEAD_BYTES: usize = 190;
 
-/// A limit in objects, which tests use, allows so many bytes for each.
+/// A limit in objects, which tests use, allows this many bytes for each.
 const BYTES_PER_OBJECT: u64 = 1 << 10;
+
+/// What the number of a class and the length of a key take.
+const ID_BYTES: usize = 4;
 
 /// A record in one allocation: the number of its class, the length of its key, its key, its version
 /// and its value.
@@ -24,7 +27,7 @@ struct Packed(Box<[u8]>);
 
 impl Packed {
     fn new(class: usize, key: &[u8], Versioned { version, value }: &Versioned) -> Option<Self> {
-        let mut bytes = Vec::with_capacity(12 + key.len() + value.len());
+        let mut bytes = Vec::with_capacity(ID_BYTES + key.len() + size_of::<u64>() + value.len());
         bytes.put_u16(class.try_into().ok()?);
         bytes.put_u16(key.len().try_into().ok()?);
         bytes.put_slice(key);
@@ -33,17 +36,30 @@ impl Packed {
         Some(Self(bytes.into()))
     }
 
-    /// Returns the class and the key, and the rest.
-    fn split(&self) -> ((usize, &[u8]), &[u8]) {
+    fn id(&self) -> Id<'_> {
         let mut bytes = &*self.0;
-        let (class, length) = (bytes.get_u16(), bytes.get_u16());
-        let (key, rest) = bytes.split_at(length.into());
-        ((class.into(), key), rest)
+        let class = bytes.get_u16().into();
+        let length = bytes.get_u16().into();
+        let (key, _) = bytes.split_at(length);
+        Id { class, key }
+    }
+
+    fn record(&self) -> Versioned {
+        let mut bytes = &*self.0;
+        bytes.advance(ID_BYTES + self.id().key.len());
+        let version = bytes.get_u64();
+        Versioned { version, value: Bytes::copy_from_slice(bytes) }
     }
 
     fn size(&self) -> usize {
         self.0.len() + OVERHEAD_BYTES
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Id<'a> {
+    class: usize,
+    key: &'a [u8],
 }
 
 /// Evicts at random, which needs no memory. Objects in constant use stay loaded anyway.
@@ -62,43 +78,54 @@ impl RecordCache {
             CacheLimit::Bytes(bytes) => bytes / 8 * 5,
             CacheLimit::Objects(count) => count.saturating_mul(BYTES_PER_OBJECT),
         };
-        let (records, hasher) = Default::default();
-        Self { records, hasher, evictions: 0, bytes: 0, bytes_max: bytes_max as usize }
+        Self {
+            records: HashTable::new(),
+            hasher: RandomState::default(),
+            evictions: 0,
+            bytes: 0,
+            bytes_max: bytes_max as usize,
+        }
     }
 
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    fn find(&self, id: (usize, &[u8])) -> Option<&Packed> {
-        self.records.find(self.hasher.hash_one(id), |it| it.split().0 == id)
-    }
-
     pub(super) fn has(&self, class: usize, key: &[u8]) -> bool {
-        self.find((class, key)).is_some()
+        self.find(Id { class, key }).is_some()
     }
 
     pub(super) fn get(&self, class: usize, key: &[u8]) -> Option<Versioned> {
-        let (_, mut rest) = self.find((class, key))?.split();
-        Some(Versioned { version: rest.get_u64(), value: Bytes::copy_from_slice(rest) })
+        self.find(Id { class, key }).map(Packed::record)
     }
 
-    /// Follows a record. Those without a value are only ever listed.
+    /// Follows the change of a record.
     pub(super) fn set(&mut self, class: usize, key: &[u8], record: Option<&Versioned>) {
-        let hash = self.hasher.hash_one((class, key));
-        if let Ok(old) = self.records.find_entry(hash, |it| it.split().0 == (class, key)) {
-            self.bytes -= old.remove().0.size();
+        let id = Id { class, key };
+        let hash = self.hasher.hash_one(id);
+        if let Ok(entry) = self.records.find_entry(hash, |it| it.id() == id) {
+            let (old, _) = entry.remove();
+            self.bytes -= old.size();
         }
-        let record = record.filter(|it| (1..=VALUE_BYTES_MAX).contains(&it.value.len()));
-        let Some(new) = record.and_then(|it| Packed::new(class, key, it)) else { return };
+        let Some(record) = record else { return };
+        // Records without a value are only ever listed.
+        if record.value.is_empty() || record.value.len() > VALUE_BYTES_MAX {
+            return;
+        }
+        let Some(new) = Packed::new(class, key, record) else { return };
         self.bytes += new.size();
-        self.records.insert_unique(hash, new, |it| self.hasher.hash_one(it.split().0));
+        self.records.insert_unique(hash, new, |it| self.hasher.hash_one(it.id()));
         while self.bytes > self.bytes_max {
             self.evictions += 1;
             let bucket = self.hasher.hash_one(self.evictions) as usize % self.records.num_buckets();
-            if let Ok(evicted) = self.records.get_bucket_entry(bucket) {
-                self.bytes -= evicted.remove().0.size();
+            if let Ok(entry) = self.records.get_bucket_entry(bucket) {
+                let (evicted, _) = entry.remove();
+                self.bytes -= evicted.size();
             }
         }
+    }
+
+    fn find(&self, id: Id<'_>) -> Option<&Packed> {
+        self.records.find(self.hasher.hash_one(id), |it| it.id() == id)
     }
 }

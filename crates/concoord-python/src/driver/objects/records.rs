@@ -12,86 +12,137 @@ use concoord_store::{KeyRange, Overlay, Replaced, Source, Versioned};
 use foldhash::HashMap;
 
 use super::record_cache::RecordCache;
+use crate::driver::cells::Exclusive;
 use crate::driver::classes::Class;
 
 /// The store of the replica. `LocalObjects` has none, so all its records are changes.
-pub(crate) struct Store(Option<Remote<PolledSocket>>);
+struct Store(Option<Remote<PolledSocket>>);
 
 impl Source for Store {
     fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>> {
-        self.0.as_mut().map_or_else(|| Ok(vec![None; keys.len()]), |it| it.get(table, keys))
+        match &mut self.0 {
+            Some(remote) => remote.get(table, keys),
+            None => Ok(vec![None; keys.len()]),
+        }
     }
 
     fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
-        self.0.as_mut().map_or_else(|| Ok(Vec::new()), |it| it.keys(table, range, count))
+        match &mut self.0 {
+            Some(remote) => remote.keys(table, range, count),
+            None => Ok(Vec::new()),
+        }
     }
 }
 
-pub(crate) struct Records {
-    pub(crate) overlay: Overlay<Store>,
-    pub(super) limit: CacheLimit,
-    pub(super) cache: RecordCache,
-    /// What was read ahead for the running request, by the number of the class and the key.
-    fetched: HashMap<(usize, Bytes), Option<Versioned>>,
-    /// How many savepoints are open, and the changes since the first of them.
+pub(crate) struct Records(Exclusive<State>);
+
+struct State {
+    overlay: Overlay<Store>,
+    limit: CacheLimit,
+    cache: RecordCache,
+    /// What was read ahead for the running request.
+    fetched: HashMap<RecordId, Option<Versioned>>,
+    /// How many savepoints are open.
     savepoints: usize,
-    undo_log: Vec<(Arc<Class>, Bytes, Replaced)>,
+    /// The changes since the first of them.
+    undo_log: Vec<Change>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct RecordId {
+    class: usize,
+    key: Bytes,
+}
+
+struct Change {
+    class: Arc<Class>,
+    key: Bytes,
+    replaced: Replaced,
+}
+
+impl Default for Records {
+    /// Returns records without a store.
+    fn default() -> Self {
+        Self(Exclusive::new(State::new(Store(None), CacheLimit::default())))
+    }
 }
 
 impl Records {
-    pub(crate) fn new(store: Option<UnixStream>, limit: CacheLimit) -> Self {
-        let overlay = Overlay::new(Store(store.map(PolledSocket).map(Remote::new)));
-        let (fetched, savepoints, undo_log) = Default::default();
-        Self { overlay, limit, cache: RecordCache::new(limit), fetched, savepoints, undo_log }
+    /// Continues with the store behind this socket.
+    pub(crate) fn connect(&self, socket: UnixStream, limit: CacheLimit) {
+        let store = Store(Some(Remote::new(PolledSocket(socket))));
+        self.0.with(|state| *state = State::new(store, limit));
     }
 
     /// Forgets all that is not in the store.
-    pub(super) fn reset(&mut self) {
-        self.overlay.reset();
-        self.cache = RecordCache::new(self.limit);
-        self.forget_fetched();
-    }
-
-    pub(crate) fn get(&mut self, class: &Class, key: Bytes) -> Option<Versioned> {
-        if let Some(record) = self.cache.get(class.number, &key) {
-            return Some(record);
-        }
-        let record = self.fetched.remove(&(class.number, key.clone())).unwrap_or_else(|| {
-            or_exit(self.overlay.get(&class.name, std::slice::from_ref(&key))).pop().flatten()
+    pub(super) fn reset(&self) {
+        self.0.with(|state| {
+            state.overlay.reset();
+            state.cache = RecordCache::new(state.limit);
+            state.fetched.clear();
         });
-        self.cache.set(class.number, &key, record.as_ref());
-        record
     }
 
-    /// Reads records ahead, with one request.
-    pub(super) fn fetch(&mut self, class: &Class, mut keys: Vec<Bytes>) {
-        keys.retain(|key| !self.cache.has(class.number, key));
-        let found = or_exit(self.overlay.get(&class.name, &keys));
-        self.fetched.extend(keys.into_iter().map(|key| (class.number, key)).zip(found));
+    pub(super) fn cache_limit(&self) -> CacheLimit {
+        self.0.with(|state| state.limit)
     }
 
-    /// The same for records that may never be used: only the cache keeps them.
-    pub(crate) fn fill_cache(&mut self, class: &Class, mut keys: Vec<Bytes>) {
-        keys.retain(|key| !self.cache.has(class.number, key));
-        if keys.len() > 1 {
-            for (key, record) in keys.iter().zip(or_exit(self.overlay.get(&class.name, &keys))) {
-                self.cache.set(class.number, key, record.as_ref());
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.0.with(|state| state.cache.bytes())
+    }
+
+    pub(crate) fn get(&self, class: &Class, key: Bytes) -> Option<Versioned> {
+        self.0.with(|state| {
+            if let Some(record) = state.cache.get(class.number, &key) {
+                return Some(record);
             }
-        }
+            let id = RecordId { class: class.number, key };
+            let record = state.fetched.remove(&id).unwrap_or_else(|| {
+                let mut found = state.read(class, std::slice::from_ref(&id.key));
+                found.pop().flatten()
+            });
+            state.cache.set(class.number, &id.key, record.as_ref());
+            record
+        })
     }
 
-    pub(super) fn forget_fetched(&mut self) {
-        self.fetched.clear();
+    /// Reads records ahead, with one request. They stay until [`Records::forget_fetched`].
+    pub(super) fn fetch(&self, class: &Class, mut keys: Vec<Bytes>) {
+        self.0.with(|state| {
+            keys.retain(|key| !state.cache.has(class.number, key));
+            let found = state.read(class, &keys);
+            for (key, record) in keys.into_iter().zip(found) {
+                state.fetched.insert(RecordId { class: class.number, key }, record);
+            }
+        });
+    }
+
+    pub(super) fn forget_fetched(&self) {
+        self.0.with(|state| state.fetched.clear());
+    }
+
+    /// Reads records ahead that may never be used. Only the cache keeps them.
+    pub(crate) fn fill_cache(&self, class: &Class, mut keys: Vec<Bytes>) {
+        self.0.with(|state| {
+            keys.retain(|key| !state.cache.has(class.number, key));
+            if keys.len() < 2 {
+                return;
+            }
+            for (key, record) in keys.iter().zip(state.read(class, &keys)) {
+                state.cache.set(class.number, key, record.as_ref());
+            }
+        });
     }
 
     /// Whether there is such a record. This does not read its value.
-    pub(super) fn has(&mut self, class: &Class, key: &[u8]) -> bool {
-        self.cache.has(class.number, key) || self.keys(&class.name, key, key, 1) == [key]
+    pub(super) fn has(&self, class: &Class, key: &[u8]) -> bool {
+        let is_cached = self.0.with(|state| state.cache.has(class.number, key));
+        is_cached || self.keys(&class.name, key, key, 1) == [key]
     }
 
     /// Returns the first keys with a prefix, from `start` on.
     pub(crate) fn keys(
-        &mut self,
+        &self,
         table: &str,
         prefix: &[u8],
         start: &[u8],
@@ -100,70 +151,120 @@ impl Records {
         self.keys_in(table, &KeyRange::with_prefix(prefix, start), count)
     }
 
-    pub(crate) fn keys_in(&mut self, table: &str, range: &KeyRange, count: usize) -> Vec<Bytes> {
-        or_exit(self.overlay.keys(table, range, count))
+    pub(crate) fn keys_in(&self, table: &str, range: &KeyRange, count: usize) -> Vec<Bytes> {
+        self.0.with(|state| or_exit(state.overlay.keys(table, range, count)))
     }
 
     /// Returns records as the store has them.
-    pub(crate) fn get_stored(&mut self, table: &str, keys: &[Bytes]) -> Vec<Option<Versioned>> {
-        let mut found = Vec::new();
-        while let Some(rest @ [_, ..]) = keys.get(found.len()..) {
-            found.extend(or_exit(self.overlay.source().get(table, rest)));
-        }
-        found
+    pub(crate) fn get_stored(&self, table: &str, keys: &[Bytes]) -> Vec<Option<Versioned>> {
+        self.0.with(|state| {
+            let mut found = Vec::new();
+            while let Some(rest @ [_, ..]) = keys.get(found.len()..) {
+                found.extend(or_exit(state.overlay.source().get(table, rest)));
+            }
+            found
+        })
     }
 
-    pub(super) fn set(
-        &mut self,
-        class: &Class,
-        key: Bytes,
-        version: u64,
-        value: Option<Bytes>,
-    ) -> Replaced {
-        let record = value.map(|value| Versioned { version, value });
-        if !self.fetched.is_empty() {
-            self.fetched.remove(&(class.number, key.clone()));
-        }
-        self.cache.set(class.number, &key, record.as_ref());
-        self.overlay.set(&class.name, key, record)
+    /// Writes or deletes a record. No savepoint undoes that.
+    pub(super) fn set(&self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) {
+        self.0.with(|state| state.set(class, key, version, value));
     }
 
-    /// The same, so that a savepoint can undo it.
+    /// Writes or deletes a record, so that a savepoint can undo it.
     pub(super) fn change(
-        &mut self,
+        &self,
         class: &Arc<Class>,
         key: Bytes,
         version: u64,
         value: Option<Bytes>,
     ) {
-        let replaced = self.set(class, key.clone(), version, value);
-        if self.savepoints > 0 {
-            self.undo_log.push((Arc::clone(class), key, replaced));
-        }
+        self.0.with(|state| {
+            let replaced = state.set(class, key.clone(), version, value);
+            if state.savepoints > 0 {
+                state.undo_log.push(Change { class: Arc::clone(class), key, replaced });
+            }
+        });
     }
 
     /// Returns the position to which the changes from now on can be undone.
-    pub(crate) const fn begin_savepoint(&mut self) -> usize {
-        self.savepoints += 1;
-        self.undo_log.len()
+    pub(crate) fn begin_savepoint(&self) -> usize {
+        self.0.with(|state| {
+            state.savepoints += 1;
+            state.undo_log.len()
+        })
     }
 
-    pub(crate) fn end_savepoint(&mut self, undone_to: Option<usize>) {
-        for (class, key, replaced) in
-            self.undo_log.drain(undone_to.unwrap_or(self.undo_log.len())..).rev()
-        {
-            self.cache.set(class.number, &key, None);
-            self.overlay.undo(&class.name, key, replaced);
-        }
-        self.savepoints -= 1;
-        if self.savepoints == 0 {
-            self.undo_log.clear();
-        }
+    pub(crate) fn undo_to(&self, position: usize) {
+        self.0.with(|state| {
+            for Change { class, key, replaced } in state.undo_log.drain(position..).rev() {
+                state.cache.set(class.number, &key, None);
+                state.overlay.undo(&class.name, key, replaced);
+            }
+        });
     }
 
-    pub(super) fn stop_replica(&mut self, reason: String) -> ! {
-        self.overlay.source().0.as_mut().expect("only a store has records to load").fail(reason);
+    pub(crate) fn end_savepoint(&self) {
+        self.0.with(|state| {
+            state.savepoints -= 1;
+            if state.savepoints == 0 {
+                state.undo_log.clear();
+            }
+        });
+    }
+
+    /// Returns the changes that no checkpoint has taken.
+    pub(super) fn encode_changes(&self) -> Bytes {
+        self.0.with(|state| state.overlay.changes().encode().into())
+    }
+
+    /// Gives the changes to the checkpoint with this number.
+    pub(crate) fn hand_over(&self, number: u64) {
+        self.0.with(|state| state.overlay.hand_over(number));
+    }
+
+    /// Leaves the changes of the last checkpoint, which is incomplete, to the next one.
+    pub(super) fn take_back(&self) {
+        self.0.with(|state| state.overlay.take_back());
+    }
+
+    /// Forgets the changes up to a checkpoint that the store has now.
+    pub(crate) fn set_stored(&self, number: u64) {
+        self.0.with(|state| state.overlay.stored(number));
+    }
+
+    pub(super) fn stop_replica(&self, reason: String) -> ! {
+        self.0.with(|state| {
+            let Store(remote) = state.overlay.source();
+            remote.as_mut().expect("only a store has records to load").fail(reason);
+        });
         std::process::exit(1)
+    }
+}
+
+impl State {
+    fn new(store: Store, limit: CacheLimit) -> Self {
+        Self {
+            overlay: Overlay::new(store),
+            limit,
+            cache: RecordCache::new(limit),
+            fetched: HashMap::default(),
+            savepoints: 0,
+            undo_log: Vec::new(),
+        }
+    }
+
+    fn read(&mut self, class: &Class, keys: &[Bytes]) -> Vec<Option<Versioned>> {
+        or_exit(self.overlay.get(&class.name, keys))
+    }
+
+    fn set(&mut self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) -> Replaced {
+        let record = value.map(|value| Versioned { version, value });
+        if !self.fetched.is_empty() {
+            self.fetched.remove(&RecordId { class: class.number, key: key.clone() });
+        }
+        self.cache.set(class.number, &key, record.as_ref());
+        self.overlay.set(&class.name, key, record)
     }
 }
 

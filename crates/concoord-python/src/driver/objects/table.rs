@@ -1,4 +1,4 @@
-//! Finds and loads objects, and keeps the changed ones until they are saved.
+//! Finds and loads objects, and owns the parts that keep them.
 //!
 //! If a record can't be loaded, the replica stops: another one may have the object in memory, so an
 //! exception would make them diverge.
@@ -7,25 +7,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
-use indexmap::IndexMap;
 use pyo3::prelude::*;
 
 use super::backlog::Backlog;
+use super::changed::Changed;
 use super::headers::Headers;
 use super::instance_cache::InstanceCache;
 use super::keys;
 use super::records::Records;
-use super::type_list::TypeList;
+use super::type_list::TypeLists;
 use super::wait_indexes::WaitIndexes;
 use crate::driver::classes::{Class, Classes, Key};
+use crate::driver::contents::Contents;
 use crate::driver::errors::{describe, exit_if_out_of_memory};
-use crate::driver::exclusive::Exclusive;
-use crate::driver::frames::{Frame, Frames, Mode};
-use crate::driver::object::Object;
-use crate::driver::parts::Layouts;
-use crate::driver::python::{Contents, Host};
-use crate::driver::units::Units;
+use crate::driver::frames::Frames;
+use crate::driver::object::{Object, RecordSize};
+use crate::driver::parts::{Layouts, Parts, Wanted};
+use crate::driver::python::Host;
 
 /// Follows the pickle of a large object. A pickle itself ends with a dot.
 pub(super) const LARGE: &[u8] = b"L";
@@ -34,41 +32,21 @@ pub(super) const LARGE: &[u8] = b"L";
 /// 2^53, so that JavaScript can pass them on.
 pub(crate) const FIRST_TIMER_NUMBER: u64 = 1 << 48;
 
-/// The numbers grow at least so fast. So none is used twice, even if an upgrade removes a header.
+/// The numbers grow at least this fast. So none is used twice, even if an upgrade removes a header.
 const TIMER_NUMBERS_PER_ENTRY: u64 = 1024;
 
-#[derive(Default)]
-pub(super) struct Changed {
-    pub(super) all: IndexMap<Key, Arc<Object>, RandomState>,
-    /// Those that steps have changed since objects were last saved. All replicas have the same ones.
-    pub(super) recent: Vec<Arc<Object>>,
-    /// How many of those are in the estimate of the growth.
-    pub(super) estimated: usize,
-    /// How often a further entry has changed one of those.
-    pub(super) reuses: usize,
-    /// Whether the last save was an early one, and its objects had few reuses.
-    pub(super) is_scattered: bool,
-    /// The last entry before that save, and the running one, as this worker counts them.
-    pub(super) saved_entry: u64,
-    pub(super) entry: u64,
-    /// The index of the running entry in the log.
-    pub(super) index: u64,
-}
-
 pub(crate) struct Objects {
-    pub(crate) host: Host,
-    pub(crate) classes: Classes,
-    pub(crate) layouts: Layouts,
-    pub(crate) records: Arc<Exclusive<Records>>,
-    pub(crate) units: Arc<Exclusive<Units>>,
-    pub(crate) headers: Exclusive<Headers>,
-    pub(crate) wait_indexes: WaitIndexes,
-    pub(super) changed: Exclusive<Changed>,
-    pub(super) cache: Exclusive<InstanceCache>,
-    pub(super) backlog: Exclusive<Backlog>,
-    /// By the numbers of the classes.
-    types: Exclusive<Vec<TypeList>>,
-    pub(crate) frames: Arc<Frames>,
+    host: Host,
+    classes: Classes,
+    layouts: Layouts,
+    frames: Arc<Frames>,
+    records: Arc<Records>,
+    headers: Headers,
+    wait_indexes: WaitIndexes,
+    changed: Changed,
+    cache: InstanceCache,
+    backlog: Backlog,
+    types: TypeLists,
 }
 
 impl Objects {
@@ -76,130 +54,146 @@ impl Objects {
     pub(crate) fn open(
         py: Python<'_>,
         host: Host,
-        records: Arc<Exclusive<Records>>,
-        units: Arc<Exclusive<Units>>,
+        records: Arc<Records>,
         frames: Arc<Frames>,
     ) -> PyResult<Self> {
-        records.lock().reset();
+        records.reset();
         let classes = Classes::of(py, &host)?;
-        let headers = Exclusive::new(Headers::load(py, &host, &classes, &mut records.lock())?);
-        let cache = Exclusive::new(InstanceCache::new(records.lock().limit));
-        let wait_indexes = WaitIndexes::new(Arc::clone(&records));
-        let types = classes
-            .as_loaded
-            .iter()
-            .map(|it| TypeList::load(it, headers.lock().of(it).count > 0, &mut records.lock()));
-        let types = Exclusive::new(types.collect());
-        let (layouts, changed, backlog) = Default::default();
+        let headers = Headers::load(py, &host, &classes, &records)?;
         Ok(Self {
+            layouts: Layouts::default(),
+            wait_indexes: WaitIndexes::new(Arc::clone(&records)),
+            changed: Changed::default(),
+            cache: InstanceCache::new(records.cache_limit()),
+            backlog: Backlog::default(),
+            types: TypeLists::load(&classes.as_loaded, &headers, &records),
             host,
             classes,
-            layouts,
-            records,
-            units,
-            headers,
-            wait_indexes,
-            changed,
-            cache,
-            backlog,
-            types,
             frames,
+            records,
+            headers,
         })
+    }
+
+    pub(crate) const fn host(&self) -> &Host {
+        &self.host
+    }
+
+    pub(crate) const fn classes(&self) -> &Classes {
+        &self.classes
+    }
+
+    pub(crate) const fn layouts(&self) -> &Layouts {
+        &self.layouts
+    }
+
+    pub(crate) fn frames(&self) -> &Frames {
+        &self.frames
+    }
+
+    pub(crate) fn records(&self) -> &Records {
+        &self.records
+    }
+
+    pub(crate) const fn headers(&self) -> &Headers {
+        &self.headers
+    }
+
+    pub(crate) const fn wait_indexes(&self) -> &WaitIndexes {
+        &self.wait_indexes
+    }
+
+    pub(super) const fn changed(&self) -> &Changed {
+        &self.changed
+    }
+
+    pub(super) const fn cache(&self) -> &InstanceCache {
+        &self.cache
+    }
+
+    pub(super) const fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    pub(super) const fn types(&self) -> &TypeLists {
+        &self.types
     }
 
     /// Returns the index of the running entry; 0 after a checkpoint.
     pub(crate) fn index(&self) -> u64 {
-        self.changed.lock().index
+        self.changed.index()
     }
 
     pub(crate) fn begin_entry(&self, index: u64) {
-        let mut changed = self.changed.lock();
-        (changed.index, changed.entry) = (index, changed.entry + 1);
+        self.changed.begin_entry(index);
     }
 
     /// Returns a number that no timer or mapping has had. It is greater than `last`.
     pub(crate) fn unique_number(&self, class: &Class, last: u64) -> u64 {
-        let least = FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY;
-        let mut headers = self.headers.lock();
-        let number = least.max(last).max(headers.last_number()) + 1;
-        headers.of(class).last_number = number;
-        number
-    }
-
-    /// Returns whether the log skips the present unit. If so, the blocks of that verdict apply.
-    pub(crate) fn follow_verdict(&self) -> bool {
-        let units = self.units.lock();
-        units
-            .verdict()
-            .map(|it| self.headers.lock().set_blocks(&self.classes, &it.blocks))
-            .is_some()
+        let of_entry = FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY;
+        self.headers.next_number(class, of_entry.max(last))
     }
 
     pub(crate) fn is_set_aside(&self, key: &Key) -> bool {
-        self.headers.lock().unloaded(key).is_some()
+        self.headers.sweep(&key.class, |sweep| sweep.set_aside().failed_load(&key.name).is_some())
     }
 
-    fn in_memory(&self, key: &Key) -> Option<Arc<Object>> {
-        self.changed.lock().all.get(key).cloned().or_else(|| self.cache.lock().get(key))
+    /// Takes values apart. Returns `None` if they are not of the wanted kind.
+    pub(crate) fn take_apart(
+        &self,
+        py: Python<'_>,
+        roots: impl IntoIterator<Item = Py<PyAny>>,
+        wanted: Wanted,
+    ) -> PyResult<Option<Parts>> {
+        self.layouts.take_apart(py, &self.host, roots, wanted)
     }
 
     /// Reads the records that the next steps need, with one request for each class.
     pub(crate) fn fetch(&self, wanted: &[Key]) {
-        let mut missing: Vec<_> = wanted
-            .iter()
-            .filter(|it| self.in_memory(it).is_none() && !self.is_set_aside(it))
-            .collect();
+        let is_missing = |key: &&Key| self.in_memory(key).is_none() && !self.is_set_aside(key);
+        let mut missing: Vec<_> = wanted.iter().filter(is_missing).collect();
         missing.sort_by_key(|key| key.class.number);
-        let mut records = self.records.lock();
-        records.forget_fetched();
+        self.records.forget_fetched();
         for of_class in missing.chunk_by(|one, other| one.class.number == other.class.number) {
             if let [first, _, ..] = of_class {
-                records.fetch(
-                    &first.class,
-                    of_class.iter().map(|it| keys::object(&it.name)).collect(),
-                );
+                let record_keys = of_class.iter().map(|key| keys::object(&key.name));
+                self.records.fetch(&first.class, record_keys.collect());
             }
         }
     }
 
     /// Whether an object exists. This does not load it.
     pub(crate) fn exists(&self, key: &Key) -> bool {
-        let is_stored = || self.records.lock().has(&key.class, &keys::object(&key.name));
-        self.in_memory(key).map_or_else(is_stored, |object| object.exists())
+        match self.in_memory(key) {
+            Some(object) => object.exists(),
+            None => self.records.has(&key.class, &keys::object(&key.name)),
+        }
     }
 
     /// Returns an object or its absence, to read it.
     pub(crate) fn find(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
-        self.in_memory(key).unwrap_or_else(|| {
-            let object = self.load(py, key);
-            if object.exists() {
-                self.keep(py, &object);
-            }
-            object
-        })
+        if let Some(object) = self.in_memory(key) {
+            return object;
+        }
+        let object = self.load(py, key);
+        if object.exists() {
+            self.keep(py, &object);
+        }
+        object
     }
 
     /// Returns an object or its absence, for a step that may change it.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         let object = self.keep_changed(py, key);
-        if self.headers.lock().of(&key.class).take_back(&key.name) {
+        if self.headers.sweep(&key.class, |sweep| sweep.take_back(&key.name)) {
             self.wait_indexes.take_back(&object);
         }
-        let (mut changed, mut fields) = (self.changed.lock(), object.fields.lock());
-        if fields.entry != changed.entry {
-            if fields.entry <= changed.saved_entry {
-                changed.recent.push(Arc::clone(&object));
-            } else {
-                changed.reuses += 1;
-            }
-            (fields.entry, fields.version) = (changed.entry, changed.index);
-            fields.last_old_timer =
-                fields.waits.as_ref().map_or(Ok(0), |it| it.latest_number(py))?;
+        if self.changed.note_change(&object) {
+            object.set_last_old_timer(object.ask(py, |waits| waits.latest_number(py))?);
         }
-        if fields.waits.is_some() {
+        if object.has_waits() {
             self.wait_indexes.invalidate(&object);
         }
-        drop(fields);
         Ok(object)
     }
 
@@ -209,69 +203,69 @@ impl Objects {
     }
 
     fn keep_changed_with(&self, key: &Key, load: impl FnOnce() -> Arc<Object>) -> Arc<Object> {
-        if let Some(object) = self.changed.lock().all.get(key) {
-            return Arc::clone(object);
+        if let Some(object) = self.changed.get(key) {
+            return object;
         }
-        let cached = self.cache.lock().take(key);
-        let object = cached.unwrap_or_else(load);
-        let (mut cache, mut backlog) = (self.cache.lock(), self.backlog.lock());
-        if cache.keep_resident(&object) {
-            let fields = object.fields.lock();
-            backlog.add_resident(key, fields.size, fields.is_large);
+        let object = self.cache.take(key).unwrap_or_else(load);
+        if self.cache.keep_resident(&object) {
+            self.backlog.add_resident(key, object.size());
         } else {
-            backlog.add(cache.size_of(&object));
+            self.backlog.add(self.cache.size_of(&object));
         }
-        self.changed.lock().all.insert(key.clone(), Arc::clone(&object));
+        self.changed.add(&object);
         object
     }
 
     /// Replaces the instance of a changed object. `None` removes it.
     pub(crate) fn replace(&self, object: &Object, instance: Option<Py<PyAny>>) {
-        let (mut headers, mut fields) = (self.headers.lock(), object.fields.lock());
-        let header = headers.of(&object.key.class);
-        header.count += u64::from(instance.is_some());
-        match fields.instance {
-            Some(_) => header.count -= 1,
-            None => fields.sessions_seen = header.ended,
+        let class = &object.key.class;
+        if instance.is_some() {
+            self.headers.count_added(class);
+        } else {
+            object.unset_large();
         }
-        fields.is_large &= instance.is_some();
-        let old = std::mem::replace(&mut fields.instance, instance);
-        // Its `__del__` may use the driver.
-        drop((headers, fields, old));
+        if object.exists() {
+            self.headers.count_removed(class);
+        } else {
+            // A new object gets no hook for the sessions that have ended before.
+            object.set_sessions_seen(self.headers.sweep(class, |sweep| sweep.ended_count()));
+        }
+        object.set_instance(instance);
     }
 
     /// Takes over an object that has no record.
-    pub(crate) fn adopt(&self, py: Python<'_>, key: &Key, contents: Contents) -> Arc<Object> {
+    pub(crate) fn adopt(&self, key: &Key, contents: &Bound<'_, Contents>) -> PyResult<Arc<Object>> {
         let object = self.keep_changed_with(key, || Object::absent(key.clone()));
-        self.overwrite(py, &object, Some((0, contents)));
-        object
+        self.overwrite(&object, 0, contents)?;
+        Ok(object)
     }
 
-    /// Gives a changed object a version and contents from another table. `None` removes it.
+    /// Removes a changed object with its waits, without ending its parked calls.
+    pub(crate) fn clear(&self, object: &Arc<Object>) {
+        self.replace(object, None);
+        object.set_waits(None);
+        self.wait_indexes.invalidate(object);
+    }
+
+    /// Gives a changed object a version and contents from another table.
     pub(crate) fn overwrite(
         &self,
-        py: Python<'_>,
         object: &Arc<Object>,
-        new: Option<(u64, Contents)>,
-    ) {
-        self.replace(object, None);
-        object.fields.lock().waits = None;
-        if let Some((version, contents)) = new {
-            self.replace(object, Some(contents.0.clone_ref(py)));
-            object.set_contents(contents);
-            let mut fields = object.fields.lock();
-            fields.version = version;
-            // This table has neither its entries nor its heads.
-            fields.owned.keys.clear();
-            fields.owned.mappings.values_mut().for_each(|mapping| mapping.head = None);
-        }
-        self.wait_indexes.invalidate(object);
+        version: u64,
+        contents: &Bound<'_, Contents>,
+    ) -> PyResult<()> {
+        self.clear(object);
+        object.set_contents(contents)?;
+        self.headers.count_added(&object.key.class);
+        object.set_version(version);
+        object.with_extra_records(|extra| extra.change_table());
+        Ok(())
     }
 
     /// Adds a record of an index or a mapping.
     pub(crate) fn add_record(&self, class: &Arc<Class>, key: Bytes, version: u64, value: Bytes) {
-        self.backlog.lock().add_record(0, key.len() + value.len());
-        self.records.lock().change(class, key, version, Some(value));
+        self.backlog.add_record(0, key.len() + value.len());
+        self.records.change(class, key, version, Some(value));
     }
 
     pub(crate) fn replace_record(
@@ -281,23 +275,13 @@ impl Objects {
         version: u64,
         value: Bytes,
     ) {
-        self.backlog.lock().add_record(value.len(), value.len());
-        self.records.lock().change(class, key, version, Some(value));
+        self.backlog.add_record(value.len(), value.len());
+        self.records.change(class, key, version, Some(value));
     }
 
     pub(crate) fn delete_record(&self, class: &Arc<Class>, key: Bytes) {
-        self.backlog.lock().add_record(key.len(), 0);
-        self.records.lock().change(class, key, 0, None);
-    }
-
-    pub(super) fn with_types(&self, class: &Class, change: impl FnOnce(&mut TypeList)) {
-        change(self.types.lock().get_mut(class.number).expect("each class has a list"));
-    }
-
-    /// Returns the changed objects of a class.
-    fn changed_of(&self, class: &Class) -> Vec<Arc<Object>> {
-        let all = &self.changed.lock().all;
-        all.values().filter(|it| it.key.class.number == class.number).cloned().collect()
+        self.backlog.add_record(key.len(), 0);
+        self.records.change(class, key, 0, None);
     }
 
     /// Returns the first names with a prefix in a class, whose keys are not below `start`.
@@ -308,12 +292,13 @@ impl Objects {
         start: &[u8],
         count: usize,
     ) -> Vec<String> {
-        let mut changed = self.changed_of(class);
-        changed
-            .retain(|it| it.key.name.starts_with(prefix) && *keys::object(&it.key.name) >= *start);
-        let needed = count.saturating_add(changed.iter().filter(|it| !it.exists()).count());
-        let stored = self.records.lock().keys(&class.name, &keys::object(prefix), start, needed);
-        let mut names: BTreeSet<_> = stored.iter().map(|key| keys::split::<0>(key).1).collect();
+        let mut changed = self.changed.of_class(class);
+        changed.retain(|it| it.key.name.starts_with(prefix));
+        changed.retain(|it| *keys::object(&it.key.name) >= *start);
+        let removed = changed.iter().filter(|object| !object.exists()).count();
+        let needed = count.saturating_add(removed);
+        let stored = self.records.keys(&class.name, &keys::object(prefix), start, needed);
+        let mut names: BTreeSet<_> = stored.iter().map(|key| keys::name(key)).collect();
         for object in &changed {
             if object.exists() {
                 names.insert(&object.key.name);
@@ -324,40 +309,45 @@ impl Objects {
         names.into_iter().take(count).map(Into::into).collect()
     }
 
+    /// Keeps an unchanged object, and evicts others.
+    pub(super) fn keep(&self, py: Python<'_>, object: &Arc<Object>) {
+        let record_bytes = self.records.cached_bytes();
+        self.frames.isolate(&object.key, || {
+            self.cache.keep(object, record_bytes);
+            self.collect_garbage(py);
+        });
+    }
+
+    pub(super) fn collect_garbage(&self, py: Python<'_>) {
+        if self.cache.take_collection_due()
+            && let Err(error) = self.host.collect_garbage(py)
+        {
+            error.display(py);
+        }
+    }
+
+    fn in_memory(&self, key: &Key) -> Option<Arc<Object>> {
+        self.changed.get(key).or_else(|| self.cache.get(key))
+    }
+
     fn load(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
         let object = Object::absent(key.clone());
-        let Some(record) = self.records.lock().get(&key.class, keys::object(&key.name)) else {
+        let Some(record) = self.records.get(&key.class, keys::object(&key.name)) else {
             return object;
         };
-        let loaded = self.frames.run(Frame::new(key, Mode::Load), |_| {
-            object.set_contents(key.class.format.load(py, &key.name, &record.value)?);
+        let loaded = self.frames.isolate(key, || {
+            object.set_contents(&key.class.format.load(py, &key.name, &record.value)?)?;
             WaitIndexes::note_stored(py, &object)
         });
         if let Err(error) = loaded {
             exit_if_out_of_memory(py, &error);
             // Other replicas may have the object in memory, so this must not end the call.
             let reason = format!("{} can't be loaded: {}", key.described(py), describe(py, &error));
-            self.records.lock().stop_replica(reason);
+            self.records.stop_replica(reason);
         }
-        let mut fields = object.fields.lock();
-        (fields.version, fields.size) = (record.version, record.value.len());
-        fields.is_large = record.value.ends_with(LARGE);
-        drop(fields);
+        let is_large = record.value.ends_with(LARGE);
+        object.set_version(record.version);
+        object.set_size(RecordSize { bytes: record.value.len(), is_large });
         object
-    }
-
-    /// Keeps an unchanged object, and evicts others.
-    pub(super) fn keep(&self, py: Python<'_>, object: &Arc<Object>) {
-        let record_bytes = self.records.lock().cache.bytes();
-        self.frames.run(Frame::new(&object.key, Mode::Load), |_| {
-            self.cache.lock().keep(object, record_bytes);
-            self.collect_garbage(py);
-        });
-    }
-
-    pub(super) fn collect_garbage(&self, py: Python<'_>) {
-        if self.cache.lock().take_collection_due() {
-            self.host.collect_garbage(py).unwrap_or_else(|error| error.display(py));
-        }
     }
 }

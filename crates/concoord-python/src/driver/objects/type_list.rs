@@ -9,7 +9,7 @@
 //!
 //! A timer has its method, the number of its positional arguments, and the names of the others. The
 //! list only grows, until the last object is removed. It is the single line [`UNKNOWN`] if some record
-//! is not plain, is very large, or is older than the list.
+//! is not data-only, is very large, or is older than the list.
 //!
 //! Replicas may have different lists, since they migrate different states of an object. Each list
 //! covers all records, but a decision that depends on one must go through the log.
@@ -20,8 +20,10 @@ use std::sync::Arc;
 use concoord_protocol::message::UNKNOWN_TYPES as UNKNOWN;
 use foldhash::HashSet;
 
+use super::headers::Headers;
 use super::keys::TYPES;
 use super::records::Records;
+use crate::driver::cells::Exclusive;
 use crate::driver::classes::Class;
 use crate::driver::parts::Parts;
 
@@ -29,8 +31,60 @@ use crate::driver::parts::Parts;
 const LINES_MAX: usize = 4096;
 const LINE_BYTES_MAX: usize = 512;
 
+/// The lists by the numbers of their classes.
+pub(super) struct TypeLists(Exclusive<Vec<TypeList>>);
+
+impl TypeLists {
+    pub(super) fn load(classes: &[Arc<Class>], headers: &Headers, records: &Records) -> Self {
+        let mut lists = Vec::new();
+        for class in classes {
+            let has_objects = headers.count(class) > 0;
+            lists.push(if has_objects {
+                TypeList::load(class, records)
+            } else {
+                TypeList::default()
+            });
+        }
+        Self(Exclusive::new(lists))
+    }
+
+    /// Adds a data-only value, and the signatures of its timers.
+    pub(super) fn add(&self, class: &Class, parts: &Parts, timers: &[String]) {
+        self.of(class, |list| list.add(parts, timers));
+    }
+
+    pub(super) fn add_unknown(&self, class: &Class) {
+        self.of(class, TypeList::add_unknown);
+    }
+
+    /// Ends a checkpoint of a class that has objects.
+    pub(super) fn save(&self, class: &Class, records: &Records) {
+        self.of(class, |list| list.save(class, records));
+    }
+
+    /// Ends such a checkpoint in a cluster version that stores no lists.
+    pub(super) fn leave_unsaved(&self, class: &Class) {
+        self.of(class, |list| {
+            list.add_unknown();
+            list.is_used = false;
+        });
+    }
+
+    /// Ends a checkpoint of a class without objects.
+    pub(super) fn clear(&self, class: &Class, records: &Records) {
+        let old = self.of(class, std::mem::take);
+        if old.record.is_some() {
+            records.set(class, TYPES.into(), 0, None);
+        }
+    }
+
+    fn of<T>(&self, class: &Class, code: impl FnOnce(&mut TypeList) -> T + Send) -> T {
+        self.0.with(|lists| code(lists.get_mut(class.number).expect("each class has a list")))
+    }
+}
+
 #[derive(Default)]
-pub(super) struct TypeList {
+struct TypeList {
     lines: BTreeSet<String>,
     /// The addresses of the layouts that are listed.
     listed: HashSet<usize>,
@@ -41,47 +95,32 @@ pub(super) struct TypeList {
 }
 
 impl TypeList {
-    pub(super) fn load(class: &Class, has_objects: bool, records: &mut Records) -> Self {
-        let record = has_objects.then(|| records.get(class, TYPES.into())).flatten();
-        let record = record.map(|it| String::from_utf8_lossy(&it.value).into_owned());
-        let text = record.as_deref().unwrap_or(if has_objects { UNKNOWN } else { "" });
-        Self {
-            lines: text.split_terminator('\n').map(Into::into).collect(),
-            record,
-            ..Self::default()
+    fn load(class: &Class, records: &Records) -> Self {
+        let record = records.get(class, TYPES.into());
+        let record = record.map(|record| String::from_utf8_lossy(&record.value).into_owned());
+        let text = record.as_deref().unwrap_or(UNKNOWN);
+        let lines = text.split_terminator('\n').map(Into::into).collect();
+        Self { lines, record, ..Self::default() }
+    }
+
+    fn save(&mut self, class: &Class, records: &Records) {
+        if !self.is_used {
+            return;
+        }
+        self.is_used = false;
+        let text: String = self.lines.iter().flat_map(|line| [line, "\n"]).collect();
+        if self.record.as_ref() != Some(&text) {
+            self.record = Some(text.clone());
+            records.set(class, TYPES.into(), 0, Some(text.into()));
         }
     }
 
-    /// Ends a checkpoint. The list has a record only if `is_stored`.
-    pub(super) fn save(
-        &mut self,
-        class: &Class,
-        has_objects: bool,
-        is_stored: bool,
-        records: &mut Records,
-    ) {
-        if !has_objects {
-            if std::mem::take(self).record.is_some() {
-                records.set(class, TYPES.into(), 0, None);
-            }
-        } else if !is_stored {
-            self.add_unknown();
-            self.is_used = false;
-        } else if std::mem::take(&mut self.is_used) {
-            let text = Some(self.lines.iter().flat_map(|line| [line, "\n"]).collect::<String>());
-            if self.record != text {
-                self.record.clone_from(&text);
-                records.set(class, TYPES.into(), 0, text.map(Into::into));
-            }
-        }
+    fn add_unknown(&mut self) {
+        self.lines = [UNKNOWN.into()].into();
+        self.is_used = true;
     }
 
-    pub(super) fn add_unknown(&mut self) {
-        (self.lines, self.is_used) = ([UNKNOWN.into()].into(), true);
-    }
-
-    /// Adds a plain object with the signatures of its timers.
-    pub(super) fn add(&mut self, parts: &Parts, timers: Vec<String>) {
+    fn add(&mut self, parts: &Parts, timers: &[String]) {
         self.is_used = true;
         if self.lines.contains(UNKNOWN) {
             return;

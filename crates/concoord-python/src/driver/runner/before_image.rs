@@ -8,14 +8,13 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PySlice};
+use pyo3::types::{PyDict, PyList, PySlice};
 
-use crate::driver::frames::{Frame, Mode};
+use crate::driver::extra_records::ExtraRecords;
 use crate::driver::object::Object;
 use crate::driver::objects::table::Objects;
-use crate::driver::owned::Owned;
 use crate::driver::parts::{Node, Parts, Wanted, is_scalar};
-use crate::driver::python::{Any, Host, Rules};
+use crate::driver::python::{Any, Host, Rules, StateCopy};
 
 pub(super) struct BeforeImage {
     object: Arc<Object>,
@@ -24,16 +23,22 @@ pub(super) struct BeforeImage {
     /// A shallow copy of the state of its waits.
     waits: Option<Py<PyAny>>,
     form: Form,
-    owned: Owned,
-    open_items: Option<Box<(Py<PyDict>, Form)>>,
-    /// The arguments of the running timer, as in [`TimerArguments`](crate::driver::object::TimerArguments).
-    arguments: Option<Py<PyAny>>,
+    extra_records: ExtraRecords,
+    open_items: Option<Box<OpenItems>>,
+    /// The [arguments](crate::driver::object::TimerArguments) of the running timer.
+    arguments: Option<Py<PyList>>,
+}
+
+struct OpenItems {
+    pairs: Py<PyDict>,
+    form: Form,
 }
 
 enum Form {
+    /// All parts are restored in place.
     InPlace(Parts),
-    /// The same, with a pickle of the parts that are copied.
-    WithCopies(Py<KeptParts>, Py<PyAny>),
+    /// The opaque parts are loaded from the pickle, and the others are restored in place.
+    WithCopies { kept: Py<KeptParts>, pickled: Py<PyAny> },
     /// For an object that is opaque itself, and in version 2. Only the instance keeps its identity.
     Pickled(Py<PyAny>),
 }
@@ -46,47 +51,46 @@ impl BeforeImage {
         py: Python<'_>,
         objects: &Objects,
         object: &Arc<Object>,
-        arguments: Option<Py<PyAny>>,
+        arguments: Option<Py<PyList>>,
         rules: Rules,
     ) -> PyResult<Self> {
-        let Objects { host, layouts, .. } = objects;
         let instance = object.instance(py).map(Bound::unbind);
-        let (waits, is_enough) = object.waits(py).map(|it| it.copy_state(py)).transpose()?.unzip();
+        let waits = object.waits(py).map(|waits| waits.copy_state(py)).transpose()?;
         // There may be thousands of parked calls, which rarely have a mutable part.
-        let deep_waits = waits.as_ref().filter(|_| is_enough == Some(false));
-        let layout = instance.as_ref().map(|it| layouts.of(host, it.bind(py))).transpose()?;
-        let form = if rules.undoes_in_place && layout.is_none_or(|layout| layout.is_mutable) {
-            let roots =
-                instance.iter().chain(deep_waits).chain(&arguments).map(|it| it.clone_ref(py));
-            Form::of(py, objects, roots)?
-        } else {
-            let others = (deep_waits, &arguments);
-            let pickle = || object.key.class.format.pickle_for_undo(py, &instance, others);
-            // As when the object is saved, its hooks must not read items.
-            let has_mappings = !object.fields.lock().owned.mappings.is_empty();
-            Form::Pickled(if has_mappings {
-                objects.frames.run(Frame::new(&object.key, Mode::Load), |_| pickle())?
-            } else {
-                pickle()?
-            })
+        let deep_waits = match &waits {
+            Some(StateCopy { state, has_mutable_parts: true }) => Some(state),
+            Some(_) | None => None,
         };
-        let open_items = objects
-            .frames
-            .open_items(py, &object.key)
-            .map(|open| {
-                Form::of(py, objects, [open.clone_ref(py).into_any()])
-                    .map(|form| Box::new((open, form)))
-            })
-            .transpose()?;
-        let fields = object.fields.lock();
-        let (sessions_seen, owned) = (fields.sessions_seen, fields.owned.clone());
+        let can_be_refilled = match &instance {
+            Some(instance) => objects.layouts().of(objects.host(), instance.bind(py))?.is_mutable,
+            None => true,
+        };
+        let form = if rules.undoes_in_place && can_be_refilled {
+            let roots = [instance.as_ref(), deep_waits, arguments.as_ref().map(Py::as_any)];
+            Form::of(py, objects, roots.into_iter().flatten().map(|root| root.clone_ref(py)))?
+        } else {
+            let format = &object.key.class.format;
+            let pickle =
+                || format.pickle_for_undo(py, instance.as_ref(), deep_waits, arguments.as_ref());
+            // As when the object is saved, its hooks must not read items.
+            if object.has_mappings() {
+                Form::Pickled(objects.frames().isolate(&object.key, pickle)?)
+            } else {
+                Form::Pickled(pickle()?)
+            }
+        };
+        let mut open_items = None;
+        if let Some(pairs) = objects.frames().open_items(py, &object.key) {
+            let form = Form::of(py, objects, [pairs.clone().into_any().unbind()])?;
+            open_items = Some(Box::new(OpenItems { pairs: pairs.unbind(), form }));
+        }
         Ok(Self {
             object: Arc::clone(object),
             instance,
-            sessions_seen,
-            waits,
+            sessions_seen: object.sessions_seen(),
+            waits: waits.map(|copy| copy.state),
             form,
-            owned,
+            extra_records: object.with_extra_records(|extra| extra.clone()),
             open_items,
             arguments,
         })
@@ -94,17 +98,16 @@ impl BeforeImage {
 
     /// Undoes all changes since. An outer savepoint may do so again.
     pub(super) fn restore(&self, py: Python<'_>, objects: &Objects) -> PyResult<()> {
-        let (object, host) = (&self.object, &objects.host);
-        objects.replace(object, self.instance.as_ref().map(|it| it.clone_ref(py)));
-        object.fields.lock().sessions_seen = self.sessions_seen;
-        object.fields.lock().owned.clone_from(&self.owned);
-        objects
-            .frames
-            .replace_open_items(&object.key, self.open_items.as_ref().map(|it| it.0.clone_ref(py)));
-        if let Some((_, form)) = self.open_items.as_deref() {
-            self.restore_form(py, host, form)?;
+        let object = &self.object;
+        objects.replace(object, self.instance.as_ref().map(|instance| instance.clone_ref(py)));
+        object.set_sessions_seen(self.sessions_seen);
+        object.with_extra_records(|extra| extra.clone_from(&self.extra_records));
+        let pairs = self.open_items.as_ref().map(|open| open.pairs.clone_ref(py));
+        objects.frames().replace_open_items(&object.key, pairs);
+        if let Some(open) = &self.open_items {
+            self.restore_form(py, objects.host(), &open.form)?;
         }
-        let copied_waits = self.restore_form(py, host, &self.form)?;
+        let copied_waits = self.restore_form(py, objects.host(), &self.form)?;
         object.ask(py, |waits| waits.restore(py, copied_waits.as_ref().or(self.waits.as_ref())))
     }
 
@@ -115,36 +118,39 @@ impl BeforeImage {
         host: &Host,
         form: &Form,
     ) -> PyResult<Option<Py<PyAny>>> {
-        let (object, name) = (&self.object, &self.object.key.name);
-        Ok(match form {
-            Form::InPlace(parts) => refill(py, host, parts, &Copies::default()).map(|()| None)?,
-            Form::WithCopies(kept, pickled) => {
+        let key = &self.object.key;
+        match form {
+            Form::InPlace(parts) => {
+                refill(py, host, parts, &Copies::default())?;
+                Ok(None)
+            }
+            Form::WithCopies { kept, pickled } => {
                 // The copies may read the other parts while they are loaded.
                 refill(py, host, &kept.get().parts, &Copies::default())?;
-                let loaded = host.load_opaque(py, pickled, kept.bind(py), name)?;
+                let loaded = host.load_opaque(py, pickled, kept.bind(py), &key.name)?;
                 let mut copies: Copies = kept.get().copied().map(address).zip(loaded).collect();
                 refill(py, host, &kept.get().parts, &copies)?;
-                self.waits.as_ref().and_then(|waits| copies.remove(&address(waits)))
+                Ok(self.waits.as_ref().and_then(|waits| copies.remove(&address(waits))))
             }
             Form::Pickled(pickled) => {
-                let (waits, copied) =
-                    object.key.class.format.undo(py, name, &self.instance, pickled)?;
+                let copies =
+                    key.class.format.undo(py, &key.name, self.instance.as_ref(), pickled)?;
                 if let Some(arguments) = &self.arguments {
-                    arguments.bind(py).set_item(PySlice::full(py), copied)?;
+                    arguments.bind(py).as_any().set_item(PySlice::full(py), copies.arguments)?;
                 }
-                waits
+                Ok(copies.waits)
             }
-        })
+        }
     }
 }
 
 impl Form {
     fn of(
         py: Python<'_>,
-        Objects { host, layouts, .. }: &Objects,
+        objects: &Objects,
         roots: impl IntoIterator<Item = Py<PyAny>>,
     ) -> PyResult<Self> {
-        let parts = layouts.take_apart(py, host, roots, Wanted::Any)?.expect("any state is wanted");
+        let parts = objects.take_apart(py, roots, Wanted::Any)?.expect("any state is wanted");
         if !parts.nodes().any(|node| node.layout.is_opaque) {
             return Ok(Self::InPlace(parts));
         }
@@ -163,8 +169,8 @@ impl Form {
             pending.extend(tuples.remove(&part).unwrap_or_default());
         }
         let kept = Bound::new(py, KeptParts { parts, copied })?;
-        let pickled = host.dump_opaque(py, kept.get().copied().collect(), &kept)?;
-        Ok(Self::WithCopies(kept.unbind(), pickled))
+        let pickled = objects.host().dump_opaque(py, kept.get().copied().collect(), &kept)?;
+        Ok(Self::WithCopies { kept: kept.unbind(), pickled })
     }
 }
 
@@ -206,7 +212,8 @@ fn refill(py: Python<'_>, host: &Host, parts: &Parts, copies: &Copies) -> PyResu
         mutable.partition(|node| parts.keys(node).all(|key| is_scalar(key.bind(py))));
     let mut now = Vec::new();
     for node in first.into_iter().chain(last) {
-        let (value, layout) = (node.value.bind(py), &node.layout);
+        let value = node.value.bind(py);
+        let layout = &node.layout;
         let wanted = || parts.of(node).iter().map(|it| copies.get(&address(it)).unwrap_or(it));
         now.clear();
         let is_unchanged = value.get_type().is(&layout.cls)

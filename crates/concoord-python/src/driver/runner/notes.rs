@@ -1,6 +1,6 @@
 //! Collects what only the worker knows about a step, for the history of its replica.
 //!
-//! The replica records each call by itself. So a plain call takes no note, and sends nothing. Notes
+//! The replica records each call by itself. So an ordinary call takes no note, and sends nothing. Notes
 //! are for timers, hooks, inner calls, the parts of transactions and the ends of waits. They also
 //! say which values must be left out.
 
@@ -15,8 +15,8 @@ use concoord_protocol::value::Value;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::driver::cells::Exclusive;
 use crate::driver::classes::{Key, LOST_HOOK};
-use crate::driver::exclusive::Exclusive;
 use crate::driver::python::{Any, Arguments};
 use crate::value::{sketch, sketch_arguments};
 
@@ -75,13 +75,23 @@ impl StepNotes {
     /// method is.
     fn begin(&mut self, mut noted: Noted, is_noted: bool) {
         let is_inner = matches!(noted.kind, Kind::InnerCall | Kind::Removal);
-        let outer = self.open.last().copied().filter(|_| is_inner).unwrap_or_default();
+        let outer = match self.open.last() {
+            Some(outer) if is_inner => *outer,
+            Some(_) | None => Open::default(),
+        };
         let is_hidden = outer.is_hidden || self.is_unrecorded(&noted.class, &noted.method);
         noted.caller = noted.caller.or(outer.caller);
         let depth = u8::try_from(self.open.len()).unwrap_or(u8::MAX);
-        let (at, caller) = (self.all.len(), noted.caller);
-        self.open.push(Open { at, is_noted, caller, is_hidden, has_hidden_failure: false });
-        self.all.extend(is_noted.then_some(Noted { depth, hides_arguments: is_hidden, ..noted }));
+        self.open.push(Open {
+            at: self.all.len(),
+            is_noted,
+            caller: noted.caller,
+            is_hidden,
+            has_hidden_failure: false,
+        });
+        if is_noted {
+            self.all.push(Noted { depth, hides_arguments: is_hidden, ..noted });
+        }
     }
 
     fn end(&mut self, outcome: Option<Outcome>) {
@@ -90,24 +100,64 @@ impl StepNotes {
         if let Some(outer) = self.open.last_mut() {
             outer.has_hidden_failure |= hides_outcome && is_failure(outcome.as_ref());
         }
-        if let Some(noted) = self.all.get_mut(open.at).filter(|_| open.is_noted) {
-            (noted.outcome, noted.hides_outcome) = (outcome, hides_outcome);
+        if open.is_noted
+            && let Some(noted) = self.all.get_mut(open.at)
+        {
+            noted.outcome = outcome;
+            noted.hides_outcome = hides_outcome;
         }
     }
 
-    /// Ends the last act without a note, if it is a call of [`LOST_HOOK`] with no act inside of it.
-    /// It runs on every object of its class, so such records would displace
-    /// all others. Returns whether it is.
+    /// Ends the last act without a note, if it is a call of [`LOST_HOOK`] with no act inside of it. That
+    /// hook runs on every object of its class, so its records would displace all others. Returns
+    /// whether the act has ended.
     fn drop_quiet_hook(&mut self) -> bool {
         let is_last = self.open.last().is_some_and(|it| it.is_noted && it.at + 1 == self.all.len());
-        let is_hook = |noted: &mut Noted| noted.kind == Kind::Hook && noted.method == LOST_HOOK;
-        is_last && self.all.pop_if(is_hook).is_some() && self.open.pop().is_some()
+        let is_hook =
+            self.all.last().is_some_and(|it| it.kind == Kind::Hook && it.method == LOST_HOOK);
+        if !is_last || !is_hook {
+            return false;
+        }
+        self.all.pop();
+        self.open.pop();
+        true
+    }
+
+    /// Notes how many inner calls and removals of the step have no note of their own.
+    fn add_omitted(&mut self) {
+        let omitted = self.inner_calls.saturating_sub(INNER_CALLS_MAX);
+        self.inner_calls = 0;
+        if omitted > 0 {
+            let outcome = Value::from(omitted).encode().ok().map(Outcome::Returned);
+            self.all.push(Noted { depth: 1, kind: Kind::Omission, outcome, ..Noted::default() });
+        }
+    }
+}
+
+/// Packs the notes of a step into messages.
+struct Messages<'a> {
+    number: u64,
+    bytes: Vec<u8>,
+    to: &'a mut Vec<StepProgress>,
+}
+
+impl Messages<'_> {
+    /// Returns the buffer for the next note.
+    fn next(&mut self) -> &mut Vec<u8> {
+        if self.bytes.len() > MESSAGE_BYTES {
+            self.send();
+        }
+        &mut self.bytes
+    }
+
+    fn send(&mut self) {
+        self.to.push(StepProgress::Noted(self.number, std::mem::take(&mut self.bytes).into()));
     }
 }
 
 impl Open {
     fn hides(&self, outcome: Option<&Outcome>) -> bool {
-        self.is_hidden || self.has_hidden_failure && is_failure(outcome)
+        self.is_hidden || (self.has_hidden_failure && is_failure(outcome))
     }
 }
 
@@ -116,22 +166,35 @@ const fn is_failure(outcome: Option<&Outcome>) -> bool {
 }
 
 impl Noted {
-    fn new(kind: Kind, (class, name): (&str, &str), method: &str) -> Self {
+    fn new(kind: Kind, class: &str, name: &str, method: &str) -> Self {
         // A timer may have a name of any length.
-        let method = method.split_at(method.floor_char_boundary(METHOD_BYTES_MAX)).0.into();
-        Self { kind, class: class.into(), name: name.into(), method, ..Self::default() }
+        let (method, _) = method.split_at(method.floor_char_boundary(METHOD_BYTES_MAX));
+        Self {
+            kind,
+            class: class.into(),
+            name: name.into(),
+            method: method.into(),
+            ..Self::default()
+        }
+    }
+
+    fn of(kind: Kind, key: &Key, method: &str) -> Self {
+        Self::new(kind, &key.class.name, &key.name, method)
     }
 
     fn append_to(&self, to: &mut Vec<u8>) {
-        let (mut first, mut second) = (Vec::new(), Vec::new());
+        let mut arguments_buffer = Vec::new();
+        let mut outcome_buffer = Vec::new();
         let arguments = match &self.arguments {
             None => Kept::Nothing,
             Some(_) if self.hides_arguments => Kept::Hidden,
-            Some(arguments) => Kept::of(arguments, &mut first),
+            Some(arguments) => Kept::of(arguments, &mut arguments_buffer),
         };
-        let without_outcome = if self.kind == Kind::Call { Status::Waiting } else { Status::Done };
-        let outcome =
-            self.outcome.as_ref().map_or(without_outcome, |it| Status::of(it, &mut second));
+        let outcome = match &self.outcome {
+            Some(outcome) => Status::of(outcome, &mut outcome_buffer),
+            None if self.kind == Kind::Call => Status::Waiting,
+            None => Status::Done,
+        };
         // The name and the result of an operation only say whether to record it, and as what.
         let is_operation = matches!(self.kind, Kind::Creation | Kind::Removal);
         let hides_outcome =
@@ -158,64 +221,51 @@ impl Notes {
         Self(Exclusive::new(StepNotes { unrecorded, ..StepNotes::default() }))
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut StepNotes) -> T) -> Option<T> {
-        let mut notes = self.0.lock();
-        notes.is_wanted.then(|| change(&mut notes))
-    }
-
     pub(crate) fn set_wanted(&self, is_wanted: bool) {
-        self.0.lock().is_wanted = is_wanted;
+        self.0.with(|notes| notes.is_wanted = is_wanted);
     }
 
     /// Begins the step's own act. Earlier notes are those of timers and hooks that ran before it.
-    pub(crate) fn begin_own(&self, call: Option<&MethodCall>) {
+    pub(super) fn begin_own(&self, call: Option<&MethodCall>) {
         self.change(|notes| {
-            let is_hidden =
-                call.is_some_and(|it| notes.is_unrecorded(&it.object.class, &it.method));
-            let (at, caller) = (notes.all.len(), call.map(|call| call.id));
+            let own = Open {
+                at: notes.all.len(),
+                caller: call.map(|call| call.id),
+                is_hidden: call.is_some_and(|it| notes.is_unrecorded(&it.object.class, &it.method)),
+                ..Open::default()
+            };
             notes.open.clear();
-            notes.open.push(Open { at, caller, is_hidden, ..Open::default() });
+            notes.open.push(own);
         });
     }
 
     /// Ends the step, and adds its notes to its progress.
-    pub(crate) fn end_own(
+    pub(super) fn end_own(
         &self,
         number: u64,
         outcome: Option<&Outcome>,
         to: &mut Vec<StepProgress>,
     ) {
         self.change(|notes| {
-            if let omitted @ 1.. =
-                std::mem::take(&mut notes.inner_calls).saturating_sub(INNER_CALLS_MAX)
-            {
-                let outcome = Value::from(omitted).encode().ok().map(Outcome::Returned);
-                notes.all.push(Noted {
-                    depth: 1,
-                    kind: Kind::Omission,
-                    outcome,
-                    ..Noted::default()
-                });
-            }
-            let own = notes.open.drain(..).next().unwrap_or_default();
-            let (hides_arguments, hides_outcome) = (own.is_hidden, own.hides(outcome));
+            notes.add_omitted();
+            let own = notes.open.first().copied().unwrap_or_default();
+            notes.open.clear();
+            let hides_outcome = own.hides(outcome);
             if notes.all.is_empty() && !hides_outcome {
                 return;
             }
-            let mut bytes = Vec::new();
-            let before = notes.all.drain(..own.at).map(Some).collect::<Vec<_>>();
-            for noted in before.into_iter().chain([None]).chain(notes.all.drain(..).map(Some)) {
-                if bytes.len() > MESSAGE_BYTES {
-                    to.push(StepProgress::Noted(number, std::mem::take(&mut bytes).into()));
-                }
-                match noted {
-                    Some(noted) => noted.append_to(&mut bytes),
-                    None => append_part(&mut bytes, |to| {
-                        encode(&Note::Own { hides_arguments, hides_outcome }, to);
-                    }),
-                }
+            let mut messages = Messages { number, bytes: Vec::new(), to };
+            let (before, inside) = notes.all.split_at(own.at);
+            for noted in before {
+                noted.append_to(messages.next());
             }
-            to.push(StepProgress::Noted(number, bytes.into()));
+            let own_note = Note::Own { hides_arguments: own.is_hidden, hides_outcome };
+            append_part(messages.next(), |to| encode(&own_note, to));
+            for noted in inside {
+                noted.append_to(messages.next());
+            }
+            messages.send();
+            notes.all.clear();
         });
     }
 
@@ -223,11 +273,11 @@ impl Notes {
     pub(crate) fn begin_part(&self, call: &MethodCall, is_read: bool) {
         self.change(|notes| {
             let kind = Act::call("", "", &call.method).kind;
-            let noted = Noted {
-                caller: Some(call.id),
-                arguments: (kind != Kind::Removal).then(|| call.arguments.clone()),
-                ..Noted::new(kind, (&call.object.class, &call.object.name), &call.method)
-            };
+            let mut noted = Noted::new(kind, &call.object.class, &call.object.name, &call.method);
+            noted.caller = Some(call.id);
+            if kind != Kind::Removal {
+                noted.arguments = Some(call.arguments.clone());
+            }
             notes.begin(noted, !is_read);
         });
     }
@@ -240,26 +290,26 @@ impl Notes {
     /// Notes the end of a parked call of that object and method.
     pub(crate) fn add_wait_end(
         &self,
-        key: (&str, &str),
+        class: &str,
+        name: &str,
         method: &str,
         call: CallId,
         outcome: &Outcome,
     ) {
         self.change(|notes| {
-            notes.begin(
-                Noted { caller: Some(call), ..Noted::new(Kind::WaitEnd, key, method) },
-                true,
-            );
+            let noted = Noted::new(Kind::WaitEnd, class, name, method);
+            notes.begin(Noted { caller: Some(call), ..noted }, true);
             // The step has not raised this exception, so it must not hide that of the step.
             let is_hidden = notes.open.pop().is_some_and(|open| open.is_hidden);
             if let Some(noted) = notes.all.last_mut() {
-                (noted.outcome, noted.hides_outcome) = (Some(outcome.clone()), is_hidden);
+                noted.outcome = Some(outcome.clone());
+                noted.hides_outcome = is_hidden;
             }
         });
     }
 
-    /// Begins an inner call.
-    pub(crate) fn begin_inner(
+    /// Begins an inner call. One that only reads is not noted.
+    pub(super) fn begin_inner(
         &self,
         key: &Key,
         method: &str,
@@ -267,32 +317,37 @@ impl Notes {
         is_read: bool,
     ) {
         let is_noted = !is_read && self.count_inner();
-        let arguments = is_noted.then(|| sketch_of(given));
+        let arguments = if is_noted { Some(sketch_of(given)) } else { None };
         self.change(|notes| {
-            let noted = Noted::new(Kind::InnerCall, key.names(), method);
+            let noted = Noted::of(Kind::InnerCall, key, method);
             notes.begin(Noted { arguments, ..noted }, is_noted);
         });
     }
 
     /// Begins the call of a timer, or that of a hook for a session.
-    pub(crate) fn begin_unit(
+    pub(super) fn begin_timer_or_hook(
         &self,
         key: &Key,
         method: &str,
         given: &Arguments<'_>,
         session: Option<u64>,
     ) {
-        let kind = if session.is_some() { Kind::Hook } else { Kind::Timer };
-        if let Some(noted) = self.change(|_| Noted::new(kind, key.names(), method)) {
-            let (caller, arguments) = (session.map(of_session), Some(sketch_of(given)));
-            self.change(|notes| notes.begin(Noted { caller, arguments, ..noted }, true));
+        if !self.0.with(|notes| notes.is_wanted) {
+            return;
         }
+        let kind = if session.is_some() { Kind::Hook } else { Kind::Timer };
+        let noted = Noted {
+            caller: session.map(of_session),
+            arguments: Some(sketch_of(given)),
+            ..Noted::of(kind, key, method)
+        };
+        self.change(|notes| notes.begin(noted, true));
     }
 
-    /// Ends the last call that has begun.
-    pub(crate) fn end(&self, py: Python<'_>, result: &PyResult<Any<'_>>) {
+    /// Ends the last inner call, timer or hook that has begun.
+    pub(super) fn end(&self, py: Python<'_>, result: Result<&Any<'_>, &PyErr>) {
         let Some(open) = self.change(|notes| notes.open.last().copied()).flatten() else { return };
-        if result.as_ref().is_ok_and(|it| it.is_none()) && self.0.lock().drop_quiet_hook() {
+        if result.is_ok_and(|value| value.is_none()) && self.0.with(StepNotes::drop_quiet_hook) {
             return;
         }
         let bytes = |value| if open.is_noted { sketch(value) } else { Bytes::new() };
@@ -315,13 +370,17 @@ impl Notes {
         self.add(Kind::SessionEnd, key, Some(of_session(session)));
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.0.lock().all.len()
+    pub(super) fn count(&self) -> usize {
+        self.0.with(|notes| notes.all.len())
     }
 
     /// Marks all notes but the first `count` as undone.
-    pub(crate) fn undo(&self, count: usize) {
-        self.change(|notes| notes.all.iter_mut().skip(count).for_each(|it| it.is_undone = true));
+    pub(super) fn undo(&self, count: usize) {
+        self.change(|notes| {
+            for noted in notes.all.iter_mut().skip(count) {
+                noted.is_undone = true;
+            }
+        });
     }
 
     /// Counts an inner call or a removal. Returns whether it gets a note.
@@ -335,9 +394,14 @@ impl Notes {
 
     fn add(&self, kind: Kind, key: &Key, caller: Option<CallId>) {
         self.change(|notes| {
-            notes.begin(Noted { caller, ..Noted::new(kind, key.names(), "") }, true);
+            notes.begin(Noted { caller, ..Noted::of(kind, key, "") }, true);
             notes.end(None);
         });
+    }
+
+    /// Changes the notes, if any are wanted.
+    fn change<T>(&self, change: impl FnOnce(&mut StepNotes) -> T + Send) -> Option<T> {
+        self.0.with(|notes| if notes.is_wanted { Some(change(notes)) } else { None })
     }
 }
 
@@ -345,6 +409,6 @@ const fn of_session(session: u64) -> CallId {
     CallId { session: SessionId(session), sequence: 0 }
 }
 
-fn sketch_of((args, kwargs): &Arguments<'_>) -> Bytes {
+fn sketch_of(Arguments { args, kwargs }: &Arguments<'_>) -> Bytes {
     sketch_arguments(args, &kwargs.clone().unwrap_or_else(|| PyDict::new(args.py())))
 }

@@ -9,6 +9,7 @@ use concoord_protocol::message::Emitted;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
+use crate::driver::cells::Exclusive;
 use crate::driver::classes::Key;
 use crate::driver::errors::{TooLargeError, grouped};
 use crate::value::encode_within;
@@ -18,11 +19,20 @@ const EVENTS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
-pub(crate) struct Outbox {
+pub(crate) struct Outbox(Exclusive<State>);
+
+#[derive(Default)]
+struct State {
     /// The events of units that have succeeded.
-    pub(crate) published: Vec<Emitted>,
-    /// Those of the running unit, each with the bytes of all so far.
-    pending: Vec<(Emitted, usize)>,
+    published: Vec<Emitted>,
+    /// The events of the running unit.
+    pending: Vec<Pending>,
+}
+
+struct Pending {
+    event: Emitted,
+    /// The size of this event and the pending ones before it.
+    total_bytes: usize,
 }
 
 impl Outbox {
@@ -32,32 +42,55 @@ impl Outbox {
         encode_within(value, BYTES_MAX)?.ok_or_else(|| TooLargeError::new_err(text))
     }
 
-    pub(crate) fn add(&mut self, key: &Key, value: &[u8]) -> PyResult<()> {
-        let (place, total) = (self.count(), value.len() + self.pending.last().map_or(0, |it| it.1));
-        if place == EVENTS_MAX {
-            let text = format!("a call may emit at most {} events", grouped(EVENTS_MAX));
-            return Err(TooLargeError::new_err(text));
-        }
-        if total > BYTES_MAX {
-            let total = grouped(total);
-            let text = format!("the events of a call may take at most 4 MiB, not {total} bytes");
-            return Err(TooLargeError::new_err(text));
-        }
-        let (object, value) = (key.object_name(), Bytes::copy_from_slice(value));
-        self.pending.push((Emitted { object, value, place: place as u32 }, total));
-        Ok(())
+    pub(crate) fn add(&self, key: &Key, value: &[u8]) -> PyResult<()> {
+        self.0.with(|State { pending, .. }| {
+            if pending.len() == EVENTS_MAX {
+                let text = format!("a call may emit at most {} events", grouped(EVENTS_MAX));
+                return Err(TooLargeError::new_err(text));
+            }
+            let total_bytes = value.len() + pending.last().map_or(0, |last| last.total_bytes);
+            if total_bytes > BYTES_MAX {
+                let total = grouped(total_bytes);
+                let text =
+                    format!("the events of a call may take at most 4 MiB, not {total} bytes");
+                return Err(TooLargeError::new_err(text));
+            }
+            let event = Emitted {
+                object: key.object_name(),
+                value: Bytes::copy_from_slice(value),
+                place: pending.len() as u32,
+            };
+            pending.push(Pending { event, total_bytes });
+            Ok(())
+        })
     }
 
     /// Returns how many events the running unit has.
-    pub(crate) const fn count(&self) -> usize {
-        self.pending.len()
+    pub(crate) fn count(&self) -> usize {
+        self.0.with(|state| state.pending.len())
     }
 
-    pub(crate) fn truncate(&mut self, count: usize) {
-        self.pending.truncate(count);
+    /// Drops the events of the running unit, except for the first `count`.
+    pub(crate) fn truncate(&self, count: usize) {
+        self.0.with(|state| state.pending.truncate(count));
     }
 
-    pub(crate) fn end_unit(&mut self, has_succeeded: bool) {
-        self.published.extend(self.pending.drain(..).filter(|_| has_succeeded).map(|it| it.0));
+    /// Ends a unit or a step: publishes its events if it has succeeded, and otherwise drops them.
+    pub(super) fn end(&self, has_succeeded: bool) {
+        self.0.with(|State { published, pending }| {
+            if has_succeeded {
+                published.extend(pending.drain(..).map(|pending| pending.event));
+            } else {
+                pending.clear();
+            }
+        });
+    }
+
+    pub(super) fn take_published(&self) -> Vec<Emitted> {
+        self.0.with(|state| std::mem::take(&mut state.published))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.with(|state| state.published.is_empty() && state.pending.is_empty())
     }
 }

@@ -1,20 +1,10 @@
-//! The savepoints of a step, which undo an atomic method or a transaction.
-//!
-//! All objects share one log and one worker, so nothing runs between the calls of a step. Only the
-//! undo takes work:
-//!
-//! 1. A transaction opens a savepoint. So does each atomic method.
-//! 2. Before a call may change an object, the innermost savepoint takes its before image.
-//! 3. If the method raises, the images are restored, and so are the records of items and indexes. The
-//!    objects still count as changed.
-//! 4. In any case, the savepoint around it takes over the images that it lacks.
-//!
-//! A crash needs no undo: the cluster skips the whole unit, and the next worker never runs it.
+//! The stack of savepoints, with their before images. `undo` explains how they are used.
 
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
 use super::before_image::BeforeImage;
+use crate::driver::cells::Exclusive;
 use crate::driver::classes::Key;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,62 +16,86 @@ pub(crate) enum Owner {
     Indexes,
 }
 
-pub(super) struct Savepoint {
-    pub(super) owner: Owner,
-    pub(super) images: IndexMap<Key, BeforeImage, RandomState>,
-    /// How many woken calls, events and notes there were before it.
-    pub(super) woken: usize,
-    pub(super) events: usize,
-    pub(super) notes: usize,
-    pub(super) removals: Vec<Key>,
-}
+pub(super) type Images = IndexMap<Key, BeforeImage, RandomState>;
 
 #[derive(Default)]
-pub(crate) struct Savepoints {
+pub(crate) struct Savepoints(Exclusive<State>);
+
+#[derive(Default)]
+struct State {
     stack: Vec<Savepoint>,
-    /// The new objects that go again if their atomic method fails, each with the number of savepoints
-    /// around that method.
-    tentative: Vec<(Key, usize)>,
+    tentative: Vec<Tentative>,
+}
+
+struct Savepoint {
+    owner: Owner,
+    images: Images,
+}
+
+/// A new object that goes again if its atomic method fails.
+struct Tentative {
+    key: Key,
+    /// The number of transactions and atomic methods around that method.
+    depth: usize,
 }
 
 impl Savepoints {
+    /// Returns how many transactions and atomic methods are running.
+    pub(crate) fn depth(&self) -> usize {
+        self.0.with(|state| state.depth())
+    }
+
+    pub(crate) fn is_in_atomic_method(&self) -> bool {
+        self.0.with(|state| state.owners().next_back() == Some(Owner::Method))
+    }
+
+    /// Returns the number of all savepoints and tentative objects.
+    pub(super) fn count(&self) -> usize {
+        self.0.with(|state| state.stack.len() + state.tentative.len())
+    }
+
+    pub(super) fn push(&self, owner: Owner) {
+        self.0.with(|state| state.stack.push(Savepoint { owner, images: Images::default() }));
+    }
+
+    pub(super) fn pop(&self) -> Images {
+        self.0.with(|state| state.stack.pop().expect("a savepoint is open").images)
+    }
+
+    /// Whether there is an innermost savepoint, and that lacks the image of this object.
+    pub(super) fn needs(&self, key: &Key) -> bool {
+        self.0.with(|state| state.stack.last().is_some_and(|it| !it.images.contains_key(key)))
+    }
+
+    /// Gives the innermost savepoint an image that it needs.
+    pub(super) fn add(&self, key: Key, image: BeforeImage) {
+        self.0.with(|state| {
+            state.stack.last_mut().expect("a savepoint is open").images.insert(key, image)
+        });
+    }
+
+    pub(crate) fn add_tentative(&self, key: &Key) {
+        self.0.with(|state| {
+            let depth = state.depth();
+            state.tentative.push(Tentative { key: key.clone(), depth });
+        });
+    }
+
+    /// Returns whether an object was still tentative.
+    pub(crate) fn take_tentative(&self, key: &Key) -> bool {
+        self.0.with(|state| {
+            let depth = state.depth();
+            state.tentative.extract_if(.., |it| it.key == *key && it.depth == depth).count() > 0
+        })
+    }
+}
+
+impl State {
     fn owners(&self) -> impl DoubleEndedIterator<Item = Owner> {
         self.stack.iter().map(|savepoint| savepoint.owner).filter(|owner| *owner != Owner::Indexes)
     }
 
-    /// Returns how many transactions and atomic methods are running.
-    pub(crate) fn depth(&self) -> usize {
+    fn depth(&self) -> usize {
         self.owners().count()
-    }
-
-    pub(crate) fn is_in_atomic_method(&self) -> bool {
-        self.owners().next_back() == Some(Owner::Method)
-    }
-
-    pub(super) fn push(&mut self, savepoint: Savepoint) {
-        self.stack.push(savepoint);
-    }
-
-    pub(super) fn pop(&mut self) -> Savepoint {
-        self.stack.pop().expect("a savepoint is open")
-    }
-
-    pub(super) fn needs(&self, key: &Key) -> bool {
-        self.stack.last().is_some_and(|savepoint| !savepoint.images.contains_key(key))
-    }
-
-    /// Gives the innermost savepoint an image that it needs.
-    pub(super) fn add(&mut self, key: Key, image: BeforeImage) {
-        self.stack.last_mut().expect("a savepoint is open").images.insert(key, image);
-    }
-
-    pub(crate) fn add_tentative(&mut self, key: &Key) {
-        self.tentative.push((key.clone(), self.depth()));
-    }
-
-    /// Returns whether an object was still tentative.
-    pub(crate) fn take_tentative(&mut self, key: &Key) -> bool {
-        let depth = self.depth();
-        self.tentative.extract_if(.., |it| it.0 == *key && it.1 == depth).count() > 0
     }
 }

@@ -24,7 +24,7 @@ MOVED = {
 
 
 def load(unnamed: bytes, moved: bytes, pickled: bytes) -> tuple[list[tuple[Key, Any]], Waits]:
-    """Return the objects and their `Waits`, as `BlockHost.migrate` expects them.
+    """Return the objects and their `Waits`, as `Version1Host.migrate` expects them.
 
     `unnamed` is the class that keys leave out, if calls could reach its objects. `moved` lists the
     objects of `MOVED`, and `pickled` has the others.

@@ -23,7 +23,7 @@ class Waits(ObjectWaits):
 
     key: Any = None
     index = skips = 0
-    """The last entry, and the strikes against the first timer."""
+    """The last entry, and the count of failures of the first timer."""
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Return what release 2.0 has stored."""

@@ -1,6 +1,6 @@
 """The objects of a worker in cluster version 1. `src/worker/version1.rs` calls the public methods.
 
-All are in memory, share one `Waits`, and are saved as one block. Each worker has an object of its
+All are in memory, share one `Waits`, and are saved as one dump. Each worker has an object of its
 first class from the start, and leaves the name of that class out of its key. If it is the default
 class, all its objects have such keys. If not, no call can reach that one object.
 
@@ -13,8 +13,9 @@ import functools
 import gc
 import pickle
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
+from concoord._concoord import Contents
 from concoord._host import rules
 from concoord._host.code.classes import CANCELLED_HOOK, LOST_HOOK
 from concoord._host.legacy.shared_waits import Waits
@@ -24,14 +25,14 @@ from concoord._host.migration.procedure import migrate_all, open_pipe, restore_e
 from concoord._host.runtime import determinism, scope
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling
-from concoord._host.waits import ObjectWaits, call_id
+from concoord._host.state.records import Adopted, Unstored
+from concoord._host.waits import EndedCall, ObjectWaits
 from concoord._interface import COMMAND, CREATE, INIT
 from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
 
 if TYPE_CHECKING:
     from concoord._host.host import Host
     from concoord._host.migration.pages import Upgrade
-    from concoord._host.state.records import Unstored
     from concoord._host.waits import Command, Key, Timer
 
 SKIPS_MAX = 3
@@ -44,7 +45,32 @@ State = tuple[dict[Any, Any], Any]
 """All objects by their keys, in the order in which they were created, and the `Waits`."""
 
 
-class BlockHost:
+class StepLabel(TypedDict):
+    """Names a step. Only the call of a client has a class and a name."""
+
+    session: int
+    sequence: int
+    thread: int
+    method: str
+    class_name: str | None
+    name: str
+
+
+class Signalled(NamedTuple):
+    """How a method has ended that raised a signal."""
+
+    is_parked: bool
+    result: Any = None
+
+
+class Snapshot(NamedTuple):
+    """The dump of all objects."""
+
+    pickled: bytes
+    has_sets: bool
+
+
+class Version1Host:
     """The objects of a worker until it has a store."""
 
     _objects: dict[Key, Any]
@@ -58,7 +84,9 @@ class BlockHost:
         self.json_schemas = host.json_schemas
         objects, waits = {}, None
         if host.first is not None:
-            ((objects[FIRST], waits, *_), _), host.first = host.first, None
+            objects[FIRST] = host.first.contents.instance
+            waits = host.first.contents.waits
+            host.first = None
             self._classes[""] = host.classes()[0]
         self._set_state((objects, Waits(waits.state() if waits else None)))
         self._waits.key = FIRST
@@ -75,11 +103,11 @@ class BlockHost:
         self._waits.change_keys(new_key)
         self._objects = {new: it for key, it in self._objects.items() if (new := new_key(key))}
 
-    def take_objects(self) -> list[tuple[str, str, Unstored]]:
+    def take_objects(self) -> list[Adopted]:
         """Return all objects for the driver, each with its own waits."""
         objects, self._objects, waits = self._objects, {}, self._waits.split()
         return [
-            (*key, ((instance, waits(key), 0, None), []))
+            Adopted(*key, Unstored(Contents(instance, waits(key)), []))
             for key, instance in reversed(objects.items())
         ]
 
@@ -92,30 +120,31 @@ class BlockHost:
         # Timers that these calls set fire with a later entry.
         waits.index, due = index, waits.due_timers(self._scope.clock_ms)
         if is_skipped:
-            _suspect(waits, due)
+            _count_failure(waits, due)
             return
         waits.skips = 0
         for timer in due:
             # An earlier timer may have stopped this one.
             if waits.stop_timer(timer.number):
                 draws.step = ("timer", timer.number)
-                self._run_unattended(timer.key, timer.method, *timer.args, **timer.kwargs)
+                self._call_without_client(timer.key, timer.method, *timer.args, **timer.kwargs)
 
     def begin_reads(self, time_ms: int) -> None:
         """Begin calls that only read."""
         determinism.begin_read(time_ms)
         self._command = self._waits.key = None
 
-    def begin_step(self, call: tuple[int, int, int, str], called: Key | None) -> None:
-        """Begin a step with this session, sequence number, thread and method."""
-        session, sequence, thread, method = call
-        self._waits.key = key = called and self._key(*called)
-        self._command = key and self._host.command(session, thread, sequence, method)
-        draws.step = (*call, key)
+    def begin_step(self, step: StepLabel) -> None:
+        """Begin a step."""
+        session, sequence, thread = step["session"], step["sequence"], step["thread"]
+        key = None if step["class_name"] is None else self._key(step["class_name"], step["name"])
+        self._waits.key = key
+        self._command = key and self._host.command(session, thread, sequence, step["method"])
+        draws.step = session, sequence, thread, step["method"], key
 
-    def take_woken(self) -> list[tuple[int, int, Any]]:
-        """Return the id and the result of each parked call that has ended."""
-        return [(*call_id(command), value) for command, value in self._waits.take_woken()]
+    def take_woken(self) -> list[EndedCall]:
+        """Return the parked calls that have ended."""
+        return [EndedCall.of(command, value) for command, value in self._waits.take_woken()]
 
     def wake_at(self) -> int | None:
         """Return when the next timer is due, or `None`."""
@@ -138,12 +167,14 @@ class BlockHost:
         instance = self._objects[key] if key in self._objects else hosted.create_temporary(name)
         return self._bound(key, instance, method)
 
-    def handle_signal(self, error: BaseException) -> tuple[bool, Any] | None:
-        """Return whether the call is now parked, and else its result. `None` if it has failed."""
+    def handle_signal(self, error: BaseException) -> Signalled | None:
+        """Park the call, or wake others. Return `None` if the call has failed."""
         if isinstance(error, BlockingReturn) and self._can_wake and self._command:
             self._waits.park(self._command, error, wants_json=False)
-            return True, None
-        return (False, self._host.unblock(error)) if isinstance(error, UnblockingReturn) else None
+            return Signalled(is_parked=True)
+        if isinstance(error, UnblockingReturn):
+            return Signalled(is_parked=False, result=self._host.unblock(error))
+        return None
 
     def remove(self, class_name: str, name: str) -> bool:
         """Remove an object. Return whether it existed."""
@@ -156,7 +187,7 @@ class BlockHost:
         """Release the locks of a session that ended, and call the hooks of all objects."""
         self._waits.end_session(session)
         for key in [key for key in self._objects if self._classes[key[0]].has_lost_hook]:
-            self._run_unattended(key, LOST_HOOK, session)
+            self._call_without_client(key, LOST_HOOK, session)
 
     def cancel(self, session: int, sequence: int) -> bool:
         """Cancel a parked call. Return False if it no longer waits."""
@@ -164,21 +195,23 @@ class BlockHost:
             return False
         command, key = self._waits.cancel(session, sequence), self._waits.key
         if hasattr(self._classes[key[0]].cls, CANCELLED_HOOK):
-            self._run_unattended(key, CANCELLED_HOOK, command)
+            self._call_without_client(key, CANCELLED_HOOK, command)
         return True
 
-    def show_state(self, called: Key, clock_start_ms: int, path: list[Any], offset: int) -> Any:
+    def show_state(
+        self, class_name: str, name: str, clock_start_ms: int, path: list[Any], offset: int
+    ) -> Any:
         """Return a part of the state of an object, or `None` if there is no such object."""
-        key, own = self._key(*called), ObjectWaits()
+        key, own = self._key(class_name, name), ObjectWaits()
         if key not in self._objects:
             return None
         own.pending = [timer for timer in self._waits.pending if timer.key == key]
         return self._host.show_state(
-            (self._objects[key], own, 0, None), clock_start_ms, path, offset
+            Contents(self._objects[key], own), clock_start_ms, path, offset
         )
 
-    def snapshot(self) -> tuple[bytes, bool]:
-        """Return the block, and whether it has sets. This runs in a forked process.
+    def snapshot(self) -> Snapshot:
+        """Return the dump. This runs in a forked process.
 
         It is the pickle of a restored state. That shows that the state can be restored, and removes
         differences that depend on its history: two equal strings may be one object only here.
@@ -190,14 +223,14 @@ class BlockHost:
         restored = self._from_value(pickle.loads(pickled))  # noqa: S301 - pickled here
         del pickled
         has_sets = any(isinstance(each, (set, frozenset)) for each in gc.get_objects())
-        return pickling.dumps(self._value(restored)), has_sets
+        return Snapshot(pickling.dumps(self._value(restored)), has_sets)
 
     def export(self) -> bytes:
-        """Return the block for a worker with other code."""
+        """Return the dump for a worker with other code."""
         return Export({}).dumps(self._value())
 
     def normalize(self) -> bytes:
-        """Return the block, and restore it. Sets then have the order that other replicas get."""
+        """Return the dump, and restore it. Sets then have the order of other replicas."""
         # It must fail for a deep state if it fails in release 2.0.
         shallow = functools.partial(pickle.dumps, protocol=pickling.PROTOCOL)
         pickled = (pickling.dumps if rules.current.has_records else shallow)(self._value())
@@ -211,7 +244,7 @@ class BlockHost:
 
     def migrate(self, pipe: int, upgrade: Upgrade) -> None:
         """Restore a state that other code wrote, and adapt its objects to this code."""
-        upgrade_id, time_ms, clock_ms = upgrade
+        upgrade_id, time_ms, clock_ms = upgrade["id"], upgrade["time_ms"], upgrade["clock_ms"]
         if rules.current.has_records:
             # The defaults of new fields may use the time and random numbers.
             determinism.begin(upgrade_id, time_ms)
@@ -262,7 +295,7 @@ class BlockHost:
         self._waits.forget_object(error, before)
         self._objects[self._waits.key] = instance
 
-    def _run_unattended(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
+    def _call_without_client(self, key: Key, method: str, /, *args: Any, **kwargs: Any) -> None:
         self._waits.key = key
         if key not in self._objects:
             return
@@ -292,7 +325,7 @@ class BlockHost:
         }, waits
 
 
-def _suspect(waits: Waits, due: list[Timer]) -> None:
+def _count_failure(waits: Waits, due: list[Timer]) -> None:
     """Drop a timer if the first steps of several entries are skipped: it may crash the workers."""
     waits.skips += bool(due)
     if waits.skips == SKIPS_MAX:

@@ -7,10 +7,10 @@ import functools
 import hashlib
 import io
 import pickle
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from concoord import _traceback
-from concoord._concoord import FIRST_TIMER_NUMBER, sort_key
+from concoord._concoord import FIRST_TIMER_NUMBER, Contents, sort_key
 from concoord._host import rules
 from concoord._host.migration import by_name, rollback
 from concoord._host.migration.checks import (
@@ -28,60 +28,123 @@ from concoord._host.migration.rollback import Direction
 from concoord._host.runtime import determinism, sorted_dict
 from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import mappings
+from concoord._host.state.records import Unstored
 from concoord._host.waits import OWN, ObjectWaits
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from concoord._host.code.classes import Classes
-    from concoord._host.state.records import Contents, Unstored
 
-Record = tuple[int, Any] | None
-"""A version and a value, unless it was deleted."""
 
-Page = tuple[
-    str, bytes | None, list[tuple[str, Record]], list[tuple[str, bytes, bytes, Record]], bool
-]
-"""A class, its header, objects, items, and whether the upgrade ends with this page.
+class StoredRecord(TypedDict):
+    """A record of the old table."""
 
-An object has its name. An item has the name of its object, its head and its sort key.
-"""
+    version: int
+    value: bytes
 
-Upgrade = tuple[int, int, int]
-"""The id of an upgrade, its time, and its log time."""
+
+class StoredObject(TypedDict):
+    """An object of the old table. It has no record if it was removed."""
+
+    name: str
+    record: StoredRecord | None
+
+
+class StoredItem(TypedDict):
+    """An item of the old table. It lacks its record or its attribute if it was deleted."""
+
+    name: str
+    """The name of its object."""
+    head: bytes
+    sort_key: bytes
+    attribute: bytes | None
+    record: StoredRecord | None
+
+
+class StoredPage(TypedDict):
+    """Some records of one class."""
+
+    class_name: str
+    header: bytes | None
+    objects: list[StoredObject]
+    items: list[StoredItem]
+    is_last: bool
+    """Whether the upgrade ends with this page."""
+
+
+class MigratedObject(NamedTuple):
+    """An object for the new table, or its removal."""
+
+    name: str
+    version: int = 0
+    unstored: Unstored | None = None
+
+
+class MigratedItem(NamedTuple):
+    """An item for the new table, or its deletion."""
+
+    name: str
+    """The name of its object."""
+    record_key: bytes
+    version: int = 0
+    pair: Any = None
+
+
+class MigratedPage(NamedTuple):
+    """A `StoredPage`, adapted to the new code."""
+
+    class_name: str
+    header: bytes | None
+    objects: list[MigratedObject]
+    items: list[MigratedItem]
+    is_last: bool
+
+
+class Upgrade(TypedDict):
+    """The upgrade that a migration is for."""
+
+    id: int
+    time_ms: int
+    """The time of day."""
+    clock_ms: int
+    """The log time."""
 
 
 def export_page(
-    classes: Classes, page: Page, renamed: dict[str, str], direction: Direction
+    classes: Classes, page: StoredPage, renamed: dict[str, str], direction: Direction
 ) -> bytes:
     """Pickle records for a worker with other code."""
-    class_name, header, records, items, is_last = page
+    class_name = page["class_name"]
     hosted = classes[class_name]
     export = Export({classes[old].cls: new for old, new in renamed.items()}, direction)
 
-    def exported(name: str, version: int, pickled: bytes) -> tuple[int, bytes, set[Any]]:
+    def exported(name: str, record: StoredRecord) -> tuple[int, bytes, set[Any]]:
         with determinism.Apart(), Separate(name):
-            instance, waits, *_ = contents = hosted.format.from_value(name, pickle.loads(pickled))  # noqa: S301 - from a replica
-            record, lacked = (
-                export.dumps_record(hosted.format.to_value(contents)),
-                lacked_attributes(instance),
-            )
-            return version, record, lacked | misfit_timers(instance, waits) if waits else lacked
+            contents = hosted.format.from_value(name, pickle.loads(record["value"]))  # noqa: S301 - from a replica
+            pickled = export.dumps_record(hosted.format.to_value(contents))
+            lacked: set[Any] = lacked_attributes(contents.instance)
+            if contents.waits:
+                lacked = lacked | misfit_timers(contents.instance, contents.waits)
+            return record["version"], pickled, lacked
 
-    def exported_item(name: str, version: int, stored: tuple[bytes, bytes]) -> Any:
-        attribute, pickled = stored
-        with determinism.Apart(), Separate(name):
-            pair = pickle.loads(pickled)  # noqa: S301 - from a replica
-            return version, attribute.decode(), export.dumps_record(pair)
+    def exported_item(item: StoredItem) -> tuple[int, str, bytes] | None:
+        if item["record"] is None or item["attribute"] is None:
+            return None
+        with determinism.Apart(), Separate(item["name"]):
+            pair = pickle.loads(item["record"]["value"])  # noqa: S301 - from a replica
+            return item["record"]["version"], item["attribute"].decode(), export.dumps_record(pair)
 
-    objects = [(name, record and exported(name, *record)) for name, record in records]
-    items = [(name, head, key, it and exported_item(name, *it)) for name, head, key, it in items]
-    parts = renamed.get(class_name, class_name), header, objects, items, is_last
+    objects = [
+        (it["name"], it["record"] and exported(it["name"], it["record"])) for it in page["objects"]
+    ]
+    items = [(it["name"], it["head"], it["sort_key"], exported_item(it)) for it in page["items"]]
+    parts = renamed.get(class_name, class_name), page["header"], objects, items, page["is_last"]
     hook = rollback.irreversible_hook(hosted.cls, direction)
     return pickle.dumps((parts, export.definitions(), direction, hook))
 
 
-def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> Page:
+def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:
     """Read what `export_page` has returned, and adapt its objects to this code."""
     with open_pipe(pipe) as file:
         page, definitions, direction, hook = pickle.load(file)  # noqa: S301 - from this replica
@@ -94,13 +157,23 @@ def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> Page:
         )
     rollback.check_losses(is_last=is_last)
     migration = _Migration(classes, class_name, upgrade, direction, definitions)
-    for at, (name, it) in enumerate(objects):
-        objects[at] = name, it and (it[0], migration.of_object(name, *it[1:]))
+    # Each result replaces its pickle in the list, to save memory.
+    for at, (name, exported) in enumerate(objects):
+        if exported is None:
+            objects[at] = MigratedObject(name)
+        else:
+            version, pickled, lacked = exported
+            objects[at] = MigratedObject(name, version, migration.of_object(name, pickled, lacked))
         rollback.end_record((class_name, name), direction)
-    for at, (name, head, key, it) in enumerate(items):
-        items[at] = name, head, key, it and (it[0], migration.of_item(name, key, *it[1:]))
+    for at, (name, head, key, exported) in enumerate(items):
+        if exported is None:
+            items[at] = MigratedItem(name, head + key)
+        else:
+            version, attribute, pickled = exported
+            pair = migration.of_item(name, key, attribute, pickled)
+            items[at] = MigratedItem(name, head + key, version, pair)
         rollback.end_record((class_name, head + key), direction)
-    return class_name, header, objects, items, is_last
+    return MigratedPage(class_name, header, objects, items, is_last)
 
 
 class _Migration:
@@ -115,11 +188,9 @@ class _Migration:
         definitions: list[tuple[str, bytes]],
     ) -> None:
         self._hosted = hosted = classes[class_name]
-        self._upgrade, self._can_wake, self._sample = (
-            upgrade,
-            classes.can_wake(),
-            hosted.create_separate(),
-        )
+        self._upgrade = upgrade
+        self._can_wake = classes.can_wake()
+        self._sample = hosted.create_separate()
         self._is_forward = is_forward = direction is Direction.FORWARD
         self._has_hook = is_forward and hasattr(hosted.cls, MIGRATE)
         self._item_hook = getattr(hosted.cls, MIGRATE_ITEM, None) if is_forward else None
@@ -127,22 +198,25 @@ class _Migration:
 
     def of_object(self, name: str, pickled: bytes, lacked: set[Any]) -> Unstored:
         with sorted_dict.collecting() as created:
-            instance, waits, sessions_seen, owned = self._load(name, pickled)
-            (upgrade_id, time_ms, clock_ms), key = self._upgrade, (self._hosted.name, name)
+            loaded = self._load(name, pickled)
+            instance = loaded.instance
+            waits = loaded.waits
+            extra = loaded.extra_records
+            key = self._hosted.name, name
             if waits and not self._is_forward:
                 new = misfit_timers(instance, waits) - lacked
                 rollback.lose_timers(
                     it.method for it in waits.timers if {it.method, it.number} & new
                 )
                 lacked |= new
-            scope = Separate(name, waits or ObjectWaits(), clock_ms)
+            scope = Separate(name, waits or ObjectWaits(), self._upgrade["clock_ms"])
             scope.sees_session_ends = True
             if rules.current.has_unique_timer_numbers:
                 scope.first_timer_number = lambda: _random_timer_number(self._upgrade, key)
-            if owned:
-                scope.lengths = {number: it["length"] for number, it in owned["mappings"].items()}
-            contents = instance, scope.waits, sessions_seen, owned
-            determinism.begin(upgrade_id, time_ms)
+            if extra:
+                scope.lengths = {number: it["length"] for number, it in extra["mappings"].items()}
+            contents = Contents(instance, scope.waits, loaded.sessions_seen, extra)
+            self._begin()
             state = functools.partial(self._hosted.format.to_value, contents)
             hook = functools.partial(self._run_hooks, created)
             with scope:
@@ -158,10 +232,11 @@ class _Migration:
         if self._hosted.is_explicit:
             check_assigned(instance, lacked)
         # The driver asks nothing about an object without waits.
-        return (instance, None if scope.waits.is_unused() else scope.waits, *contents[2:]), created
+        waits = None if scope.waits.is_unused() else scope.waits
+        return Unstored(Contents(instance, waits, loaded.sessions_seen, extra), created)
 
     def of_item(self, name: str, stored_key: bytes, attribute: str, pickled: bytes) -> Any:
-        determinism.begin(*self._upgrade[:2])
+        self._begin()
         determinism.draws.step = ("item", self._hosted.name, name, attribute, stored_key)
         by_name.begin(has_hook=self._item_hook is not None)
         which = f"an item in '{attribute}' of {self._described(name)}"
@@ -171,7 +246,7 @@ class _Migration:
                     key, value = self._unpickler(io.BytesIO(pickled)).load()
             except BaseException as error:
                 raise restore_error(error, which) from None
-            with _blaming(which):
+            with _naming(which):
                 value = self._item_value(attribute, key, value)
                 by_name.set_defaults()
                 determinism.end()
@@ -183,9 +258,12 @@ class _Migration:
                     )
         return key, value
 
+    def _begin(self) -> None:
+        determinism.begin(self._upgrade["id"], self._upgrade["time_ms"])
+
     def _load(self, name: str, pickled: bytes) -> Contents:
         # The defaults of new fields may use the time and random numbers.
-        determinism.begin(*self._upgrade[:2])
+        self._begin()
         determinism.end()
         determinism.draws.step = ("loading", (self._hosted.name, name))
         by_name.begin(has_hook=self._has_hook)
@@ -205,7 +283,7 @@ class _Migration:
             with sorted_dict.as_if_stored(created) as numbered:
                 attributes = mappings.paths(instance, set(numbered))
             for number, attribute in attributes.items():
-                with _blaming(f"an item in '{attribute}' of {self._described(name)}"):
+                with _naming(f"an item in '{attribute}' of {self._described(name)}"):
                     for key, value in numbered[number].items():
                         numbered[number][key] = self._item_value(attribute, key, value)
 
@@ -237,7 +315,7 @@ def _unpickler(
 
 
 @contextlib.contextmanager
-def _blaming(item: str) -> Iterator[None]:
+def _naming(item: str) -> Iterator[None]:
     try:
         yield
     except MigrationError as error:
@@ -246,7 +324,8 @@ def _blaming(item: str) -> Iterator[None]:
         raise MigrationError(f"{item} can't be migrated:\n{_traceback.user_text(error)}") from error
 
 
-def _random_timer_number(*seed: object) -> int:
+def _random_timer_number(upgrade: Upgrade, key: tuple[str, str]) -> int:
     """Replicas migrate objects in different orders, so they can't count their new timers."""
+    seed = (upgrade["id"], upgrade["time_ms"], upgrade["clock_ms"]), key
     digest = hashlib.blake2b(repr(seed).encode(), digest_size=8).digest()
     return FIRST_TIMER_NUMBER // 8 + int.from_bytes(digest, "big") % (FIRST_TIMER_NUMBER * 3 // 4)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 FORCE = "Save a backup and add --force, or upgrade to a corrected version"
 
 COUNTED_MAX = 100_000
-"""With losses in so many records, a rollback fails before its end."""
+"""With losses in this many records, a rollback fails before its end."""
 
 _lost: list[str] = []
 """The field of each value that the present record has lost, except defaults."""

@@ -111,7 +111,7 @@ def _of_type(name: str, indexed: set[str]) -> Iterator[Fact]:
         return
     format_ = [
         layout.name,
-        layout.is_plain,
+        layout.is_data_only,
         [attribute for attribute, _ in layout.attributes],
         [base for base in cls.__mro__ if base.__module__ in {"builtins", "collections", "enum"}],
         None if (fields := fields_of(cls)) is None else list(fields),

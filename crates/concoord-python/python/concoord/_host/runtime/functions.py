@@ -108,7 +108,7 @@ def caller() -> Caller:
             "concoord.caller needs the call of a client. Timers, hooks and the calls of "
             "call_when_lost have none: pass them the caller as an argument"
         )
-    return Caller(*fields)
+    return Caller(**fields)
 
 
 def fencing_token() -> int:

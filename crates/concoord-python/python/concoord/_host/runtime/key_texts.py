@@ -35,7 +35,7 @@ def convert(index: Index, search: Search, entries: RecordRange) -> Search:
     def meanings(text: str) -> tuple[bytes, dict[bytes, Any]]:
         prefix, at = b"".join(map(sort_key, values)), len(values)
         # If the earlier values find nothing, any entry still shows what is valid.
-        keys = [*_one_of_each_kind(entries, prefix)] or entries.scan((b"", END, False), 1)
+        keys = [*_one_of_each_kind(entries, prefix)] or _first(entries, b"", END)
         examples = [entries.peek(key)[1][at] for key in keys] or [""]
         if not (found := _meanings(text, examples)):
             expected = " or ".join(map(_described, examples))
@@ -59,9 +59,7 @@ def convert(index: Index, search: Search, entries: RecordRange) -> Search:
 
     for text in search.values:
         prefix, found = meanings(text)
-        used = [
-            found[it] for it in found if entries.scan((prefix + it, prefix + it + END, False), 1)
-        ]
+        used = [found[it] for it in found if _first(entries, prefix + it, prefix + it + END)]
         if len(used) > 1:
             raise ambiguous(text, used)
         values.append([*used, *found.values()][0])
@@ -70,7 +68,7 @@ def convert(index: Index, search: Search, entries: RecordRange) -> Search:
 
 def _one_of_each_kind(entries: RecordRange, prefix: bytes) -> Iterator[bytes]:
     start = prefix
-    while found := entries.scan((start, prefix + END, False), 1):
+    while found := _first(entries, start, prefix + END):
         yield found[0]
         start = prefix + bytes([found[0][len(prefix)] + 1])
 
@@ -131,3 +129,7 @@ def _described(example: Any) -> str:
         tuple: f"a JSON array for a tuple like {example!r:.200}",
     }
     return next((form for cls, form in forms.items() if isinstance(example, cls)), "a number")
+
+
+def _first(entries: RecordRange, start: bytes, stop: bytes) -> list[bytes]:
+    return entries.scan(start, stop, is_reverse=False, count=1)

@@ -100,7 +100,7 @@ def _scan(index: Index, search: Search, entries: RecordRange, count: int) -> lis
     span = prefix + start, prefix + stop, search.reverse
     if search.after is not None:
         span = after(span, _key_of(index, search.after, prefix))
-    found = entries.scan(span, count)
+    found = entries.scan(*span, count)
     for bound, key in (search.start, start), (search.stop, stop):
         if bound is not None and not (found and found[0].startswith(prefix + key[:1])):
             check_bound(entries, prefix, bound, lambda pair: pair[1][len(search.values)])

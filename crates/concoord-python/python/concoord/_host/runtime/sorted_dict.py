@@ -11,7 +11,7 @@ import itertools
 import reprlib
 import sys
 from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
-from typing import TYPE_CHECKING, Any, TypeVar, final, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, final, overload
 
 from concoord._concoord import sort_key
 from concoord._host.runtime import copies, scope
@@ -325,9 +325,9 @@ class _Memory:
     def clear(self) -> None:
         self._pairs, self._order = {}, []
 
-    def scan(self, span: Span, count: int) -> list[bytes]:
-        places = range(*(bisect.bisect_left(self._order, it) for it in span[:2]))
-        return [self._order[at] for at in places[:: -1 if span[2] else 1][:count]]
+    def scan(self, start: bytes, stop: bytes, is_reverse: bool, count: int) -> list[bytes]:
+        places = range(*(bisect.bisect_left(self._order, it) for it in (start, stop)))
+        return [self._order[at] for at in places[:: -1 if is_reverse else 1][:count]]
 
     def read_ahead(self, keys: list[bytes]) -> None:
         pass
@@ -367,8 +367,10 @@ def check_bound(
 ) -> None:
     """Refuse a bound that Python could compare with no key. It would select all or nothing."""
     kind = sort_key(bound)[0]
-    if not records.scan((prefix + bytes([kind]), prefix + bytes([kind + 1]), False), 1):
-        for other in records.scan((prefix, prefix + END, False), 1):
+    if not records.scan(
+        prefix + bytes([kind]), prefix + bytes([kind + 1]), is_reverse=False, count=1
+    ):
+        for other in records.scan(prefix, prefix + END, is_reverse=False, count=1):
             example = key_of(records.peek(other))
             raise TypeError(f"{bound!r:.120} can't be compared with keys such as {example!r:.120}")
 
@@ -385,7 +387,7 @@ def pages(
     """Yield the sort keys in a span."""
     size, left = limit or PAGE_MIN, sys.maxsize if limit is None else limit
     while size := min(size, left, PAGE_MAX):
-        yield (page := items_of(mapping).scan(span, size))
+        yield (page := items_of(mapping).scan(*span, size))
         if len(page) < size:
             return
         span, size, left = after(span, page[-1]), 4 * size, left - size
@@ -427,7 +429,16 @@ def as_if_stored(created: list[SortedDict[Any, Any]]) -> Iterator[dict[int, Sort
             each._place = place
 
 
-def take_items(mapping: SortedDict[Any, Any], number: int) -> list[tuple[bytes, Any]]:
-    """Give such a mapping its number. Return its sort keys in order, each with its pair."""
-    items, mapping._place = items_of(mapping), number
-    return [(key, items.get(key)) for key in items.scan((b"", END, False), items.length())]
+class Item(NamedTuple):
+    """An item that has no record yet."""
+
+    sort_key: bytes
+    pair: Any
+
+
+def take_items(mapping: SortedDict[Any, Any], number: int) -> list[Item]:
+    """Give such a mapping its number. Return its items in order."""
+    items = items_of(mapping)
+    mapping._place = number
+    keys = items.scan(b"", END, is_reverse=False, count=items.length())
+    return [Item(key, items.get(key)) for key in keys]

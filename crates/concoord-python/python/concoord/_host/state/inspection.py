@@ -15,11 +15,11 @@ from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import state_tree
 
 if TYPE_CHECKING:
-    from concoord._host.state.records import Contents
+    from concoord._concoord import Contents
     from concoord._host.waits import Timer
 
 LISTED_MAX = 100
-"""So many holders, waiters and timers are listed."""
+"""At most this many holders, waiters and timers are listed."""
 
 NAME_CHARS_MAX = 256
 
@@ -31,12 +31,12 @@ def state(
     contents: Contents, clock_start_ms: int, path: list[str | int], offset: int
 ) -> state_tree.Node:
     """Return a node of the state. The first timers are part of it, with their arguments."""
-    instance, timers = contents[0], (contents[1] or _waits.ObjectWaits()).pending
+    timers = contents.waits.pending if contents.waits else []
     calls = [
         {**_described(timer, clock_start_ms), "args": timer.args, "kwargs": timer.kwargs}
         for timer in timers[:LISTED_MAX]
     ]
-    node = state_tree.show(instance, {"<timers>": calls} if calls else {}, path, offset)
+    node = state_tree.show(contents.instance, {"<timers>": calls} if calls else {}, path, offset)
     if node is None:
         message = "the state has nothing at this path"
         raise LookupError(message)
@@ -45,7 +45,8 @@ def state(
 
 def waits(contents: Contents, name: str, clock_start_ms: int) -> dict[str, Any]:
     """Return the fields that the worker adds to a description. The replica names the sessions."""
-    declared, own = _declared_holders(contents[0], name), contents[1] or _waits.ObjectWaits()
+    declared = _declared_holders(contents.instance, name)
+    own = contents.waits or _waits.ObjectWaits()
     parked, timers, owned = own.parked, own.pending, own.owned
     owners = (it for _, lock in owned.values() for it in lock._concoord_owners())  # noqa: SLF001
     since = dict.fromkeys(itertools.islice(owners, LISTED_MAX))

@@ -62,7 +62,7 @@ class Layout(NamedTuple):
     is_opaque: bool = False
     """Only pickle knows the state of such a value."""
     is_mutable: bool = False
-    is_plain: bool = True
+    is_data_only: bool = True
     """Loading such a value can't fail, and runs no code of a user."""
     attributes: Sequence[tuple[str, Callable[[Any], Any]]] = ()
     """The names of the slots and of `__dict__`, each with the function that reads it."""
@@ -80,7 +80,7 @@ def layout_of(value: Any) -> Layout:
     if not issubclass(type(value), type):
         return layout_of_instances(type(value))
     is_found = _loads_as_itself(value)
-    return Layout(value, name_of(value), is_opaque=not is_found, is_plain=is_found)
+    return Layout(value, name_of(value), is_opaque=not is_found, is_data_only=is_found)
 
 
 def name_of(cls: type) -> str:
@@ -91,7 +91,7 @@ def name_of(cls: type) -> str:
 def layout_of_instances(cls: Any) -> Layout:
     """Return the layout of the values of a class."""
     layout = Layout(cls, name_of(cls))
-    opaque = layout._replace(is_opaque=True, is_plain=False)
+    opaque = layout._replace(is_opaque=True, is_data_only=False)
     if (cls is not complex and cls in copyreg.dispatch_table) or not _loads_as_itself(cls):
         return opaque
     if cls in CONSTANTS or _is_library_constant(cls):
@@ -99,7 +99,7 @@ def layout_of_instances(cls: Any) -> Layout:
     if cls in {datetime.datetime, datetime.time}:
         return layout._replace(attributes=[("tzinfo", operator.attrgetter("tzinfo"))])
     if issubclass(cls, enum.Enum):
-        return layout._replace(is_plain=_is_plain_enum(cls))
+        return layout._replace(is_data_only=_is_data_only_enum(cls))
     if _overrides(cls, FORMAT_HOOKS) or _has_compiled_state(cls):
         return opaque
     base, slots = _base_of(cls), _raw_slots(cls)
@@ -114,7 +114,7 @@ def layout_of_instances(cls: Any) -> Layout:
     hides_slot = any(inspect.getattr_static(cls, it) is not slots_of(cls)[it] for it in slots)
     return layout._replace(
         is_mutable=is_mutable,
-        is_plain=base in {cls, object, tuple}
+        is_data_only=base in {cls, object, tuple}
         and not (runs_setattr or hides_slot or _overrides(cls, hooks)),
         stays_in_object=stays_in_object(cls),
         attributes=attributes,
@@ -203,7 +203,7 @@ def _loads_as_itself(value: Any) -> bool:
         return False
 
 
-def _is_plain_enum(cls: Any) -> bool:
+def _is_data_only_enum(cls: Any) -> bool:
     hooks = "_missing_", "__reduce_ex__", "__hash__", "__eq__"
     members = cls.__members__.values()
     if type(cls) is not enum.EnumMeta or _overrides(cls, hooks):

@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 PATH_CHARS_MAX = 1000
 
 
-def dump_pair(pair: Any, is_plain: bool) -> bytes:
+def dump_pair(pair: Any, is_data_only: bool) -> bytes:
     """Return the record of an item or of an entry. Raise an error unless it can be loaded."""
-    if is_plain and not pickling.reducers:
+    if is_data_only and not pickling.reducers:
         try:
             return pickle.dumps(pair, pickling.PROTOCOL)
         except RecursionError:
             pass
     with Apart():
-        if is_plain:
+        if is_data_only:
             return pickling.dumps(pair)
         pickled = pickling.dumps(pair, reducer_override=_check_part)
         pickle.loads(pickled)  # noqa: S301 - pickled here

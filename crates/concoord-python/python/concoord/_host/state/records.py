@@ -1,16 +1,17 @@
 """The records of hosted objects. `src/driver/objects/keys.rs` has their keys.
 
 A record is the pickle of a tuple: the object, the state of its waits, and how many ends of sessions
-it has seen. One with entries in indexes or with mappings has a fourth part: `src/driver/owned.rs`.
-Bytes after the pickle are ignored.
+it has seen. One with entries in indexes or with mappings has a fourth part, which
+`src/driver/extra_records.rs` describes. Bytes after the pickle are ignored.
 """
 
 from __future__ import annotations
 
 import pickle
 from types import FunctionType, ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._concoord import Contents
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import mappings, model_state, pickling, undo
@@ -19,15 +20,37 @@ from concoord._host.waits import ObjectWaits
 if TYPE_CHECKING:
     from concoord._host.state.serializer import ObjectSerializer
 
-Contents = tuple[Any, "ObjectWaits | None", int, Any]
-"""The parts of a record in memory."""
-
-Unstored = tuple[Contents, list[Any]]
-"""The same, with each `SortedDict` that was created for the object and has its items in memory."""
-
 RECORD_BYTES_MAX = (1 << 32) - 1
 
-HEADER_FIELDS = 9
+
+class Unstored(NamedTuple):
+    """An object that has no record yet."""
+
+    contents: Contents
+    mappings: list[Any]
+    """Each `SortedDict` that was created for the object, and has its items in memory."""
+
+
+class Adopted(NamedTuple):
+    """An object that a new driver takes over."""
+
+    class_name: str
+    name: str
+    unstored: Unstored
+
+
+class RoundTrip(NamedTuple):
+    """The record of an object, and what that loads as."""
+
+    pickled: bytes
+    copy: Contents
+
+
+class Undone(NamedTuple):
+    """The copies that an undo has loaded together with the instance."""
+
+    waits: Any
+    arguments: Any
 
 
 class RecordFormat:
@@ -39,14 +62,16 @@ class RecordFormat:
 
     def to_value(self, contents: Contents) -> tuple[Any, ...]:
         """Return the tuple to pickle."""
-        instance, waits, sessions_seen, owned = contents
-        value = self._serializer.to_value(instance), waits and waits.state(), sessions_seen
-        return value if owned is None else (*value, owned)
+        instance = self._serializer.to_value(contents.instance)
+        waits = contents.waits
+        value = instance, waits and waits.state(), contents.sessions_seen
+        return value if contents.extra_records is None else (*value, contents.extra_records)
 
     def from_value(self, name: str, loaded: tuple[Any, ...]) -> Contents:
         """Return the contents for such a tuple, in the current scope."""
-        instance, waits = self._serializer.from_value(loaded[0], name), loaded[1]
-        return instance, waits and ObjectWaits(waits), loaded[2], loaded[3] if loaded[3:] else None
+        instance = self._serializer.from_value(loaded[0], name)
+        waits = loaded[1]
+        return Contents(instance, waits and ObjectWaits(waits), *loaded[2:])
 
     def load(self, name: str, pickled: bytes) -> Contents:
         """Return the contents of a record, so that no step can notice it."""
@@ -54,22 +79,24 @@ class RecordFormat:
             return self.from_value(name, pickle.loads(pickled))  # noqa: S301 - from a replica
 
     def dump(self, contents: Contents) -> bytes:
-        """Return the record of a plain object. Raise an error if its `__class__` has changed."""
-        instance, waits, _, owned = contents
+        """Return the record of a data-only object. Raise an error if its class has changed."""
+        instance = contents.instance
         self._serializer.from_value(instance)
-        is_bare = waits is None and owned is None and not self._serializer.has_hooks
-        return pickling.dumps(contents[:3] if is_bare else self.to_value(contents))
+        if contents.waits or contents.extra_records or self._serializer.has_hooks:
+            return pickling.dumps(self.to_value(contents))
+        return pickling.dumps((instance, None, contents.sessions_seen))
 
-    def round_trip(self, name: str, contents: Contents) -> tuple[bytes, Contents]:
+    def round_trip(self, name: str, contents: Contents) -> RoundTrip:
         """Return the record of any object, and what that loads as."""
         with Apart(), Separate(name):
             pickled = pickling.dumps(self.to_value(contents))
         if len(pickled) >= RECORD_BYTES_MAX:
             raise OverflowError("it has more than 4 GiB")
-        return pickled, self.load(name, pickled)
+        return RoundTrip(pickled, self.load(name, pickled))
 
-    def check_part(self, name: str, instance: Any, part: Any) -> None:
-        """Raise an error if the record of an instance could not contain this value."""
+    def check_arguments(self, name: str, instance: Any, args: Any, kwargs: Any) -> None:
+        """Raise an error if the record of an instance could not contain these of a timer."""
+        part = args, kwargs
         with Apart(), Separate(name):
             try:
                 pickle.loads(pickling.dumps(part))  # noqa: S301 - pickled here
@@ -82,12 +109,12 @@ class RecordFormat:
 
     def find_mappings(self, name: str, contents: Contents) -> dict[int, str]:
         """Return the number and the attribute of each `SortedDict` that an object still has."""
-        numbers = contents[3]["mappings"]
-        return mappings.find(contents[0], numbers, name, lambda: self.to_value(contents))
+        numbers = contents.extra_records["mappings"]
+        return mappings.find(contents.instance, numbers, name, lambda: self.to_value(contents))
 
     def has_sets(self, contents: Contents) -> bool:
         """Return whether an object contains a set, whose order would depend on its history."""
-        parts = [contents[0], contents[1] and contents[1].state()]
+        parts = [contents.instance, contents.waits and contents.waits.state()]
         seen: set[int] = set()
         while parts:
             kinds = set(map(type, parts))
@@ -100,23 +127,13 @@ class RecordFormat:
             parts = model_state.referents(new.values(), kinds)
         return False
 
-    def pickle_for_undo(self, instance: Any, others: Any) -> bytes:
-        """Pickle an instance or `None`, together with other values that may share its parts."""
+    def pickle_for_undo(self, instance: Any, waits: Any, arguments: Any) -> bytes:
+        """Pickle an instance or `None`, together with the values that may share its parts."""
         with Apart():
             value = None if instance is None else self._serializer.to_value(instance)
-            return undo.dump_whole(instance, (value, others))
+            return undo.dump_whole(instance, (value, (waits, arguments)))
 
-    def undo(self, name: str, instance: Any, pickled: bytes) -> Any:
-        """Load such a pickle into the same instance. Return the copy of the other values."""
+    def undo(self, name: str, instance: Any, pickled: bytes) -> Undone:
+        """Load such a pickle into the same instance. Return the copies of the other values."""
         with Apart(), Separate(name):
-            return undo.load_whole(instance, pickled)
-
-
-def dump_header(fields: tuple[Any, ...]) -> bytes:
-    """Return the record of a header. Release 2.1 lacks the last field, which is then `None`."""
-    return pickle.dumps(fields if fields[-1] else fields[:-1])
-
-
-def load_header(pickled: bytes) -> tuple[Any, ...]:
-    """Return the fields of a header."""
-    return (*pickle.loads(pickled), None)[:HEADER_FIELDS]  # noqa: S301 - from a replica
+            return Undone(*undo.load_whole(instance, pickled))

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 Node = dict[str, Any]
 
 WIDTHS = (100, 20, 10)
-"""So many children are shown of the node that is opened, of its children, and of theirs."""
+"""The most children to show of the node that is opened, of its children, and of theirs."""
 
 NESTED_MAX = 1000
 """The limit for all children below the first level."""

@@ -1,0 +1,72 @@
+"""The record of a class's header. `src/driver/objects/headers.rs` describes the fields.
+
+The driver has a header as nested dicts. The record is the pickle of a tuple, whose order is fixed.
+Its last element has the fields that version 3 has added. Release 2.1 lacks that element, so it is
+left out while those fields are empty.
+"""
+
+from __future__ import annotations
+
+import pickle
+from typing import Any
+
+Header = dict[str, Any]
+
+NOTHING_ADDED: tuple[Any, ...] = 0, [], False, {"objects": {}, "swept": [], "cancelled": {}}, None
+
+
+def dump(header: Header) -> bytes:
+    """Return the record of a header."""
+    sweep = header["sweep"]
+    walk = sweep["walk"]
+    failures = header["failures"]
+    fields = (
+        header["count"],
+        sweep["ending"],
+        sweep["muted"],
+        sweep["ended"],
+        sweep["pending"],
+        walk and (walk["sessions"], walk["next_key"]),
+        header["last_token"],
+        (failures["timers"], failures["sweep"]),
+    )
+    cancelled = {
+        name: [(call["session"], call["sequence"]) for call in calls]
+        for name, calls in sweep["set_aside"]["cancelled"].items()
+    }
+    added = (
+        header["last_number"],
+        [(block["method"], block["name"]) for block in header["blocks"]],
+        header["has_overdue"],
+        sweep["set_aside"] | {"cancelled": cancelled},
+        header["frees_at_ms"],
+    )
+    return pickle.dumps(fields if added == NOTHING_ADDED else (*fields, added))
+
+
+def load(pickled: bytes) -> Header:
+    """Return the header in a record."""
+    fields = pickle.loads(pickled)  # noqa: S301 - from a replica
+    count, ending, muted, ended, pending, walk, last_token, failures, *rest = fields
+    last_number, blocks, has_overdue, set_aside, frees_at_ms = rest[0] if rest else NOTHING_ADDED
+    cancelled = {
+        name: [{"session": session, "sequence": sequence} for session, sequence in calls]
+        for name, calls in set_aside["cancelled"].items()
+    }
+    return {
+        "count": count,
+        "sweep": {
+            "ending": ending,
+            "muted": muted,
+            "ended": ended,
+            "pending": pending,
+            "walk": walk and {"sessions": walk[0], "next_key": walk[1]},
+            "set_aside": set_aside | {"cancelled": cancelled},
+        },
+        "last_token": last_token,
+        "last_number": last_number,
+        "blocks": [{"method": method, "name": name} for method, name in blocks],
+        "frees_at_ms": frees_at_ms,
+        "has_overdue": has_overdue,
+        "failures": {"timers": failures[0], "sweep": failures[1]},
+    }

@@ -1,0 +1,156 @@
+//! Lists the records that belong to an object besides its own: entries of indexes, and items.
+//!
+//! The object's own record contains this list, so the names of the fields are a stored format.
+
+use std::collections::BTreeMap;
+
+use concoord_store::KeyRange;
+use pyo3::prelude::*;
+
+/// Each `SortedDict` of an object, by the number that the value in Python has.
+pub(crate) type Mappings = BTreeMap<u64, Mapping>;
+
+#[derive(Clone, Default, FromPyObject, IntoPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct ExtraRecords {
+    /// The sort key of the object in each index that has it, by the name of the index.
+    keys: BTreeMap<String, Vec<u8>>,
+    mappings: Mappings,
+}
+
+impl ExtraRecords {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.mappings.is_empty()
+    }
+
+    pub(crate) fn index_key(&self, index: &str) -> Option<&[u8]> {
+        self.keys.get(index).map(Vec::as_slice)
+    }
+
+    pub(crate) fn add_index_key(&mut self, index: &str, sort_key: Vec<u8>) {
+        self.keys.insert(index.into(), sort_key);
+    }
+
+    pub(crate) fn take_index_key(&mut self, index: &str) -> Option<Vec<u8>> {
+        self.keys.remove(index)
+    }
+
+    pub(crate) fn take_index_keys(&mut self) -> BTreeMap<String, Vec<u8>> {
+        std::mem::take(&mut self.keys)
+    }
+
+    pub(crate) fn has_mappings(&self) -> bool {
+        !self.mappings.is_empty()
+    }
+
+    pub(crate) fn mapping(&mut self, number: u64) -> Option<&mut Mapping> {
+        self.mappings.get_mut(&number)
+    }
+
+    pub(crate) fn add_mapping(&mut self, number: u64, mapping: Mapping) {
+        self.mappings.insert(number, mapping);
+    }
+
+    pub(crate) fn take_mappings(&mut self) -> Mappings {
+        std::mem::take(&mut self.mappings)
+    }
+
+    pub(crate) fn set_mappings(&mut self, mappings: Mappings) {
+        self.mappings = mappings;
+    }
+
+    /// Follows the object to another table, which has neither its entries nor its heads.
+    pub(crate) fn change_table(&mut self) {
+        self.keys.clear();
+        for mapping in self.mappings.values_mut() {
+            mapping.head = None;
+        }
+    }
+}
+
+/// What is known of a `SortedDict` without reading its items.
+#[derive(Clone, Default, FromPyObject, IntoPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct Mapping {
+    /// The keys of its records contain this. It changes when the mapping is cleared.
+    id: u64,
+    length: u64,
+    /// No item has a sort key outside of `first` and `last`. So appending reads nothing, and taking
+    /// items from one end does not pass over those that were just deleted.
+    first: Vec<u8>,
+    last: Vec<u8>,
+    /// The value of its head, if that has a record.
+    head: Option<String>,
+}
+
+impl Mapping {
+    pub(crate) fn new(id: u64) -> Self {
+        Self { id, ..Self::default() }
+    }
+
+    pub(crate) const fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(crate) const fn length(&self) -> u64 {
+        self.length
+    }
+
+    pub(crate) fn last(&self) -> &[u8] {
+        &self.last
+    }
+
+    pub(crate) fn head(&self) -> Option<&str> {
+        self.head.as_deref()
+    }
+
+    pub(crate) fn set_head(&mut self, attribute: String) {
+        self.head = Some(attribute);
+    }
+
+    /// Follows the items to new records, which have no head yet.
+    pub(crate) fn change_id(&mut self, id: u64) {
+        self.id = id;
+        self.head = None;
+    }
+
+    pub(crate) fn may_contain(&self, sort_key: &[u8]) -> bool {
+        self.length > 0 && *sort_key <= *self.last
+    }
+
+    pub(crate) fn add_item(&mut self, sort_key: &[u8]) {
+        self.length += 1;
+        if *sort_key < *self.first {
+            self.first = sort_key.into();
+        }
+        if *sort_key > *self.last {
+            self.last = sort_key.into();
+        }
+    }
+
+    pub(crate) const fn remove_item(&mut self) {
+        self.length -= 1;
+    }
+
+    /// Returns the part of a range of sort keys that may have items.
+    pub(crate) fn clamp(&self, range: &KeyRange) -> KeyRange {
+        let end = [&self.last[..], &[0]].concat();
+        let mut clamped = range.clone();
+        if *range.start < *self.first {
+            clamped.start = self.first.clone().into();
+        }
+        if *range.stop > *end {
+            clamped.stop = end.into();
+        }
+        clamped
+    }
+
+    /// Moves a bound to the first item that a scan has found, if the scan began at that bound.
+    pub(crate) fn tighten(&mut self, scanned: &KeyRange, found: &[u8]) {
+        if scanned.is_reverse && *scanned.stop > *self.last {
+            self.last = found.into();
+        } else if !scanned.is_reverse && *scanned.start <= *self.first {
+            self.first = found.into();
+        }
+    }
+}

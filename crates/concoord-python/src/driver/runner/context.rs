@@ -1,0 +1,65 @@
+//! What is known about the running step.
+
+use crate::driver::cells::Exclusive;
+use crate::driver::python::Rules;
+
+#[derive(Default)]
+pub(crate) struct Context(Exclusive<State>);
+
+#[derive(Default)]
+struct State {
+    rules: Rules,
+    clock_ms: u64,
+    time_ms: u64,
+    first_token: u64,
+    touched_items: usize,
+}
+
+impl Context {
+    pub(crate) fn rules(&self) -> Rules {
+        self.0.with(|state| state.rules)
+    }
+
+    pub(crate) fn set_rules(&self, rules: Rules) {
+        self.0.with(|state| state.rules = rules);
+    }
+
+    /// Returns the log time.
+    pub(crate) fn clock_ms(&self) -> u64 {
+        self.0.with(|state| state.clock_ms)
+    }
+
+    /// Returns the time of day.
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.0.with(|state| state.time_ms)
+    }
+
+    /// Takes the times of an entry. The log time never goes back.
+    pub(crate) fn set_times(&self, clock_ms: u64, time_ms: u64) {
+        self.0.with(|state| {
+            state.clock_ms = state.clock_ms.max(clock_ms);
+            state.time_ms = time_ms;
+        });
+    }
+
+    /// Returns the least fencing token that the step may issue.
+    pub(crate) fn first_token(&self) -> u64 {
+        self.0.with(|state| state.first_token)
+    }
+
+    pub(crate) fn set_first_token(&self, token: u64) {
+        self.0.with(|state| state.first_token = token);
+    }
+
+    /// Counts an item that is loaded, assigned or deleted. Returns the count so far.
+    pub(crate) fn touch_item(&self) -> usize {
+        self.0.with(|state| {
+            state.touched_items += 1;
+            state.touched_items
+        })
+    }
+
+    pub(super) fn reset_touched_items(&self) {
+        self.0.with(|state| state.touched_items = 0);
+    }
+}

@@ -1,0 +1,88 @@
+//! Keeps inner calls within their limits, and keeps objects from sharing values.
+
+use foldhash::HashSet;
+use pyo3::exceptions::PyRecursionError;
+use pyo3::prelude::*;
+
+use crate::driver::cells::Exclusive;
+use crate::driver::classes::Key;
+use crate::driver::errors::{exception, grouped, runtime_error};
+use crate::driver::frames::Frame;
+use crate::driver::parts::is_scalar;
+use crate::driver::python::{Any, Arguments, Host};
+
+/// How deeply inner calls may be nested.
+const DEPTH_MAX: usize = 32;
+
+/// How many other objects one call may use. Those that it changes stay in memory.
+const OBJECTS_MAX: usize = 10_000;
+
+/// The capacity that the set of used objects keeps between calls.
+const USUAL_OBJECTS: usize = 16;
+
+/// The objects that the running call has used through `concoord.get`.
+#[derive(Default)]
+pub(super) struct UsedObjects(Exclusive<HashSet<Key>>);
+
+impl UsedObjects {
+    pub(super) fn add(&self, key: &Key) -> PyResult<()> {
+        self.0.with(|used| {
+            if used.len() == OBJECTS_MAX && !used.contains(key) {
+                let limit = grouped(OBJECTS_MAX);
+                return runtime_error(format!(
+                    "a call may use at most {limit} objects through concoord.get"
+                ));
+            }
+            used.insert(key.clone());
+            Ok(())
+        })
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.with(|used| {
+            used.clear();
+            used.shrink_to(USUAL_OBJECTS);
+        });
+    }
+}
+
+/// Fails unless the method in this frame may make an inner call.
+pub(super) fn check_depth(outer: &Frame) -> PyResult<()> {
+    if outer.route.depth == DEPTH_MAX {
+        let text = format!("calls through concoord.get may be nested at most {DEPTH_MAX} deep");
+        return Err(PyRecursionError::new_err(text));
+    }
+    Ok(())
+}
+
+pub(super) fn copy_arguments<'py>(
+    host: &Host,
+    Arguments { args, kwargs }: &Arguments<'py>,
+) -> PyResult<Arguments<'py>> {
+    let py = args.py();
+    if let Some(kwargs) = kwargs
+        && !kwargs.is_empty()
+    {
+        // One copy of both, since they may share parts.
+        let (args, kwargs) = host.copy(py, (args, kwargs))?.extract()?;
+        return Ok(Arguments { args, kwargs });
+    }
+    let are_scalars = args.iter().all(|argument| is_scalar(&argument));
+    let args = if are_scalars { args.clone() } else { host.copy(py, args)?.cast_into()? };
+    Ok(Arguments { args, kwargs: None })
+}
+
+pub(super) fn replace_by_copy(host: &Host, result: &mut Any<'_>) -> PyResult<()> {
+    if !is_scalar(result) {
+        *result = host.copy(result.py(), &*result)?;
+    }
+    Ok(())
+}
+
+/// Returns the exception that the calling method gets.
+pub(super) fn copy_error(py: Python<'_>, host: &Host, error: &PyErr) -> PyErr {
+    match host.raised_again(py, &exception(py, error)) {
+        Ok(copy) => PyErr::from_value(copy),
+        Err(failure) => failure,
+    }
+}

@@ -1,0 +1,168 @@
+//! Undoes an atomic method or a transaction, with savepoints.
+//!
+//! All objects share one log and one worker, so nothing runs between the calls of a step. Only the
+//! undo takes work:
+//!
+//! 1. A transaction opens a savepoint. So does each atomic method.
+//! 2. Before a call may change an object, the innermost savepoint takes its before image.
+//! 3. If the method raises, the images are restored, and so are the records of items and indexes. The
+//!    objects still count as changed.
+//! 4. In any case, the savepoint around it takes over the images that it lacks.
+//!
+//! A crash needs no undo: the cluster skips the whole unit, and the next worker never runs it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use pyo3::exceptions::{PyException, PyTypeError};
+use pyo3::prelude::*;
+
+use super::Runner;
+use super::before_image::BeforeImage;
+use super::savepoints::{Images, Owner};
+use crate::driver::classes::Key;
+use crate::driver::errors::{Signal, describe, exception, exit_if_out_of_memory};
+use crate::driver::object::Object;
+
+/// The effects that a step had when a savepoint was opened, apart from those on objects and records.
+struct Effects {
+    woken_calls: usize,
+    events: usize,
+    notes: usize,
+    removals: Vec<Key>,
+}
+
+/// Runs code within a savepoint, and undoes its effects if `is_undone` says so.
+pub(crate) fn with_savepoint<T>(
+    py: Python<'_>,
+    runner: &Runner,
+    owner: Owner,
+    code: impl FnOnce() -> PyResult<T>,
+    is_undone: impl FnOnce(&PyResult<T>) -> bool,
+) -> PyResult<T> {
+    let savepoints = &runner.savepoints;
+    let records = runner.objects.records();
+    let depth = savepoints.depth();
+    if depth == 0 {
+        runner.used.clear();
+    }
+    let before = Effects {
+        woken_calls: runner.woken.detach(py, runner.host())?,
+        events: runner.outbox.count(),
+        notes: runner.notes.count(),
+        removals: runner.removals.to_vec(),
+    };
+    let position = records.begin_savepoint();
+    savepoints.push(owner);
+
+    let result = code();
+
+    let images = savepoints.pop();
+    assert_eq!(savepoints.depth(), depth, "inner savepoints end first");
+    let is_undone = is_undone(&result);
+    if is_undone {
+        records.undo_to(position);
+    }
+    records.end_savepoint();
+    if is_undone && let Err(error) = undo(py, runner, &images, &before, result.as_ref().err()) {
+        runner.host().fail_undo(py, &exception(py, &error))?;
+    }
+    for (key, image) in images {
+        if savepoints.needs(&key) {
+            savepoints.add(key, image);
+        }
+    }
+    result
+}
+
+/// Runs code that changes an object, and undoes its effects if it raises this signal.
+pub(crate) fn on_signal<T>(
+    py: Python<'_>,
+    runner: &Runner,
+    signal: Signal,
+    object: &Arc<Object>,
+    code: impl FnOnce() -> PyResult<T>,
+) -> PyResult<T> {
+    let code = || {
+        prepare(py, runner, object)?;
+        code()
+    };
+    with_savepoint(py, runner, Owner::Method, code, |result| signal.is_in(py, result))
+}
+
+/// Lets the innermost savepoint undo the next changes of an object.
+pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
+    if !runner.savepoints.needs(&object.key) {
+        return Ok(());
+    }
+    let start = Instant::now();
+    let image = take_image(py, runner, object).map_err(|it| no_image(py, runner, object, it))?;
+    runner.activity.add_undo(&object.key, start.elapsed());
+    runner.savepoints.add(object.key.clone(), image);
+    Ok(())
+}
+
+fn take_image(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<BeforeImage> {
+    let take =
+        |arguments| BeforeImage::take(py, &runner.objects, object, arguments, runner.rules());
+    let Some(arguments) = object.timer_arguments(py) else { return take(None) };
+    // Only the undo of a whole timer restores its arguments.
+    if runner.savepoints.depth() > arguments.depth {
+        return take(None);
+    }
+    match take(Some(arguments.list.unbind())) {
+        // A timer runs even if its arguments can't be pickled.
+        Err(error) if error.is_instance_of::<PyException>(py) => {
+            exit_if_out_of_memory(py, &error);
+            object.take_timer_arguments();
+            take(None)
+        }
+        image => image,
+    }
+}
+
+/// Returns the exception for a call whose object has no before image, for this reason.
+fn no_image(py: Python<'_>, runner: &Runner, object: &Object, reason: PyErr) -> PyErr {
+    if runner.rules().contains_failures {
+        exit_if_out_of_memory(py, &reason);
+    }
+    if !reason.is_instance_of::<PyException>(py) {
+        return reason;
+    }
+    PyTypeError::new_err(format!(
+        "a transaction or an atomic method can't use {}, which can't be pickled: {}",
+        object.key.described(py),
+        describe(py, &reason)
+    ))
+}
+
+fn undo(
+    py: Python<'_>,
+    runner: &Runner,
+    images: &Images,
+    before: &Effects,
+    cause: Option<&PyErr>,
+) -> PyResult<()> {
+    let host = runner.host();
+    runner.woken.collect(py, host)?;
+    let restore_images = || {
+        images.iter().try_for_each(|(key, image)| {
+            runner.frames().isolate(key, || image.restore(py, &runner.objects))
+        })
+    };
+    if runner.rules().undoes_in_place
+        && let Some(cause) = cause
+    {
+        // The exception may contain parts of an object. It keeps them as they were when it was raised.
+        let copies = host.copy_parts(py, cause.value(py))?;
+        restore_images()?;
+        host.replace_parts(py, cause.value(py), &copies)?;
+    } else {
+        restore_images()?;
+    }
+    runner.woken.truncate(before.woken_calls);
+    runner.outbox.truncate(before.events);
+    runner.notes.undo(before.notes);
+    runner.removals.restore(&before.removals);
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! Writes the changes of a checkpoint to the replica, and ends the checkpoint once that is done.
+
+use concoord_protocol::message::{FromWorker, SnapshotId};
+use pyo3::prelude::*;
+
+use super::connection::{Connection, message};
+use super::growth::Growth;
+use super::saving::{self, Ended, Pickled, Writer};
+use crate::driver::Driver;
+use crate::driver::objects::saver::{Saver, Unsaved};
+
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    saver: Saver,
+    /// The checkpoint whose changes are being written.
+    open: Option<SnapshotId>,
+    growth: Growth,
+}
+
+impl Checkpoints {
+    /// Starts anew, for a driver that has no object in memory.
+    pub(super) fn reset(&mut self) {
+        self.saver = Saver::default();
+        self.growth.reset();
+    }
+
+    pub(super) const fn open(&self) -> Option<SnapshotId> {
+        self.open
+    }
+
+    /// Whether the worker has grown so much that a checkpoint should measure its objects.
+    pub(super) fn has_grown(&mut self, connection: &Connection) -> bool {
+        self.growth.has_grown(connection.last_flush())
+    }
+
+    /// Saves the changed objects, and begins to write the changes to the pipe of the current request.
+    pub(super) fn begin(
+        &mut self,
+        py: Python<'_>,
+        driver: &Driver,
+        connection: &mut Connection,
+        number: u64,
+    ) -> PyResult<()> {
+        let id = SnapshotId::Core(number);
+        let objects = driver.objects();
+        let pipe = connection.pipe()?;
+        let was_freeing = objects.headers().next_free_at_ms().is_some();
+        let saved = driver.save(py, &mut self.saver)?;
+        // Saving may have dropped a mapping, and an idle cluster would not ask for the next entry.
+        if !was_freeing && objects.headers().next_free_at_ms().is_some() {
+            connection.send(&FromWorker::Done { done: Vec::new(), wake_at: driver.wake_at(py)? });
+        }
+        let must_fork = saved.is_ok() && self.saver.has_large();
+        let pickle = || match saved.and_then(|()| self.saver.changes(py, objects)) {
+            Ok(changes) => Pickled::State(changes),
+            Err(unsaved) => Pickled::Unsaved(unsaved),
+        };
+        let mut ended = None;
+        if must_fork {
+            match Writer::fork(py, id, pipe, pickle) {
+                Ok(writer) => connection.add_writer(writer),
+                Err(error) => {
+                    let reason =
+                        format!("no process can write large objects: {}", message(py, &error));
+                    ended = Some(Err(Unsaved::Failed(reason)));
+                }
+            }
+        } else {
+            ended = Some(saving::write(pipe, pickle()));
+        }
+        objects.records().hand_over(number);
+        self.open = Some(id);
+        self.growth.reset();
+        connection.send(&FromWorker::Checkpointed(id, Ok(())));
+        if let Some(ended) = ended {
+            self.end(driver, &ended);
+            connection.send(&saving::answer(id, ended));
+        }
+        Ok(())
+    }
+
+    /// Ends the open checkpoint.
+    pub(super) fn end(&mut self, driver: &Driver, ended: &Ended) {
+        self.open = None;
+        self.saver.end(driver.objects(), ended.as_ref().err());
+    }
+}
