@@ -49,7 +49,7 @@ in_background() {
         set +m
         job= remark=' (in the background)'
         # At the lowest priority, the checks delay no test.
-        [[ $1 == install ]] || renice -n 19 -p $BASHPID >/dev/null
+        [[ $1 != code_checks ]] || renice -n 19 -p $BASHPID >/dev/null
         "$1"
     ) </dev/null &>"$notes/background" &
     job=$!

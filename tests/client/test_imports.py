@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import graphlib
 import pickle
 import subprocess
@@ -36,14 +37,17 @@ def imports_in(source: str) -> set[str]:
     return {MOVED.get(name, name) for name in found} & FILES.keys()
 
 
-IMPORTS = {name: imports_in(file.read_text()) for name, file in FILES.items()}
+@functools.cache
+def all_imports() -> dict[str, set[str]]:
+    """This is no constant, since each process of pytest would compute it."""
+    return {name: imports_in(file.read_text()) for name, file in FILES.items()}
 
 
 def reached_from(folder: str) -> set[str]:
     """Return the modules of a folder, and all that they import, directly or not."""
     reached = {name for name in FILES if name.startswith(f"concoord.{folder}.")}
     assert reached
-    while more := set().union(*(IMPORTS[name] for name in reached)) - reached:
+    while more := set().union(*(all_imports()[name] for name in reached)) - reached:
         reached |= more
     return reached
 
@@ -58,7 +62,7 @@ def test_imports_in_functions_and_for_types_count() -> None:
 
 def test_package_has_no_import_cycle() -> None:
     # The `CycleError` lists the modules of a cycle.
-    graphlib.TopologicalSorter(IMPORTS).prepare()
+    graphlib.TopologicalSorter(all_imports()).prepare()
 
 
 @pytest.mark.parametrize(
@@ -70,7 +74,7 @@ def test_folder_does_not_import(folder: str, other: str) -> None:
 
 
 def test_only_legacy_modules_import_legacy_modules() -> None:
-    users = {name for name, used in IMPORTS.items() if any(".legacy." in it for it in used)}
+    users = {name for name, used in all_imports().items() if any(".legacy." in it for it in used)}
     assert {name.split(".")[2] for name in users} == {"legacy"}
 
 

@@ -91,14 +91,21 @@ def _used_by(helper: type | types.FunctionType) -> list[type | types.FunctionTyp
     if inspect.isclass(helper):
         values = [*helper.__bases__, *vars(helper).values()]
     else:
-        names = list(_names_in(helper.__code__))
-        values = [helper.__globals__.get(name) for name in names]
-        for module in values:
-            if inspect.ismodule(module):
-                attributes = (vars(module).get(name) for name in names)
-                values += [it for it in attributes if not any(it is seen for seen in values)]
+        values = list(_named_values(helper))
     functions = [inspect.unwrap(it) for it in values if inspect.isfunction(it)]
     return [*filter(inspect.isfunction, functions), *filter(inspect.isclass, values)]
+
+
+def _named_values(function: types.FunctionType) -> Iterator[object]:
+    """Yield the globals that a function names, and what it names in those that are modules."""
+    names = set(_names_in(function.__code__))
+    scopes, modules = [function.__globals__], set()
+    for scope in scopes:
+        for value in map(scope.get, names & scope.keys()):
+            yield value
+            if inspect.ismodule(value) and value not in modules:
+                modules.add(value)
+                scopes.append(vars(value))
 
 
 def _names_in(code: types.CodeType) -> Iterator[str]:
