@@ -27,6 +27,7 @@ RecordFormat.load = lambda self, name, it: copies.pop(it, None) or load(self, na
 """Gives data-only objects the trial load of the others, and continues with its copy."""
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seeds", FEW_AND_MANY)
 @pytest.mark.parametrize("prelude", [GENERAL_PATH, ""], ids=["general", "short"])
 @pytest.mark.long_after(1)

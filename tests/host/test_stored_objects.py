@@ -163,6 +163,7 @@ def test_checkpoint_writes_only_the_objects_that_were_called(accounts: WorkerPro
     assert accounts.checkpoint() == {}
 
 
+@pytest.mark.heavy
 def test_idle_objects_leave_memory_and_used_ones_stay(accounts: WorkerProcess) -> None:
     # Smaller records would stay in the cache of records.
     accounts.apply(*(call(name, "fill", 8192) for name in range(6)))
@@ -173,6 +174,7 @@ def test_idle_objects_leave_memory_and_used_ones_stay(accounts: WorkerProcess) -
     assert accounts.store.read == [b"o1", b"o2", b"o3", b"o4", b"o5", b"o2"]
 
 
+@pytest.mark.heavy
 def test_end_of_a_session_loads_only_the_objects_that_it_concerns(accounts: WorkerProcess) -> None:
     accounts.apply(call(1, "watch", session=7), call(2, "watch", session=8))
     steps = [call(3, "acquire", "lock", session=session) for session in (7, 8)]
@@ -185,6 +187,7 @@ def test_end_of_a_session_loads_only_the_objects_that_it_concerns(accounts: Work
         assert (look(worker, 1, "texts"), look(worker, 2, "texts")) == (["lost 7"], [])
 
 
+@pytest.mark.heavy
 def test_session_ends_in_many_objects_in_bounded_steps(accounts: WorkerProcess) -> None:
     accounts.apply(*(call(name, "watch", session=7) for name in range(1200)))
     accounts.checkpoint()
@@ -197,6 +200,7 @@ def test_session_ends_in_many_objects_in_bounded_steps(accounts: WorkerProcess) 
         assert not any(key[:1] == b"s" for key in worker.snapshot()[ACCOUNT])
 
 
+@pytest.mark.heavy
 def test_session_ends_in_the_same_objects_whether_or_not_they_are_stored() -> None:
     ended = []
     for is_stored in (True, False):
@@ -210,6 +214,7 @@ def test_session_ends_in_the_same_objects_whether_or_not_they_are_stored() -> No
     assert len(ended[0]) == 500
 
 
+@pytest.mark.heavy
 def test_object_sees_sessions_end_in_their_order(accounts: WorkerProcess) -> None:
     accounts.apply(*(call(name, "watch", session=7) for name in range(1200)))
     accounts.apply(call(999, "watch", session=8))
@@ -319,6 +324,7 @@ def test_crashing_timer_costs_no_hook() -> None:
         assert (look(worker, 1, "texts"), look(worker, 1, of=HOOKED)) == ([], [7])
 
 
+@pytest.mark.heavy
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_evicted_objects_with_cycles_are_freed() -> None:
     with WorkerProcess(ACCOUNT, cached_objects=3) as worker:
@@ -329,6 +335,7 @@ def test_evicted_objects_with_cycles_are_freed() -> None:
         assert int(re.search(r"VmHWM:\s*(\d+)", status)[1]) < 150_000
 
 
+@pytest.mark.heavy
 def test_many_timers_fire_in_bounded_steps_but_before_a_call(accounts: WorkerProcess) -> None:
     accounts.apply(*(call(name, "later", 1) for name in range(1200)))
     accounts.checkpoint()
@@ -379,6 +386,7 @@ def test_object_that_cannot_be_saved_is_named_and_loses_nothing(how: str) -> Non
         assert objects_in(worker.checkpoint()) == {"", "good", "bad"}
 
 
+@pytest.mark.heavy
 def test_record_that_cannot_be_loaded_stops_the_replica(accounts: WorkerProcess) -> None:
     accounts.store.write({ACCOUNT: {b"o5": (1, b"nonsense")}})
     accounts.send(frames.apply(9, 0, [(9000, call(5, "swap"))]))
@@ -387,6 +395,7 @@ def test_record_that_cannot_be_loaded_stops_the_replica(accounts: WorkerProcess)
     assert "'5' of stored.Account can't be loaded" in accounts.store.failure
 
 
+@pytest.mark.heavy
 def test_calls_continue_while_a_large_object_is_written() -> None:
     with WorkerProcess("tencounter.TenCounter") as worker:
         worker.call("keep", "large", os.urandom(3 << 20))
@@ -479,6 +488,7 @@ def test_objects_of_version_1_keep_their_timers_locks_and_parked_calls() -> None
             assert [look(worker, name, "texts") for name in "ab"] == [["timer"], ["timer"]]
 
 
+@pytest.mark.heavy
 def test_migration_of_a_page_replaces_and_removes_objects(accounts: WorkerProcess) -> None:
     number, _ = accounts.apply(call(1, "later", 1), call(2, "later", 2))
     with WorkerProcess(ACCOUNT) as new:

@@ -243,6 +243,7 @@ class World:
         assert len(self.objects.names(StoredJob)) == len(self.jobs)
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(6))
 def test_queue_behaves_like_its_model(seed):
     world = World(seed)
@@ -379,6 +380,7 @@ def test_job_of_a_dead_worker_needs_no_backoff(objects):
     assert queue.counts()["totals"]["lost"] == 1
 
 
+@pytest.mark.heavy
 def test_jobs_that_must_wait_are_not_read_by_take(objects, monkeypatch):
     queue = objects.get(Jobs)
     for _ in range(600):
