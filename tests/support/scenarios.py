@@ -520,9 +520,10 @@ class Scenario:
         store.tables = self.worker.store.tables
         for changes, _ in self.unstored:
             store.write(changes)
+        kind = SharedRecord if self.worker.version > 2 else Record
         for name, table in sorted(store.tables.items()):
             for key, (version, record) in sorted(table.items()):
-                self.observe(Aspect.RECORDS, (name, key), (version, Record(record)))
+                self.observe(Aspect.RECORDS, (name, key), (version, kind(record)))
         if is_stored:
             self.store()
         self.backup = store.tables
@@ -570,7 +571,7 @@ def _exports(worker, tables):
 
 
 class Record(bytes):
-    """Equals another record that names the same classes, and loads as the same."""
+    """Equals another record that loads as the same."""
 
     def __eq__(self, other):
         return bytes(self) == bytes(other) or repr(self) == repr(other)
@@ -579,13 +580,23 @@ class Record(bytes):
         if self[:1] != b"\x80":
             return repr(bytes(self))
         loader = _Loader(io.BytesIO(self))
-        return repr((shown(loader.load()), sorted(loader.names)))
+        return self._describe(shown(loader.load()), loader.names)
+
+    def _describe(self, value, _names):
+        return repr(value)
 
     __hash__ = None
 
 
+class SharedRecord(Record):
+    """Must also name the same classes, since release 2.2 may have to read it."""
+
+    def _describe(self, value, names):
+        return repr((value, sorted(names)))
+
+
 class _Loader(pickle.Unpickler):
-    """Notes the names in a pickle, all of which another release must find."""
+    """Notes the names in a pickle."""
 
     def __init__(self, file):
         super().__init__(file)
