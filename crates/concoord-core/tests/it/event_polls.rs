@@ -10,7 +10,7 @@ use concoord_protocol::value::Value;
 use crate::event_faults::keep_few_events;
 use crate::sim::{SECOND, cluster};
 use crate::world::clients::{ClientId, object};
-use crate::world::{OLD, World};
+use crate::world::{RELEASE_2_0, World};
 
 fn map() -> ObjectName {
     object("concoord.object.map.Map", "items")
@@ -161,7 +161,7 @@ fn reader_beyond_the_limit_is_refused_until_another_one_is_cancelled() {
 #[test]
 fn cluster_of_version_1_refuses_polls_and_logs_nothing() {
     let mut world = World::new(1);
-    world.release = OLD;
+    world.release = RELEASE_2_0;
     cluster(&mut world, 1);
     let applied = world.digests()[0].0;
     let outcome = ask(&mut world, 0, &poll(None, 0));

@@ -25,7 +25,7 @@ use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, Vie
 use concoord_store::{NamedChanges, Tables};
 
 use crate::list::LIST;
-use crate::world::{OLD, PREVIOUS};
+use crate::world::{RELEASE_2_0, RELEASE_2_1};
 
 const TICK: Duration = Duration::from_millis(10);
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,7 +76,7 @@ impl Harness {
     /// Starts a replica of version 2, which has no gate: only bytes limit what the worker gets.
     fn without_gate(sessions: u64, session_timeout: Duration) -> Self {
         let mut config = Config { session_timeout, ..config(false) };
-        config.member.versions = PREVIOUS;
+        config.member.versions = RELEASE_2_1;
         let mut harness = Self::wrap(Replica::new(config, hosting()));
         harness.serve(sessions);
         harness
@@ -274,7 +274,7 @@ fn config(durable: bool) -> Config {
 /// Returns the same for a replica of release 2.0.
 fn old_config(durable: bool) -> Config {
     let config = config(durable);
-    Config { member: Member { versions: OLD, ..config.member.clone() }, ..config }
+    Config { member: Member { versions: RELEASE_2_0, ..config.member.clone() }, ..config }
 }
 
 fn hosting() -> Hosting {

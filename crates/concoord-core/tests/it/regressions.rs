@@ -12,7 +12,7 @@ use concoord_protocol::view::Role;
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check, seeds};
 use crate::world::disk::End;
-use crate::world::{OLD, World};
+use crate::world::{RELEASE_2_0, World};
 
 /// Adds a replica through a member, and waits until a member knows that the newcomer votes. Returns
 /// `None` if the newcomer knows it, too.
@@ -65,7 +65,7 @@ fn lagging_member_that_a_quorum_needs_gets_the_last_checkpoint() {
     for seed in seeds(20) {
         let mut world = World::new(seed);
         if seed % 2 == 1 {
-            world.release = OLD;
+            world.release = RELEASE_2_0;
         }
         lagging_quorum(&mut world);
         let before = received(&world);
@@ -99,7 +99,7 @@ pub(crate) fn lagging_quorum(world: &mut World) {
 fn state_gets_a_new_checkpoint_after_a_long_log() {
     for (release, event, log_bytes) in [
         (Versions::SUPPORTED, "changes saved", CHECKPOINT_ENTRY_BYTES),
-        (OLD, "dump reloaded", 32 << 20),
+        (RELEASE_2_0, "dump reloaded", 32 << 20),
     ] {
         let checkpoints = |world: &World| world.counts().get(event).copied();
         let mut world = World::new(7);

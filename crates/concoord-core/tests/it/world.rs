@@ -48,10 +48,13 @@ use self::workers::Worker;
 use crate::history::Operation;
 
 /// The protocol versions of release 2.0.
-pub(crate) const OLD: Versions = Versions { min: Version::V1, max: Version::V1 };
+pub(crate) const RELEASE_2_0: Versions = Versions { min: Version::V1, max: Version::V1 };
 
 /// The protocol versions of release 2.1.
-pub(crate) const PREVIOUS: Versions = Versions { min: Version::V1, max: Version::V2 };
+pub(crate) const RELEASE_2_1: Versions = Versions { min: Version::V1, max: Version::V2 };
+
+/// The protocol versions of release 2.2.
+pub(crate) const RELEASE_2_2: Versions = Versions { min: Version::V1, max: Version::V3 };
 
 /// Microseconds.
 pub(crate) type Time = u64;

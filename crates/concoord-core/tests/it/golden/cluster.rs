@@ -20,7 +20,7 @@ use super::golden_disk::Disk;
 use super::scripted_worker::Worker;
 use super::users::Users;
 use crate::transfer;
-use crate::world::OLD;
+use crate::world::RELEASE_2_0;
 
 const TICK: Duration = Duration::from_millis(10);
 pub(super) const LATENCY: Duration = Duration::from_millis(1);
@@ -222,7 +222,7 @@ impl Cluster {
         };
         let process = Some(process(options, at, node.processes));
         let (durable, witness) = (options.durable, node.is_witness);
-        let versions = if options.version_1 { OLD } else { Versions::SUPPORTED };
+        let versions = if options.version_1 { RELEASE_2_0 } else { Versions::SUPPORTED };
         let member = Member { process, durable, witness, versions, ..Member::new(id, address) };
         let config = Config {
             member,
