@@ -1,4 +1,5 @@
 //! The commands. A file has the name of its command: `concoord objects` is in `objects.rs`.
+//! Only `route53_keys.rs` has two: `route53id` and `route53key`.
 //!
 //! The folder of that name has the parts of the command. A subcommand that needs a file of its own is
 //! one of them: `concoord objects find` is in `objects/find.rs`.

@@ -211,7 +211,7 @@ impl Journal {
         // The running worker restores the state, too, and then gets all requests that are left.
         self.requests.keep_reads();
         self.progress.has_saved_state = false;
-        // The worker must not externalize a step that has no verdict.
+        // Replace a worker whose answers are held back: they belong to a step without a verdict.
         if self.is_holding() {
             self.progress.is_invalid = true;
         }
@@ -707,14 +707,14 @@ impl Journal {
     /// Handles the end of the worker, whose last mark was [observed](Journal::observe). Returns an event
     /// for the replica if there is one. The next worker starts from the saved state.
     pub fn worker_ended(&mut self) -> Option<Event> {
-        let event = self.find_cause();
+        let event = self.count_worker_end();
         self.progress = Progress::default();
         self.requests.rewind();
         event
     }
 
     /// Counts the end of the worker against the work that it was doing.
-    fn find_cause(&mut self) -> Option<Event> {
+    fn count_worker_end(&mut self) -> Option<Event> {
         if self.progress.is_invalid || self.failed {
             return None;
         }
@@ -835,8 +835,8 @@ impl Journal {
         if self.checkpoints.is_reported(number) {
             return None;
         }
-        let place = object.map(|object| format!(", at {object}")).unwrap_or_default();
-        let reason = format!("the worker crashes when it saves its objects{place}");
+        let suffix = object.map(|object| format!(", at {object}")).unwrap_or_default();
+        let reason = format!("the worker crashes when it saves its objects{suffix}");
         Some(self.checkpoints.report(number, SavedChanges::Failed(reason.into())))
     }
 }

@@ -610,8 +610,15 @@ pub(crate) struct RaftOutput {
     pub(crate) persist: Option<Persist>,
     pub(crate) messages: Vec<Envelope>,
     pub(crate) committed: Vec<Committed>,
-    /// Confirmed reads: the number that [`Consensus::read`] returned, and the read index.
-    pub(crate) reads: Vec<(u64, u64)>,
+    pub(crate) reads: Vec<ConfirmedRead>,
+}
+
+/// The answer to a request for a read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ConfirmedRead {
+    /// The number that [`Consensus::read`] has returned.
+    pub(crate) request: u64,
+    pub(crate) index: u64,
 }
 
 /// The output of the library: data to persist, messages, committed entries and confirmed reads.
@@ -673,7 +680,8 @@ impl Consensus {
         // replica.
         output.reads.extend(ready.take_read_states().into_iter().filter_map(|read| {
             let number = read.request_ctx.get(8..)?;
-            Some((u64::from_le_bytes(number.try_into().ok()?), read.index))
+            let request = u64::from_le_bytes(number.try_into().ok()?);
+            Some(ConfirmedRead { request, index: read.index })
         }));
         // Collect the messages. A snapshot may have been withdrawn since the library created its
         // message.

@@ -22,11 +22,11 @@
 //! The components decide what follows from events. Each owns its state, and documents its protocol:
 //! `requests` how a call passes through the replicas, `peers` whom a replica connects to, `membership`
 //! the changes of the members, `snapshots` the snapshots, `health` what happens to a replica that can't
-//! keep up, `upgrades` how the code changes. `Verdicts` and `Divergence` are in the folder of `health`,
-//! which reads their state.
+//! keep up, `upgrades` how the code changes.
 //!
-//! Otherwise components don't see each other, and they borrow only parts of the base. The replica passes
-//! the events to them, and acts on what they return. These subjects have their own files:
+//! Components don't see each other, except that `Health` reads `Verdicts` and `Divergence`, which are in
+//! its folder. They borrow only parts of the base. The replica passes the events to them, and acts on
+//! what they return. These subjects have their own files:
 //!
 //! - `start`: a replica recovers from its disk, or creates a cluster;
 //! - `solo`: it continues alone;
@@ -207,7 +207,7 @@ impl Replica {
             Event::CheckpointWanted(index) => snapshots.want_checkpoint(index, base.facts()),
             Event::CheckpointDue => snapshots.worker_is_due(base.facts()),
             Event::Stored(at, summaries) => self.handle_stored(at, summaries),
-            Event::DiskSpace(space) => snapshots.disks().set_space(space),
+            Event::DiskSpace(space) => snapshots.disks_mut().set_space(space),
             Event::View(snapshot) => snapshots.handle_view(snapshot, &mut base.capturing(actions)),
             Event::StoreFailed(error) => self.handle_store_failure(error),
             Event::Migrated(id, result) => {
@@ -393,8 +393,8 @@ impl Replica {
             PeerMessage::Migrated(id, result) => {
                 self.handle_migration(from, (id, Stage::Background), result);
             }
-            PeerMessage::LongLog => self.snapshots.disks().handle_long_log(from, now),
-            PeerMessage::Disk(needs) => self.snapshots.disks().handle_report(from, needs, now),
+            PeerMessage::LongLog => self.snapshots.disks_mut().handle_long_log(from, now),
+            PeerMessage::Disk(needs) => self.snapshots.disks_mut().handle_report(from, needs, now),
             PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
             PeerMessage::Checkpoint(message) => self.handle_checkpoint_message(from, message),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
@@ -604,7 +604,7 @@ impl Replica {
         if self.base.phase() != Phase::Stopped {
             self.advance();
         }
-        if self.peers.take_contacts_check() && self.base.phase() != Phase::Stopped {
+        if self.peers.take_may_have_changed() && self.base.phase() != Phase::Stopped {
             self.peers.report_contacts(self.contacts(), &mut self.actions);
         }
         // These come first: the server must have them before it stores a checkpoint, or stops.

@@ -1,7 +1,7 @@
-//! Units: the pieces of user code that have a time limit of their own, and that a verdict can skip.
+//! Top-level units: the pieces of user code that have a time limit. A verdict can skip those of a step.
 //!
 //! A step of the worker runs the timers and hooks that are late, and then its own call. Each of these
-//! is a unit. So is a read, and the saving of one object.
+//! is such a unit, and so is a read. The saving of one object is marked and timed like one.
 
 use std::fmt;
 

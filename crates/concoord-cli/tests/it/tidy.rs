@@ -230,7 +230,8 @@ fn packed_statements(source: &str) -> Vec<String> {
     for statement in code.split(';') {
         // Without white space, a pattern is found even if it takes several lines.
         let dense: String = statement.split_whitespace().collect();
-        let hides_condition = [".filter(|_|", ".then_some("].iter().any(|it| dense.contains(it));
+        let hides_condition =
+            [".filter(|_|", ".then_some(", ".then(||"].iter().any(|it| dense.contains(it));
         if hides_condition || assigns_tuple(&dense) {
             packed.push(statement.trim().to_owned());
         }

@@ -10,8 +10,8 @@
 //! # Invariants
 //!
 //! - A unit that has run to its end is no suspect any more. So only crashes in a row count against it.
-//! - A *final* step is never quarantined. A step is final once this replica has externalized it, or the
-//!   log has decided to keep it.
+//! - No crash or timeout quarantines a *final* step: one that this replica has externalized, or that the
+//!   log has decided to keep. An earlier quarantine has no effect once the log has decided its step.
 //! - A quarantine outlasts the skip. After a restart, the replica may not know yet that the skip is
 //!   committed.
 
@@ -47,7 +47,7 @@ impl WorkerEnd {
     }
 }
 
-/// Whether a unit is the cause of the ends of workers.
+/// Whether a unit is proven to end workers, or only suspected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Suspected,
@@ -189,8 +189,9 @@ impl CrashRecord {
         let ends = earlier.map_or(1, |suspect| suspect.ends + 1);
         let is_proven = ends >= ending.needed();
 
-        let is_exempt = is_proven && self.is_in_final_step(mark);
-        if !is_exempt {
+        // A final step must run, so it gets no quarantine.
+        let must_run = is_proven && self.is_in_final_step(mark);
+        if !must_run {
             let has_method = !mark.unit.method.is_empty();
             let method = if has_method { Some(mark.unit.method_name()) } else { None };
             let culprit = Culprit { place: mark.place, method, was_slow };

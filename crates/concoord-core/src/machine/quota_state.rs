@@ -1,4 +1,4 @@
-//! The quotas in the state. `replica::snapshots::usage` describes the protocol.
+//! The quotas in the state. `replica::space::quotas` describes the protocol.
 
 use concoord_protocol::quota::{ChosenQuotas, Excess, PerQuota, Refusing};
 use concoord_protocol::value::{Arguments, Exception, Value};

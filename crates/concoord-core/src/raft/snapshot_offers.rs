@@ -147,8 +147,8 @@ impl Consensus {
         position
     }
 
-    /// The state after the entry that is being applied is being captured, while later entries are committed
-    /// already. Keeps the log after that entry. `view` is the view after it.
+    /// Begins a snapshot after the entry that the replica is applying, although later ones are
+    /// committed. Keeps the log after that entry. `view` is the view after it.
     pub(crate) fn begin_snapshot_at(
         &mut self,
         (index, term): (u64, u64),

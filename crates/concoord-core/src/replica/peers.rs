@@ -85,7 +85,7 @@ impl Peers {
     }
 
     /// Returns whether the contacts may have changed since the last call.
-    pub(crate) fn take_contacts_check(&mut self) -> bool {
+    pub(crate) fn take_may_have_changed(&mut self) -> bool {
         std::mem::take(&mut self.must_check_contacts)
     }
 

@@ -392,7 +392,12 @@ impl Snapshots {
         commands
     }
 
-    pub(crate) const fn disks(&mut self) -> &mut Disks {
+    pub(crate) const fn disks(&self) -> &Disks {
+        &self.disks
+    }
+
+    /// Returns what is known of the members' disks, to pass it their reports.
+    pub(crate) const fn disks_mut(&mut self) -> &mut Disks {
         &mut self.disks
     }
 

@@ -73,14 +73,14 @@ fn items(
     Ok(())
 }
 
-/// Exports the objects of these classes from the block of version 1, which is one pickle.
-pub(super) fn of_block(
-    block: &[u8],
+/// Exports the objects of these classes from the dump of version 1, which is one pickle.
+pub(super) fn of_dump(
+    dump: &[u8],
     default_class: &str,
     classes: &[&str],
     lines: &mut Lines<'_>,
 ) -> Result<(), ExportError> {
-    let pickle = Pickle::read(block).map_err(ExportError::Read)?;
+    let pickle = Pickle::read(dump).map_err(ExportError::Read)?;
     let [objects, waits] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
     let key_of = |key| {
         let [class, name] = *pickle.items(key) else { return None };

@@ -81,7 +81,7 @@ impl Saved {
         }
         match backup.snapshot.content.dump() {
             _ if hosted.is_empty() => Ok(()),
-            Some(block) => hosted_records::of_block(block, &backup.metadata.class, &hosted, lines),
+            Some(dump) => hosted_records::of_dump(dump, &backup.metadata.class, &hosted, lines),
             None => {
                 hosted.iter().try_for_each(|class| hosted_records::of_table(class, section, lines))
             }

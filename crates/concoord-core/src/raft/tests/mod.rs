@@ -21,7 +21,7 @@ impl Trio {
         this
     }
 
-    fn output(&mut self, at: usize) -> (Vec<Envelope>, Vec<(u64, u64)>) {
+    fn output(&mut self, at: usize) -> (Vec<Envelope>, Vec<ConfirmedRead>) {
         let (mut messages, mut reads) = (Vec::new(), Vec::new());
         while let Some(output) = self.0[at].next_output() {
             messages.extend(output.messages);
@@ -98,10 +98,10 @@ fn request_from_before_a_restart_confirms_no_read() {
         for at in [1, 0, 1, 2].repeat(20) {
             trio.0[0].tick();
             let (messages, reads) = trio.output(at);
-            confirmed.extend(reads.into_iter().filter(|read| read.0 == number));
+            confirmed.extend(reads.into_iter().filter(|read| read.request == number));
             trio.deliver(messages);
         }
-        assert!(matches!(confirmed[..], [(_, index)] if index >= committed), "{confirmed:?}");
+        assert!(matches!(confirmed[..], [read] if read.index >= committed), "{confirmed:?}");
     }
 }
 

@@ -7,7 +7,7 @@ use tracing::Level;
 
 use super::RecoveryAction;
 use super::divergence_check::{
-    DivergenceCheck, FirstDifference, Outgoing, Replicas, WorkerProgress,
+    DivergenceCheck, Finding, FirstDifference, Outgoing, Replicas, WorkerProgress,
 };
 use crate::format::entry::{Command, StepId, unpack};
 use crate::machine::AnswerHash;
@@ -91,7 +91,7 @@ impl Divergence {
             self.check.answer(progress).into_iter().collect()
         };
         let recovery = self.send(sent, facts, actions);
-        if let Some((reference, first)) = self.check.report(now) {
+        if let Some(Finding { reference, first }) = self.check.report(now) {
             self.report(reference, first, facts, actions);
         }
         recovery

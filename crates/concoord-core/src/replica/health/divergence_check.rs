@@ -338,19 +338,25 @@ impl DivergenceCheck {
         }
     }
 
-    /// Returns the reference replica and the first difference when the search has ended. Later
-    /// calls return `None`.
-    pub(crate) fn report(&mut self, now: Duration) -> Option<(ReplicaId, FirstDifference)> {
+    /// Returns the finding when the search has ended. Later calls return `None`.
+    pub(crate) fn report(&mut self, now: Duration) -> Option<Finding> {
         let report = match self.difference {
-            Some(Difference::Found(reference, first)) => (reference, first),
+            Some(Difference::Found(reference, first)) => Finding { reference, first },
             Some(Difference::Searching { reference, since }) if since + LIST_TIMEOUT <= now => {
-                (reference, FirstDifference::Unknown)
+                Finding { reference, first: FirstDifference::Unknown }
             }
             Some(Difference::Searching { .. } | Difference::Reported) | None => return None,
         };
         self.difference = Some(Difference::Reported);
         Some(report)
     }
+}
+
+/// Where this replica first differs from the one that it was compared with.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) reference: ReplicaId,
+    pub(crate) first: FirstDifference,
 }
 
 impl Round {

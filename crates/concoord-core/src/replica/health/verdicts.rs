@@ -226,8 +226,8 @@ impl Verdicts {
         for id in with_objects(view).filter(|id| !has_failed(*id)) {
             // A member that needs a snapshot waits for this worker, and so never gets the step.
             let lacks_step = has_waited && facts.consensus.is_behind_log(id, index);
-            let can_answer = id == facts.id() || !(facts.is_silent(id) || lacks_step);
-            if can_answer {
+            let is_excused = id != facts.id() && (facts.is_silent(id) || lacks_step);
+            if !is_excused {
                 return None;
             }
         }

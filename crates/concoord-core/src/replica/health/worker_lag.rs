@@ -68,7 +68,9 @@ impl WorkerLag {
 
     pub(super) fn end_restore(&mut self) {
         self.restoring = None;
-        self.missing.take_if(|missing| missing.is_unrecoverable);
+        if self.missing.as_ref().is_some_and(|missing| missing.is_unrecoverable) {
+            self.missing = None;
+        }
     }
 
     pub(super) const fn is_restoring(&self) -> bool {
@@ -133,8 +135,11 @@ impl WorkerLag {
         if earlier_code.is_some_and(|earlier| !Arc::ptr_eq(&earlier, code)) {
             self.upgraded_at = if has_missed_upgrade { Some(newest) } else { None };
         }
-        self.upgraded_at
-            .take_if(|upgraded_at| oldest_step.is_none_or(|oldest| oldest > *upgraded_at));
+        if let Some(upgraded_at) = self.upgraded_at
+            && oldest_step.is_none_or(|oldest| oldest > upgraded_at)
+        {
+            self.upgraded_at = None;
+        }
 
         // Drop the samples that the worker has passed, and take a new one.
         let Some(oldest) = [oldest_step, oldest_read].into_iter().flatten().min() else {

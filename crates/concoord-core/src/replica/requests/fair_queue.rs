@@ -45,7 +45,7 @@ struct Client {
 
 /// What becomes of a call that leaves the queue.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum Decision {
     /// It runs, and takes about this time.
     Run(Duration),
     /// It would end after its deadline.
@@ -56,7 +56,7 @@ pub(super) enum Turn {
 pub(super) struct Popped<T> {
     pub(super) id: CallId,
     pub(super) call: T,
-    pub(super) turn: Turn,
+    pub(super) decision: Decision,
 }
 
 impl<T> Default for FairQueue<T> {
@@ -159,12 +159,12 @@ impl<T> FairQueue<T> {
         let reply_at = start + time + REPLY_TIME;
         if self.deadlines.get(&id).is_some_and(|deadline| reply_at > *deadline) {
             self.client_of(id).turns.push_front(id.session);
-            return Some(Popped { id, call, turn: Turn::Refuse });
+            return Some(Popped { id, call, decision: Decision::Refuse });
         }
         let client = self.client_of(id);
         client.served += time;
         client.turns.push_back(id.session);
-        Some(Popped { id, call, turn: Turn::Run(time) })
+        Some(Popped { id, call, decision: Decision::Run(time) })
     }
 
     pub(super) fn set_deadline(&mut self, id: CallId, at: Duration) {
@@ -240,7 +240,7 @@ mod tests {
             queue.push(id(1, sequence), "", (), 0);
         }
         assert_eq!([(); 2].map(|()| queue.next_overdue(SECOND)), [Some(id(1, 3)), None]);
-        let turns = [(); 2].map(|()| queue.pop(SECOND, |()| SECOND).unwrap().turn);
-        assert_eq!(turns, [Turn::Refuse, Turn::Run(SECOND)]);
+        let decisions = [(); 2].map(|()| queue.pop(SECOND, |()| SECOND).unwrap().decision);
+        assert_eq!(decisions, [Decision::Refuse, Decision::Run(SECOND)]);
     }
 }

@@ -29,7 +29,7 @@ use concoord_protocol::limits::{
 use concoord_protocol::view::ReplicaId;
 
 use super::costs::{BUDGET, Cost, Costs};
-use super::fair_queue::{FairQueue, Popped, Turn};
+use super::fair_queue::{Decision, FairQueue, Popped};
 use super::proposal_queue::{ProposalQueue, Queued};
 use crate::format::entry::Command;
 use crate::machine::Machine;
@@ -129,10 +129,12 @@ impl Gate {
             }
             let start = parts.now + parts.reads + self.logged.time + self.queued.time;
             let time_of = |queued: &Queued| parts.time_of(queued).unwrap_or_default();
-            let Some(Popped { id, call, turn }) = self.waiting.pop(start, time_of) else { return };
-            match turn {
-                Turn::Refuse => self.refuse(id, parts),
-                Turn::Run(time) => {
+            let Some(Popped { id, call, decision }) = self.waiting.pop(start, time_of) else {
+                return;
+            };
+            match decision {
+                Decision::Refuse => self.refuse(id, parts),
+                Decision::Run(time) => {
                     self.release(call, Some(time), parts);
                     self.changed.push(id.session);
                 }

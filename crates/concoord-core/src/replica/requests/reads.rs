@@ -35,6 +35,8 @@ use std::time::Duration;
 
 use concoord_protocol::call::{Call, ConnectionId, SessionId};
 
+use crate::raft::ConfirmedRead;
+
 /// Time after which a replica requests a read index again. It checks this every `CHECK_TICKS`.
 const INDEX_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -120,9 +122,8 @@ impl Reads {
         self.queued.extend(overdue.flat_map(|(_, request)| request.reads));
     }
 
-    /// Takes the numbers of requests, each with its read index.
-    pub(super) fn confirm(&mut self, confirmed: Vec<(u64, u64)>) {
-        for (number, index) in confirmed {
+    pub(super) fn confirm(&mut self, confirmed: Vec<ConfirmedRead>) {
+        for ConfirmedRead { request: number, index } in confirmed {
             if let Some(request) = self.unconfirmed.remove(&number) {
                 self.confirmed.entry(index).or_default().extend(request.reads);
             }

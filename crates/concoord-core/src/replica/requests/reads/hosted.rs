@@ -11,7 +11,7 @@ use concoord_protocol::view::ReplicaId;
 
 use crate::machine::Machine;
 use crate::replica::requests::costs::{BUDGET, Cost, Costs};
-use crate::replica::requests::fair_queue::{FairQueue, Popped, Turn};
+use crate::replica::requests::fair_queue::{Decision, FairQueue, Popped};
 
 /// Who gets the result of a read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,12 +96,12 @@ impl HostedReads {
         while self.has_room(machine) {
             let start = now + logged + self.cost.time;
             let time_of = |read: &OpenRead| costs.time_of_read(&read.call, machine);
-            let Some(Popped { call: read, turn, .. }) = self.waiting.pop(start, time_of) else {
+            let Some(Popped { call: read, decision, .. }) = self.waiting.pop(start, time_of) else {
                 break;
             };
-            match turn {
-                Turn::Refuse => taken.to_refuse.push(read),
-                Turn::Run(time) => taken.to_run.push(self.start(read, time, machine)),
+            match decision {
+                Decision::Refuse => taken.to_refuse.push(read),
+                Decision::Run(time) => taken.to_run.push(self.start(read, time, machine)),
             }
         }
         self.refused += taken.to_refuse.len() as u64;

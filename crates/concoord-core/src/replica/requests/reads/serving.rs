@@ -12,6 +12,7 @@ use super::hosted::{Asker, Dequeued, OpenRead};
 use super::{Read, ReadKind, Reads};
 use crate::machine::Machine;
 use crate::peer::PeerMessage;
+use crate::raft::ConfirmedRead;
 use crate::replica::base::{Actions, Facts, Leader, Proposing};
 use crate::replica::events::{Action, WorkerAction};
 use crate::replica::readiness::ReportedProblems;
@@ -54,7 +55,7 @@ impl Requests {
     }
 
     /// These requests got their read index.
-    pub(crate) fn confirm_reads(&mut self, confirmed: Vec<(u64, u64)>) {
+    pub(crate) fn confirm_reads(&mut self, confirmed: Vec<ConfirmedRead>) {
         self.reads.confirm(confirmed);
     }
 

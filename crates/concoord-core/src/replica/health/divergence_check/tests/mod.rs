@@ -153,7 +153,7 @@ fn first_difference_names_entry_and_call() {
     };
     let ran = both[1].progress();
     both[1].check.search(replica(0), &listed, ran);
-    let first = Some((replica(0), FirstDifference::Step(3, step(3))));
+    let first = Some(Finding { reference: replica(0), first: FirstDifference::Step(3, step(3)) });
     assert_eq!(both[1].check.report(NOW), first);
     assert_eq!(both[1].check.report(NOW), None, "it is reported once");
 }
@@ -162,7 +162,8 @@ fn first_difference_names_entry_and_call() {
 fn difference_is_reported_without_a_list_of_the_reference_replica() {
     let mut copy = TestReplica::default();
     copy.check.diverge(replica(1), NOW);
-    assert_eq!(copy.check.report(NOW + LIST_TIMEOUT), Some((replica(1), FirstDifference::Unknown)));
+    let finding = Finding { reference: replica(1), first: FirstDifference::Unknown };
+    assert_eq!(copy.check.report(NOW + LIST_TIMEOUT), Some(finding));
 }
 
 #[test]
