@@ -662,3 +662,31 @@ def test_needed_class_in_another_folder_must_be_named(tmp_path) -> None:
     folders = f"{tmp_path}{os.pathsep}{tmp_path / 'lib'}"
     with WorkerProcess("book.Book", folder=folders) as worker:
         assert "pages.Page is needed, and is in another folder" in str(worker.loaded)
+
+
+class Courier:
+    """Its methods call a test's own proxies, as a debugger or a patched function may."""
+
+    proxies = None
+
+    def __init__(self) -> None:
+        self.count = 0
+
+    def add(self) -> int:
+        self.count += 1
+        return self.count
+
+    @concoord.atomic
+    def add_here_and_there_and_fail(self) -> None:
+        self.add()
+        self.proxies.get(Courier, "there").add()
+        raise ValueError
+
+
+def test_call_from_a_method_through_local_objects_is_a_step_of_its_own(monkeypatch) -> None:
+    objects = LocalObjects(Courier)
+    monkeypatch.setattr(Courier, "proxies", objects)
+    with pytest.raises(ValueError):  # noqa: PT011 - it has no text
+        objects.get(Courier, "here").add_here_and_there_and_fail()
+    assert objects.get(Courier, "here").add() == 1
+    assert objects.get(Courier, "there").add() == 2

@@ -20,7 +20,7 @@
 //! # Invariants
 //!
 //! - No result depends on a cache, or on how the replica divides an entry into requests.
-//! - No frame, savepoint, woken call, event or removal outlives its step. [`Step::end`] asserts that.
+//! - No frame, savepoint, woken call, event or note outlives its step. [`Step::end`] asserts that.
 //! - No state is locked while code of a user runs: see [`cells`].
 //! - Cluster versions differ only in [`Rules`] and in [`version2`]. Version 1 has no records, and does
 //!   not come here.

@@ -7,8 +7,10 @@
 //!   `Bound` value are not `Send`, so the compiler refuses a closure that could call Python.
 //! - [`Slot`] has one Python value, which can only be read or replaced.
 //!
-//! Dropping a Python value needs no token, and may run its `__del__`. So a closure returns the values
-//! that it removes, and a debug build asserts that no slot drops a value while a cell is locked.
+//! The types leave two gaps. A closure could get a new token, from `Python::attach` or by formatting a
+//! Python value; a test of the repository keeps `attach` out of the driver. And dropping a Python value
+//! needs no token, but may run its `__del__`. So a closure returns the values that it removes, and a
+//! debug build asserts that no slot drops a value while a cell is locked.
 
 use std::cell::Cell;
 use std::sync::{Mutex, MutexGuard, TryLockError};

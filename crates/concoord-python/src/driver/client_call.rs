@@ -41,35 +41,39 @@ struct Returned<'py> {
 }
 
 impl<'a, 'py> ClientCall<'a, 'py> {
-    /// Runs a call that is a step of its own. Its object counts as changed even if it only reads,
-    /// which the log contains if that acknowledges replies.
+    /// Runs a call that is a step of its own.
     pub(super) fn run(&self, step: &HostedStep, key: &Key) -> Reply {
-        let method = key.class.public_method(&self.call.method);
-        let is_read = method.is_some_and(Method::changes_nothing);
-        self.run_with(step, key, if is_read { Access::LoggedRead } else { Access::Change })
+        self.run_as(Kind::Call, step, key, self.access(key))
     }
 
     /// Runs a step or a call of a transaction.
-    pub(super) fn run_with(&self, step: &HostedStep, key: &Key, access: Access) -> Reply {
+    pub(super) fn run_as(&self, kind: Kind, step: &HostedStep, key: &Key, access: Access) -> Reply {
         let may_create = !matches!(step, HostedStep::WithoutCreation(..));
-        let unit = self.unit(Kind::Call, key, access, may_create);
+        let unit = self.unit(kind, key, access, may_create);
         let reply = self.runner.run(self.py, unit, |frame, _| self.perform(step, frame));
         reply.unwrap_or_else(|failure| self.fail(failure))
+    }
+
+    /// The log contains a read if that acknowledges replies. Its object then counts as changed, too.
+    pub(super) fn access(&self, key: &Key) -> Access {
+        let method = key.class.public_method(&self.call.method);
+        if method.is_some_and(Method::changes_nothing) {
+            Access::LoggedRead
+        } else {
+            Access::Change
+        }
     }
 
     /// Runs a read or a search that is not in the log.
     pub(super) fn read(&self) -> Result<Outcome, Failure> {
         let key = self.runner.objects().classes().key(&self.call.object)?;
-        let unit = self.unit(Kind::Read, &key, Access::Only(Mode::Read), false);
-        let Done(outcome) = self.runner.run(self.py, unit, |frame, _| {
-            if self.call.method == Operation::Find.method() {
-                return self.search(&key).map(Done);
-            }
+        if self.call.method == Operation::Find.method() {
+            return self.search(&key);
+        }
+        self.run_read(&key, |frame| {
             // The read may have been sent before an upgrade.
-            let outcome = self.read_if_possible(frame)?;
-            outcome.map(Done).ok_or_else(|| Failure::no_such_method(self.call))
-        })?;
-        Ok(outcome)
+            self.read_if_possible(frame)?.ok_or_else(|| Failure::no_such_method(self.call))
+        })
     }
 
     pub(super) fn fail(&self, failure: Failure) -> Reply {
@@ -116,16 +120,17 @@ impl<'a, 'py> ClientCall<'a, 'py> {
     /// Runs an operation, or a method that may change its object.
     fn call_changing(&self, frame: &Frame, object: &Arc<Object>) -> Result<Returned<'py>, Failure> {
         let Self { py, runner, call, .. } = *self;
-        let has_version_3 = runner.rules().contains_failures;
+        // Failed timers and the repair of an object came with this rule.
+        let has_repairs = runner.rules().contains_failures;
         match Operation::of(&call.method) {
             Some(Operation::Create) => return self.create(frame, object),
-            Some(Operation::RetryTimers) if has_version_3 => {
+            Some(Operation::RetryTimers) if has_repairs => {
                 return self.end_failed_timers(object, Some(runner.context().clock_ms()));
             }
-            Some(Operation::DeleteTimers) if has_version_3 => {
+            Some(Operation::DeleteTimers) if has_repairs => {
                 return self.end_failed_timers(object, None);
             }
-            Some(Operation::Restore) if has_version_3 => {
+            Some(Operation::Restore) if has_repairs => {
                 return self.change(frame, Atomicity::Plain, |given| {
                     repair::restore(runner, object, &given.args)?.into_bound_py_any(py)
                 });
@@ -217,16 +222,31 @@ impl<'a, 'py> ClientCall<'a, 'py> {
 
     fn search(&self, key: &Key) -> Result<Outcome, Failure> {
         let Self { py, runner, codec, call } = *self;
+        runner.activity().mark_call(call);
         let kwargs = codec.arguments(py, call)?.kwargs;
-        // A method that hangs or crashes must not block all searches of its class.
+        // The search counts as the method that it calls for each row. Otherwise a method that hangs or
+        // crashes would block all searches of its class.
+        let mut counted_as = call.clone();
         if let Some(kwargs) = &kwargs
             && let Ok(Some(called)) = kwargs.get_item("call")
             && let Ok(method) = called.extract::<String>()
             && key.class.has_public_read(&method)
         {
-            runner.activity().mark_call(&MethodCall { method, ..call.clone() });
+            counted_as.method = method;
         }
-        Ok(codec.outcome(py, runner.host().search(py, &key.class.name, kwargs.as_ref())))
+        ClientCall { call: &counted_as, ..*self }.run_read(key, |_| {
+            Ok(codec.outcome(py, runner.host().search(py, &key.class.name, kwargs.as_ref())))
+        })
+    }
+
+    fn run_read(
+        &self,
+        key: &Key,
+        code: impl FnOnce(&Frame) -> Result<Outcome, Failure>,
+    ) -> Result<Outcome, Failure> {
+        let unit = self.unit(Kind::Read, key, Access::Only(Mode::Read), false);
+        let Done(outcome) = self.runner.run(self.py, unit, |frame, _| code(frame).map(Done))?;
+        Ok(outcome)
     }
 
     /// Returns `None` if the method may change its object.

@@ -78,7 +78,7 @@ impl Object {
         self.instance.get(py)
     }
 
-    /// Replaces the instance. Only the table may do that, since it counts the objects.
+    /// Replaces the instance, for `Objects::replace`. That also counts the objects.
     pub(super) fn set_instance(&self, instance: Option<Py<PyAny>>) {
         self.instance.replace(instance);
     }

@@ -23,7 +23,6 @@ mod woken;
 use std::sync::Arc;
 
 use concoord_protocol::call::{Guard, Refusal};
-use concoord_protocol::unit::UnitKind;
 use pyo3::prelude::*;
 
 pub(crate) use self::before_image::KeptParts;
@@ -77,7 +76,7 @@ impl Runner {
         let arguments = std::mem::replace(&mut unit.arguments, Arguments::none(py));
 
         let mut result = self.prepare(py, duties, &unit).and_then(|mode| {
-            self.entrance.enter(unit.frame(mode), |frame| {
+            self.entrance.enter(unit.frame(mode, duties.passes_command), |frame| {
                 let mut output = code(frame, arguments).map_err(Into::into)?;
                 if duties.nesting == Nesting::Inner
                     && let Some(value) = output.value()
@@ -126,22 +125,19 @@ impl Runner {
     }
 
     fn begin_limit<T>(&self, duties: Duties, unit: &Unit<'_, '_, T>) {
-        let is_hook = unit.session().is_some() || unit.kind == Kind::Loading;
-        let shown = if is_hook { UnitKind::Hook } else { UnitKind::Timer };
+        let Unit { key, method, .. } = unit;
         match duties.limit {
             Limit::OfOuter => {}
             Limit::OfStep => self.activity.begin_call(unit.client_call()),
-            Limit::Own => self.activity.begin_next(shown, unit.key, unit.method),
-            Limit::OwnUnmeasured => {
-                self.activity.begin_next_unmeasured(shown, unit.key, unit.method);
-            }
+            Limit::Own(kind) => self.activity.begin_next(kind, key, method),
+            Limit::OwnUnmeasured(kind) => self.activity.begin_next_unmeasured(kind, key, method),
         }
     }
 
     fn begin_history<T>(&self, duties: Duties, unit: &Unit<'_, '_, T>) {
         let Unit { key, method, arguments, .. } = unit;
         match duties.history {
-            History::None | History::ByStep => {}
+            History::None => {}
             History::OwnRecord => {
                 self.notes.begin_timer_or_hook(key, method, arguments, unit.session());
             }
@@ -159,7 +155,7 @@ impl Runner {
         duties: Duties,
         unit: &Unit<'_, '_, T>,
     ) -> Result<Mode, Failure> {
-        let has_own_place = matches!(duties.limit, Limit::Own | Limit::OwnUnmeasured);
+        let has_own_place = matches!(duties.limit, Limit::Own(_) | Limit::OwnUnmeasured(_));
         if has_own_place && self.follow_verdict() {
             return Err(skipped().into());
         }
@@ -205,12 +201,10 @@ impl Runner {
         let key = self.objects.classes().key(&guard.object)?;
         let instance = self.objects.find(py, &key).instance(py);
         let unit = Unit::new(py, Kind::Inspection, &key, Access::Only(Mode::Inspect));
-        let ask = |_: &Frame, _| key.class.python.guards(py, instance, &key.name, guard.token);
-        if self.run(py, unit, ask)?.is_truthy()? {
-            Ok(())
-        } else {
-            Err(Failure::Refused(guard.refusal()))
-        }
+        let Done(is_valid) = self.run(py, unit, |_, _| {
+            key.class.python.guards(py, instance, &key.name, guard.token).map(Done)
+        })?;
+        if is_valid { Ok(()) } else { Err(Failure::Refused(guard.refusal())) }
     }
 
     fn end_history<'py>(
@@ -219,7 +213,7 @@ impl Runner {
         duties: Duties,
         result: &mut Result<impl Output<'py>, Failure>,
     ) {
-        if matches!(duties.history, History::None | History::ByStep) {
+        if duties.history == History::None {
             return;
         }
         let ending = match result {
@@ -234,7 +228,7 @@ impl Runner {
         match duties.events {
             Events::Publish => self.outbox.end(has_succeeded),
             Events::DropOnFailure if !has_succeeded => self.outbox.truncate(earlier),
-            Events::DropOnFailure | Events::OfOuter | Events::ByStep => {}
+            Events::DropOnFailure | Events::OfOuter => {}
         }
     }
 
@@ -322,9 +316,6 @@ impl Runner {
 
     /// Lets the innermost savepoint undo the next changes of an object that has no frame yet.
     pub(crate) fn take_image(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<()> {
-        if !self.savepoints.needs(&object.key) {
-            return Ok(());
-        }
         self.upkeep(py, object, |_| undo::prepare(py, self, object))
     }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_protocol::unit::LOAD;
+use concoord_protocol::unit::{LOAD, UnitKind};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
@@ -219,7 +219,8 @@ impl<'py> TimerCall<'_, 'py> {
     fn can_be_saved(&self, instance: &Any<'py>, timer: &Timer<'py>) -> bool {
         let py = self.py;
         let Key { class, name } = &self.object.key;
-        let unit = self.unit(Kind::ArgumentCheck, Mode::Isolated);
+        let of = if self.session.is_some() { UnitKind::Hook } else { UnitKind::Timer };
+        let unit = self.unit(Kind::ArgumentCheck { of }, Mode::Isolated);
         let checked = self.runner.run(py, unit, |_, _| {
             let checked =
                 class.format.check_arguments(py, name, instance, &timer.args, &timer.kwargs);

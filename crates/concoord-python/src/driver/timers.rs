@@ -34,13 +34,13 @@ const CHECK_MS_MAX: i64 = 10_000;
 pub(super) struct Timers {
     runner: Arc<Runner>,
     session_ends: SessionEnds,
-    /// Whether the running entry has left due timers.
-    has_overdue: Exclusive<bool>,
+    /// Whether the running entry has left due timers. The header tells the next entry, from version 3 on.
+    has_left_timers: Exclusive<bool>,
 }
 
 impl Timers {
     pub(super) fn new(runner: Arc<Runner>, session_ends: SessionEnds) -> Self {
-        Self { runner, session_ends, has_overdue: Exclusive::default() }
+        Self { runner, session_ends, has_left_timers: Exclusive::default() }
     }
 
     /// Fires the timers of an entry. If its first step `is_skipped`, loading their objects may be the cause.
@@ -61,13 +61,13 @@ impl Timers {
             }
             first = self.most_overdue(py)?;
         }
-        self.set_has_overdue(first.is_some());
+        self.set_has_left_timers(first.is_some());
         self.runner.objects().headers().set_has_overdue(first.is_some());
         Ok(())
     }
 
-    pub(super) fn set_has_overdue(&self, has_overdue: bool) {
-        self.has_overdue.with(|own| *own = has_overdue);
+    pub(super) fn set_has_left_timers(&self, has_left_timers: bool) {
+        self.has_left_timers.with(|own| *own = has_left_timers);
     }
 
     /// Releases the ended sessions of an object, and fires its timers that the entry has left.
@@ -75,7 +75,7 @@ impl Timers {
         let objects = self.runner.objects();
         // The entry has not looked at the timers of an object that it must not load.
         let is_left_out = objects.headers().is_blocked(key, LOAD) || objects.is_set_aside(key);
-        let may_have_overdue = is_left_out || self.has_overdue();
+        let may_have_overdue = is_left_out || self.has_left_timers();
         self.session_ends.release_ended(py, key)?;
         if may_have_overdue {
             while self.fire_first(py, key)? {}
@@ -109,7 +109,7 @@ impl Timers {
         let now = self.runner.context().clock_ms();
         let must_sweep = self.session_ends.next_class().is_some();
         // The leader proposes one entry for each time that it is told.
-        if must_sweep || (self.has_overdue() && self.most_overdue(py)?.is_some()) {
+        if must_sweep || (self.has_left_timers() && self.most_overdue(py)?.is_some()) {
             return Ok(Some(now + 1));
         }
         let times =
@@ -144,8 +144,8 @@ impl Timers {
         Ok(due.min_by_key(|timer| (self.remaining_ms(timer.due), timer.number)))
     }
 
-    fn has_overdue(&self) -> bool {
-        self.has_overdue.with(|own| *own)
+    fn has_left_timers(&self) -> bool {
+        self.has_left_timers.with(|own| *own)
     }
 
     fn remaining_ms(&self, due: u64) -> i64 {

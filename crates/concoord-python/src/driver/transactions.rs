@@ -12,6 +12,7 @@ use super::classes::Key;
 use super::client_call::ClientCall;
 use super::codec::Codec;
 use super::frames::Mode;
+use super::runner::duties::Kind;
 use super::runner::savepoints::Owner;
 use super::runner::steps::{self, Seed};
 use super::runner::unit::{Access, Reply};
@@ -40,12 +41,14 @@ pub(super) fn run(
 fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
     let ClientCall { py, runner, call, .. } = *client_call;
     let key = prepare(py, runner, call);
-    let unchanged = key.as_ref().ok().and_then(|key| mode_without_change(py, runner, key, call));
-    runner.notes().begin_part(call, matches!(unchanged, Some(Mode::Read)));
-    let reply = match (key, unchanged) {
-        (Ok(key), Some(mode)) => client_call.run_with(part, &key, Access::Only(mode)),
-        (Ok(key), None) => client_call.run(part, &key),
-        (Err(error), _) => client_call.fail(error.into()),
+    let is_read = key.as_ref().is_ok_and(|key| key.class.has_public_read(&call.method));
+    runner.notes().begin_part(call, is_read);
+    let reply = match key {
+        Ok(key) => {
+            let access = access(client_call, &key);
+            client_call.run_as(Kind::TransactionCall, part, &key, access)
+        }
+        Err(error) => client_call.fail(error.into()),
     };
     runner.notes().end_part(reply.outcome());
     reply
@@ -59,19 +62,17 @@ fn prepare(py: Python<'_>, runner: &Runner, call: &MethodCall) -> PyResult<Key> 
     Ok(key)
 }
 
-/// Returns the mode for a read, or for the creation of an object that exists. These count as no change,
-/// and need no before image.
-fn mode_without_change(
-    py: Python<'_>,
-    runner: &Runner,
-    key: &Key,
-    call: &MethodCall,
-) -> Option<Mode> {
+/// A read counts as no change, and needs no before image. Nor does the creation of an object that exists.
+fn access(client_call: &ClientCall<'_, '_>, key: &Key) -> Access {
+    let ClientCall { py, runner, call, .. } = *client_call;
+    let objects = runner.objects();
     if key.class.has_public_read(&call.method) {
-        return Some(Mode::Read);
+        // All replicas load the object, even if the call is then refused.
+        objects.find(py, key);
+        return Access::Only(Mode::Read);
     }
-    if call.method == Operation::Create.method() && runner.objects().exists(key) {
-        return Some(Mode::Change(runner.objects().find(py, key)));
+    if call.method == Operation::Create.method() && objects.exists(key) {
+        return Access::Only(Mode::Change(objects.find(py, key)));
     }
-    None
+    client_call.access(key)
 }

@@ -60,7 +60,7 @@ impl Version2 {
             first = None;
             is_left = !is_skipped;
         }
-        timers.set_has_overdue(is_left);
+        timers.set_has_left_timers(is_left);
         let defers_sweep = first.is_some() && counts.has_timer_failed();
         self.defers_sweep.with(|defers| *defers = defers_sweep);
         if is_skipped {
@@ -79,7 +79,7 @@ impl Version2 {
             }
             first = timers.most_overdue(py)?;
         }
-        timers.set_has_overdue(true);
+        timers.set_has_left_timers(true);
         Ok(())
     }
 

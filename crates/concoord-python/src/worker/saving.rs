@@ -13,9 +13,11 @@ use crate::driver::objects::saver::Unsaved;
 /// Limit for the status of a process, in bytes. It is one sentence at most.
 const STATUS_BYTES: usize = 4 << 10;
 
-/// The first byte of a status. `has_sets` and the size follow the first, and a reason the second.
+/// A status with this first byte continues with `has_sets` and the size.
 const WRITTEN: u8 = 0;
+/// A status with this first byte continues with the reason.
 const FAILED: u8 = 1;
+/// This byte is a whole status.
 const NO_LONGER_LARGE: u8 = 2;
 
 /// What is to be written.

@@ -1,12 +1,17 @@
 //! The table that says what [`Runner::run`](super::Runner::run) does around each kind of unit.
 //!
-//! To add a duty, add a field to [`Duties`], set it in [`Kind::duties`], and perform it in `run`.
+//! To add a duty, add a field to [`Duties`], and perform it in `run`. The compiler then asks for its
+//! value in each row below.
+
+use concoord_protocol::unit::UnitKind;
 
 /// The kinds of units: the reasons for which code of a user runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The call of a client in the log, alone or in a transaction.
+    /// The call of a client that is a step of the log.
     Call,
+    /// A call within a transaction.
+    TransactionCall,
     /// A call or a search of a client that is not in the log.
     Read,
     /// A call of `call_later` or `call_at`.
@@ -27,48 +32,90 @@ pub(crate) enum Kind {
     Upkeep,
     /// An object is loaded for a timer or a hook, so that no call answers for that.
     Loading,
-    /// The arguments of a failed timer are pickled, to see whether its object can keep them.
-    ArgumentCheck,
+    /// The arguments of a failed timer or hook are pickled, to see whether its object can keep them.
+    ArgumentCheck { of: UnitKind },
 }
 
 impl Kind {
     pub(super) const fn duties(self) -> Duties {
         match self {
-            Self::Call => Duties {
-                block: Block::Refuse,
-                limit: Limit::OfStep,
-                checks_guard: true,
-                loading: Loading::WithImage,
-                nesting: Nesting::Outermost,
-                history: History::ByStep,
-                events: Events::ByStep,
-                removals: Removals::ByStep,
-            },
-            // The replica refuses a blocked read, and sends a guarded one through the log.
-            Self::Read => Duties { limit: Limit::OfStep, nesting: Nesting::Outermost, ..NONE },
-            Self::Timer | Self::SessionHook => Duties {
-                block: Block::Postpone,
-                limit: Limit::Own,
-                history: History::OwnRecord,
-                events: Events::Publish,
-                removals: Removals::All,
-                ..NONE
-            },
-            Self::InnerCall => Duties { block: Block::Raise, ..Self::InnerOperation.duties() },
-            Self::InnerOperation => Duties {
-                loading: Loading::WithinQuota,
-                nesting: Nesting::Inner,
-                history: History::InnerRecord,
-                events: Events::DropOnFailure,
-                removals: Removals::OwnObject,
-                ..NONE
-            },
-            Self::Loading => Duties { limit: Limit::Own, ..NONE },
-            Self::ArgumentCheck => Duties { limit: Limit::OwnUnmeasured, ..NONE },
-            Self::Constructor | Self::RemovingHook | Self::Inspection | Self::Upkeep => NONE,
+            Self::Call => CALL,
+            Self::TransactionCall => Duties { loading: Loading::WithImage, ..CALL },
+            Self::Read => READ,
+            Self::Timer => TIMER,
+            Self::SessionHook => Duties { limit: Limit::Own(UnitKind::Hook), ..TIMER },
+            Self::InnerCall => INNER_CALL,
+            Self::InnerOperation => Duties { block: Block::Ignore, ..INNER_CALL },
+            Self::Constructor | Self::Inspection | Self::Upkeep => NONE,
+            Self::RemovingHook => Duties { passes_command: false, ..NONE },
+            Self::Loading => Duties { limit: Limit::Own(UnitKind::Hook), ..NONE },
+            Self::ArgumentCheck { of } => Duties { limit: Limit::OwnUnmeasured(of), ..NONE },
         }
     }
 }
+
+/// Its step records it in the history, since only that has the encoded outcome.
+const CALL: Duties = Duties {
+    block: Block::Refuse,
+    limit: Limit::OfStep,
+    checks_guard: true,
+    loading: Loading::Plain,
+    passes_command: true,
+    nesting: Nesting::Outermost,
+    history: History::None,
+    events: Events::OfOuter,
+    removals: Removals::OfOuter,
+};
+
+/// The replica refuses a blocked read itself, and sends a guarded one through the log.
+const READ: Duties = Duties {
+    block: Block::Ignore,
+    limit: Limit::OfStep,
+    checks_guard: false,
+    loading: Loading::Plain,
+    passes_command: false,
+    nesting: Nesting::Outermost,
+    history: History::None,
+    events: Events::OfOuter,
+    removals: Removals::OfOuter,
+};
+
+const TIMER: Duties = Duties {
+    block: Block::Postpone,
+    limit: Limit::Own(UnitKind::Timer),
+    checks_guard: false,
+    loading: Loading::Plain,
+    passes_command: false,
+    nesting: Nesting::None,
+    history: History::OwnRecord,
+    events: Events::Publish,
+    removals: Removals::All,
+};
+
+const INNER_CALL: Duties = Duties {
+    block: Block::Raise,
+    limit: Limit::OfOuter,
+    checks_guard: false,
+    loading: Loading::WithinQuota,
+    passes_command: true,
+    nesting: Nesting::Inner,
+    history: History::InnerRecord,
+    events: Events::DropOnFailure,
+    removals: Removals::OwnObject,
+};
+
+/// The unit is only a part of the unit or step around it.
+const NONE: Duties = Duties {
+    block: Block::Ignore,
+    limit: Limit::OfOuter,
+    checks_guard: false,
+    loading: Loading::Plain,
+    passes_command: true,
+    nesting: Nesting::None,
+    history: History::None,
+    events: Events::OfOuter,
+    removals: Removals::OfOuter,
+};
 
 /// Each unit runs in a frame of its own. These are its further duties.
 #[derive(Clone, Copy)]
@@ -78,23 +125,13 @@ pub(super) struct Duties {
     /// Whether the guard of a client's call is checked.
     pub(super) checks_guard: bool,
     pub(super) loading: Loading,
+    /// Whether methods get the `Command` of the client, if there is one. They need it to park the call.
+    pub(super) passes_command: bool,
     pub(super) nesting: Nesting,
     pub(super) history: History,
     pub(super) events: Events,
     pub(super) removals: Removals,
 }
-
-/// The duties of a unit that is only a part of the unit or step around it.
-const NONE: Duties = Duties {
-    block: Block::Ignore,
-    limit: Limit::OfOuter,
-    checks_guard: false,
-    loading: Loading::Plain,
-    nesting: Nesting::None,
-    history: History::None,
-    events: Events::OfOuter,
-    removals: Removals::OfOuter,
-};
 
 /// What happens if the method of the unit is blocked.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -115,17 +152,18 @@ pub(super) enum Limit {
     OfOuter,
     /// The unit is marked and measured. It continues the limit of its step, and is skipped with that.
     OfStep,
-    /// The unit is marked and measured. It has a place and a limit of its own, and is skipped alone.
-    Own,
+    /// The unit is marked as this kind, and measured. It has a place and a limit of its own, and is
+    /// skipped alone.
+    Own(UnitKind),
     /// As `Own`, but the unit does not count as a run of its method.
-    OwnUnmeasured,
+    OwnUnmeasured(UnitKind),
 }
 
 /// What else happens when the runner loads the object for a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loading {
     Plain,
-    /// A transaction around the unit takes the before image.
+    /// The transaction around the unit takes the before image.
     WithImage,
     /// While a quota refuses new objects, the object must exist.
     WithinQuota,
@@ -145,8 +183,6 @@ pub(super) enum Nesting {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum History {
     None,
-    /// Its step records it, since only that has the encoded outcome.
-    ByStep,
     /// It is a record of its own.
     OwnRecord,
     /// It is a record inside of the calling unit, unless it only reads.
@@ -156,10 +192,8 @@ pub(super) enum History {
 /// What becomes of the events that the unit has emitted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Events {
-    /// They count as those of the unit around it.
+    /// They count as those of the unit or step around it.
     OfOuter,
-    /// The end of its step publishes them, if the step has succeeded.
-    ByStep,
     /// They are published if the unit has succeeded.
     Publish,
     /// They are dropped if the unit has failed, and otherwise count as those of the calling unit.
@@ -169,10 +203,8 @@ pub(super) enum Events {
 /// Which objects go at the end of the unit, of those that methods have asked to remove.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Removals {
-    /// None: they wait for the end of the unit around it.
+    /// None: they wait for the end of the unit or step around it, or for the next call of a transaction.
     OfOuter,
-    /// None: they wait for the end of its step, or for the next call of its transaction.
-    ByStep,
     All,
     /// Its own object, unless a method of that is still running.
     OwnObject,

@@ -40,8 +40,10 @@ impl UsedObjects {
 
     pub(super) fn clear(&self) {
         self.0.with(|used| {
-            used.clear();
-            used.shrink_to(USUAL_OBJECTS);
+            if !used.is_empty() {
+                used.clear();
+                used.shrink_to(USUAL_OBJECTS);
+            }
         });
     }
 }

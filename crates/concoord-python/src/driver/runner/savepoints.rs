@@ -49,9 +49,9 @@ impl Savepoints {
         self.0.with(|state| state.owners().next_back() == Some(Owner::Method))
     }
 
-    /// Returns the number of all savepoints and tentative objects.
+    /// Returns the number of all savepoints, also those for indexes.
     pub(super) fn count(&self) -> usize {
-        self.0.with(|state| state.stack.len() + state.tentative.len())
+        self.0.with(|state| state.stack.len())
     }
 
     pub(super) fn push(&self, owner: Owner) {

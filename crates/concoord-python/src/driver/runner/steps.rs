@@ -144,7 +144,5 @@ impl<'a, 'py> Step<'a, 'py> {
         assert!(runner.woken.is_empty(), "no woken call outlives its step");
         assert!(runner.outbox.is_empty(), "no event outlives its step");
         assert_eq!(runner.notes.count(), 0, "no note outlives its step");
-        // A `__del__` that runs during the last removal could ask for another, which the next step does.
-        debug_assert!(runner.removals.is_empty(), "no removal outlives its step");
     }
 }

@@ -83,15 +83,14 @@ impl<'a, 'py, T> Unit<'a, 'py, T> {
         outer.route.caller.as_ref().is_none_or(|caller| caller.may_create)
     }
 
-    pub(super) fn frame(&self, mode: Mode) -> Frame {
+    pub(super) fn frame(&self, mode: Mode, passes_command: bool) -> Frame {
         let mut route = match self.cause {
             Cause::Client { call, may_create } => from_client(call, may_create),
             Cause::Get { outer, name } => through_get(&outer.route, name),
             Cause::Outer(outer) => outer.route.clone(),
             Cause::Session(_) | Cause::Driver => Route::default(),
         };
-        // A removal can't be parked.
-        if self.kind == Kind::RemovingHook {
+        if !passes_command {
             route.has_command = false;
         }
         Frame::new(self.key, mode, route)
