@@ -75,7 +75,7 @@ def lacked_by_class(cls: Any) -> set[str]:
 
 @functools.lru_cache(maxsize=1024)
 def accepts(cls: Any, method: str, count: int, *names: str) -> bool:
-    """Return False if a method certainly refuses this many positional arguments with these others."""
+    """Return False if a method certainly refuses this many positional arguments and these names."""
     function = inspect.getattr_static(cls, method, None)
     # Other decorators may add arguments.
     if type(function) is not FunctionType or hasattr(without_atomic(function), "__wrapped__"):
