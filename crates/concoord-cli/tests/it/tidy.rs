@@ -218,7 +218,6 @@ const PLAIN_MODULES: &[&str] = &[
     "crates/concoord-core/src/replica/requests",
     "crates/concoord-core/src/replica/space",
     "crates/concoord-python/src/driver",
-    "crates/concoord-python/src/local_driver",
     "crates/concoord-python/src/worker",
 ];
 
