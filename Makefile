@@ -7,7 +7,7 @@ ONLY =
 
 help:
 	@echo 'make demo           start three replicas, kill one, show that the counter continues'
-	@echo 'make check          lints, types and the tests without a cluster; Rust only if it has changed'
+	@echo 'make check          lints, types and the quick tests without a cluster; Rust only if it has changed'
 	@echo 'make test           the checks and tests of each change; as root on Debian it installs their programs'
 	@echo 'make test-long      all other tests, for hours; ONLY=etcd selects steps of scripts/test'
 	@echo 'make test-released  part of test-long: programs and a cluster of earlier releases, with this build'
