@@ -632,6 +632,7 @@ def shown(value, seen=None):
 
 def first_difference(one, other, seeds, first, last=None, aspects=tuple(Aspect)):
     """Return where the transcripts of two `Workers` differ in these aspects, or `None`."""
+    assert seeds, "there is nothing to compare"
     for seed in seeds:
         scenarios = Scenario(one, seed, 0), Scenario(other, seed, 1)
         transcripts = [scenario.run(first, last or first) for scenario in scenarios]

@@ -24,10 +24,15 @@ if TYPE_CHECKING:
 KEPT_IMPORTS = {
     "concoord._main.main": "the installed command calls it",
     "concoord._concoord.BUILTIN_CLASSES": "the fixture `shared` of 2.2 lists the classes with it",
+    "concoord._concoord.encode": "it is the public `concoord.encode`",
+    "concoord._concoord.decode": "it is the public `concoord.decode`",
+    "concoord._concoord.IS_PORTABLE": "tests skip what the portable build lacks",
 }
 """These stay, and so don't count as private."""
 
 OF_NAMED_TUPLES = {"_asdict", "_field_defaults", "_fields", "_make", "_replace"}
+KEPT_ATTRIBUTES = OF_NAMED_TUPLES | {"_class"}
+"""Generated proxies use `_class`, so it stays."""
 
 IMPORT_IN_TEXT = re.compile(r"\bfrom (concoord[\w.]*) import ([\w, ]+)")
 PATH_IN_TEXT = re.compile(r"(?<![\w.])concoord(?:\.\w+)+")
@@ -170,7 +175,7 @@ class _File:
                 yield f"{ast.unparse(owner)}.{attribute}"
 
     def _is_private_attribute(self, owner: ast.expr, attribute: str) -> bool:
-        if not _has_underscore(attribute) or attribute in OF_NAMED_TUPLES:
+        if not _has_underscore(attribute) or attribute in KEPT_ATTRIBUTES:
             return False
         first = ast.unparse(owner).partition(".")[0]
         if first in self._imported:
