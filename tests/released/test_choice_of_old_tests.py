@@ -10,10 +10,10 @@ from long.released.old_suites.tree import RELEASES
 from long.released.old_suites.verdict import Outcome, check
 
 HELPERS = """
-    from concoord._concoord import encode
+    from concoord._concoord import sort_key
 
     def private():
-        return encode(1)
+        return sort_key(1)
 
     def public():
         return 1
