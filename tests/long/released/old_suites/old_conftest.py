@@ -17,7 +17,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         for item in session.items:
             # The release itself always skips some tests of CPython.
             if not getattr(item.obj, "__unittest_skip__", False):
-                _write("alone" if item.get_closest_marker("alone") else "listed", item.nodeid)
+                _write("alone" if _must_run_alone(item) else "listed", item.nodeid)
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:
@@ -28,6 +28,11 @@ def pytest_collectreport(report: pytest.CollectReport) -> None:
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     if report.when == "call" or not report.passed:
         _write("passed" if hasattr(report, "wasxfail") else report.outcome, report.nodeid)
+
+
+def _must_run_alone(item: pytest.Item) -> bool:
+    # All processes of pytest-xdist must collect the same names, so none may contain an address.
+    return bool(item.get_closest_marker("alone")) or " at 0x" in item.nodeid
 
 
 def _write(word: str, test: str) -> None:
