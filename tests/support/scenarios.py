@@ -426,6 +426,7 @@ class Scenario:
         with contextlib.ExitStack() as stack:
             if first == last:
                 self.worker = self.workers.reuse(first)
+                self.forget_numbers()
             else:
                 self.worker = stack.enter_context(self.workers.start(first, last))
             self.run_entries()
@@ -538,10 +539,16 @@ class Scenario:
     def restart(self):
         self.store()
         assert self.worker.ask(frames.restore(self.worker.store.tables)) == ("restored", None)
-        # The process is the same one, and must not take the first step for a part of its last one.
-        self.read(("query state", CallInfo(of=SMALL)))
+        self.forget_numbers()
         for entry in self.journal:
             self.apply(entry)
+
+    def forget_numbers(self):
+        """Let a process begin with lower numbers of steps, which a replica never sends.
+
+        Otherwise it would drop their skips as outdated, or take a step for a part of its last one.
+        """
+        self.read(("query state", CallInfo(of=SMALL)))
 
     def migrate(self, state):
         old, new = self.worker, self.workers.reuse(self.author.version, is_edited=True)
