@@ -1,7 +1,7 @@
 //! The table that says what [`Runner::run`](super::Runner::run) does around each kind of unit.
 //!
 //! To add a duty, add a field to [`Duties`], and perform it in `run`. The compiler then asks for its
-//! value in each row below.
+//! value in the five constants. Check also the kinds that [`Kind::duties`] derives from them.
 
 use concoord_protocol::unit::UnitKind;
 
@@ -54,7 +54,8 @@ impl Kind {
     }
 }
 
-/// Its step records it in the history, since only that has the encoded outcome.
+/// The step records a call in the history and publishes its events, since only the step has the encoded
+/// outcome.
 const CALL: Duties = Duties {
     block: Block::Refuse,
     limit: Limit::OfStep,
