@@ -51,12 +51,44 @@ pub(crate) struct Cluster {
     pub(crate) reading_writes: Turns,
     /// `None` until the replica has caught up, so that no setting of the past is taken as present.
     facts: watch::Sender<Option<Rc<Facts>>>,
+    reads_of_facts: ReadOrder,
     /// The replica that has caught up.
     caught_up: Cell<Option<ReplicaId>>,
     not_ready: RefCell<Problem>,
     /// It outlasts the facts, for the requests that are still open.
     header: RefCell<ResponseHeader>,
     is_leaderless: watch::Sender<bool>,
+}
+
+/// Tasks read the facts at the same time, and may get their answers in any order. An earlier read must
+/// not bring back a setting that a request has changed since.
+#[derive(Default)]
+struct ReadOrder {
+    begun: Cell<u64>,
+    newest_ended: Cell<u64>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Freshness {
+    Newest,
+    /// A read that began later has ended already.
+    Overtaken,
+}
+
+impl ReadOrder {
+    /// Returns the number of a new read.
+    fn begin(&self) -> u64 {
+        self.begun.set(self.begun.get() + 1);
+        self.begun.get()
+    }
+
+    fn end(&self, read: u64) -> Freshness {
+        if read < self.newest_ended.get() {
+            return Freshness::Overtaken;
+        }
+        self.newest_ended.set(read);
+        Freshness::Newest
+    }
 }
 
 pub(crate) struct Facts {
@@ -107,6 +139,7 @@ impl Cluster {
             bootstrap,
             stopping,
             facts: watch::Sender::new(None),
+            reads_of_facts: ReadOrder::default(),
             caught_up: Cell::new(None),
             not_ready: Problem::Unavailable("the replica is starting".into()).into(),
             header: RefCell::default(),
@@ -170,13 +203,16 @@ impl Cluster {
             revision: 0,
             raft_term: status.term,
         });
+        let read = self.reads_of_facts.begin();
         let mut info = Fields::from(self.read_locally("info", Keywords::default()).await?);
         let (revision, compacted) = (info.int("revision"), info.int("compacted"));
         let fitted_limit =
             (!info.flag("is_limit_chosen")).then(|| info.int("history_limit").unsigned_abs());
         let settings = info.take("settings").to().unwrap_or_default();
         let facts = Rc::new(Facts { status, quotas, revision, compacted, fitted_limit, settings });
-        self.facts.send_replace(Some(Rc::clone(&facts)));
+        if self.reads_of_facts.end(read) == Freshness::Newest {
+            self.facts.send_replace(Some(Rc::clone(&facts)));
+        }
         Ok(facts)
     }
 
@@ -230,5 +266,19 @@ impl Cluster {
         let options =
             Options { timeout: REQUEST_TIMEOUT, class: Some(CLASS.into()), name: OBJECT.into() };
         Ok(Client::connect_for(origin, self.bootstrap.clone(), options).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn read_of_facts_that_ends_after_a_later_one_is_overtaken() {
+        let order = ReadOrder::default();
+        let [first, second, third] = [(); 3].map(|()| order.begin());
+        assert_eq!(order.end(second), Freshness::Newest);
+        assert_eq!(order.end(first), Freshness::Overtaken);
+        assert_eq!(order.end(third), Freshness::Newest);
     }
 }
