@@ -47,8 +47,9 @@ class Stored(Cluster):
             # The files must keep their modes.
             archive.extraction_filter = lambda member, _: member
             archive.extractall(self.folder)
-        # The clock of this host may be behind the log, whose time would then stand still.
-        self.ahead_ms = max(0, self.recorded["written_ms"] - time.time_ns() // 1_000_000)
+        # The replicas continue at the time of the writing. Otherwise today's date would decide
+        # which timers are due.
+        self.ahead_ms = self.recorded["written_ms"] - time.time_ns() // 1_000_000
         self.advance(0)
         # At their Unix sockets, the replicas would not need the stored key.
         self.environment["CONCOORD_FORCE_TLS"] = "1"

@@ -298,7 +298,7 @@ impl Driver {
             replica.step(event);
         }
         let now = self.started.elapsed();
-        replica.turn(now, wall_ms().saturating_add(self.test_clock.offset_ms()), actions);
+        replica.turn(now, wall_ms().saturating_add_signed(self.test_clock.offset_ms()), actions);
         self.metrics.record_turn(start, actions, replica.leader_term());
         if let Some(front_end) = &self.front_end {
             front_end.set_applied(replica.applied());
