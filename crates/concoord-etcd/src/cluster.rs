@@ -190,6 +190,8 @@ impl Cluster {
         let (status, quotas) = self.replica.status().await?;
         // A replica that discards its state gets a new id.
         if self.caught_up.get() != Some(status.replica.id) {
+            // No read that is under way may bring back the facts of the discarded state.
+            self.reads_of_facts.end(self.reads_of_facts.begin());
             self.facts.send_replace(None);
             return Err(self.not_ready());
         }
