@@ -544,7 +544,7 @@ class Scenario:
             self.apply(entry)
 
     def forget_numbers(self):
-        """Let a process begin with lower numbers of steps, which a replica never sends.
+        """Reset the worker's number of the running step. A real replica never goes back.
 
         Otherwise it would drop their skips as outdated, or take a step for a part of its last one.
         """

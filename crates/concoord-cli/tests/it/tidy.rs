@@ -218,6 +218,7 @@ const PLAIN_MODULES: &[&str] = &[
     "crates/concoord-core/src/replica/requests",
     "crates/concoord-core/src/replica/space",
     "crates/concoord-python/src/driver",
+    "crates/concoord-python/src/local_driver",
     "crates/concoord-python/src/worker",
 ];
 
@@ -267,8 +268,10 @@ fn packed_statements_are_recognized() {
 #[test]
 fn each_statement_states_one_fact() {
     for module in PLAIN_MODULES {
-        let mut sources = files(&[module], ".rs");
-        sources.push(format!("{module}.rs"));
+        let mut sources = vec![format!("{module}.rs")];
+        if root().join(module).is_dir() {
+            sources.extend(files(&[module], ".rs"));
+        }
         for file in sources.iter().filter(|file| root().join(file).exists()) {
             let packed = packed_statements(&text(file));
             assert!(
