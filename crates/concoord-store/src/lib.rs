@@ -25,6 +25,7 @@ mod key_range;
 mod memory;
 mod overlay;
 mod reader;
+pub mod reconcile;
 pub mod remote;
 mod store;
 mod stream;

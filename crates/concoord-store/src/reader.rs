@@ -161,6 +161,54 @@ impl View {
         &self.tables
     }
 
+    /// Returns the summary of the table with that name. An unknown table is empty.
+    #[must_use]
+    pub fn summary(&self, name: &str) -> Summary {
+        self.summaries.get(name).copied().unwrap_or_default()
+    }
+
+    /// Returns a record of the table with that name.
+    ///
+    /// # Errors
+    /// If the store can't be read.
+    pub fn record(&self, name: &str, key: &[u8]) -> Result<Option<Record>, StoreError> {
+        let Some(id) = self.id_of(name) else { return Ok(None) };
+        let Some(record) = lock(&self.reader.0).get(id, key)? else { return Ok(None) };
+        record.check(key)?;
+        Ok(Some(record))
+    }
+
+    /// Visits the records of the table with that name in order, from the key `start` on.
+    pub(crate) fn visit(
+        &self,
+        name: &str,
+        start: &[u8],
+        mut visit: impl FnMut(&[u8], &Record) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let Some(id) = self.id_of(name) else { return Ok(()) };
+        let mut checked = Ok(());
+        lock(&self.reader.0).scan(id, start, &mut |key, record| {
+            checked = record.check(key);
+            if checked.is_ok() { visit(key, &record) } else { ControlFlow::Break(()) }
+        })?;
+        checked
+    }
+
+    /// Like [`View::visit`], without reading the records.
+    pub(crate) fn visit_keys(
+        &self,
+        name: &str,
+        start: &[u8],
+        mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let Some(id) = self.id_of(name) else { return Ok(()) };
+        lock(&self.reader.0).keys(id, start, &mut visit)
+    }
+
+    fn id_of(&self, name: &str) -> Option<TableId> {
+        self.tables.get(name)?.id()
+    }
+
     /// Begins to read all records of the table with that name.
     #[must_use]
     pub fn whole<'a>(&'a self, name: &'a str) -> WholeTable<'a> {
@@ -197,7 +245,7 @@ impl WholeTable<'_> {
     /// # Errors
     /// If they are not.
     pub fn finish(self) -> Result<(), StoreError> {
-        let written = self.view.summaries.get(self.name).copied().unwrap_or_default();
+        let written = self.view.summary(self.name);
         if self.found.get() == written { Ok(()) } else { Err(StoreError::other_records(self.name)) }
     }
 }

@@ -76,7 +76,7 @@ pub struct Head {
 }
 
 /// The summary of each table of a state, by its name.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summaries(pub BTreeMap<String, Summary>);
 
 impl Summaries {

@@ -101,6 +101,14 @@ pub struct Summary {
 type Operation = fn(u64, u64) -> u64;
 
 impl Summary {
+    /// Returns the summary of a table that has only this record.
+    #[must_use]
+    pub fn of(key: &[u8], record: &Record) -> Self {
+        let mut summary = Self::default();
+        summary.add(key, record);
+        summary
+    }
+
     pub(crate) fn add(&mut self, key: &[u8], record: &Record) {
         self.combine(key, record, u64::saturating_add, u64::wrapping_add);
     }
