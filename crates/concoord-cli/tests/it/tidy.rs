@@ -217,6 +217,7 @@ const PLAIN_MODULES: &[&str] = &[
     "crates/concoord-core/src/replica/health",
     "crates/concoord-core/src/replica/requests",
     "crates/concoord-core/src/replica/space",
+    "crates/concoord-pickle/src/outline",
     "crates/concoord-python/src/driver",
     "crates/concoord-python/src/local_driver",
     "crates/concoord-python/src/worker",

@@ -8,10 +8,10 @@ use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use concoord_pickle::{Id, Instance, Object, Pickle};
 use concoord_protocol::value::Value;
 
-use super::class_forms::Form;
-use super::{ClassForms, Id, Instance, Object, Pickle};
+use super::class_forms::{ClassForms, Form};
 use crate::complete::fields;
 
 /// Maximum depth of a tree.
@@ -136,8 +136,11 @@ impl<'a> Tree<'a> {
     /// Returns the parts of a container, to be written as parts of the instance `owner`. Returns
     /// `None` if other instances have repeated them too often.
     fn inline(&mut self, owner: Id, id: Id) -> Option<&'a [Id]> {
-        let (Object::Tuple(parts) | Object::List(parts) | Object::Dict(parts)) =
-            self.pickle.get(id)
+        let (Object::Tuple(parts)
+        | Object::List(parts)
+        | Object::Set(parts)
+        | Object::FrozenSet(parts)
+        | Object::Dict(parts)) = self.pickle.get(id)
         else {
             return None;
         };
@@ -164,8 +167,12 @@ impl<'a> Tree<'a> {
             Object::None | Object::Bool(_) | Object::Int(_) | Object::Float(_) => 0,
             Object::Global(..) | Object::Extension(_) => 0,
             Object::BigInt(int) => (int.bits() / 8) as usize,
-            Object::Str(bytes) | Object::Bytes(bytes) => bytes.len(),
-            Object::Tuple(parts) | Object::List(parts) | Object::Dict(parts) => {
+            Object::Str(bytes) | Object::Bytes(bytes) | Object::ByteArray(bytes) => bytes.len(),
+            Object::Tuple(parts)
+            | Object::List(parts)
+            | Object::Set(parts)
+            | Object::FrozenSet(parts)
+            | Object::Dict(parts) => {
                 return (!parts.is_empty()).then_some(0);
             }
             Object::Instance(_) => return Some(0),
@@ -184,8 +191,11 @@ impl<'a> Tree<'a> {
                 |_| fields("builtins.str", vec![("$args".into(), Value::Bytes(bytes.to_vec()))]),
                 Value::from,
             ),
-            Object::Bytes(bytes) => Value::Bytes(bytes.to_vec()),
-            Object::Tuple(items) | Object::List(items) => self.list(items),
+            Object::Bytes(bytes) | Object::ByteArray(bytes) => Value::Bytes(bytes.to_vec()),
+            Object::Tuple(items)
+            | Object::List(items)
+            | Object::Set(items)
+            | Object::FrozenSet(items) => self.list(items),
             Object::Dict(entries) => self.dict(entries),
             Object::Global(..) | Object::Extension(_) => {
                 self.pickle.global(id).unwrap_or_default().into()

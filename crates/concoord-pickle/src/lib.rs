@@ -1,0 +1,10 @@
+//! Reads and compares Python's pickles, without Python.
+//!
+//! A [`Pickle`] has the objects of a pickle as data. An [`Outline`] tells whether two records have equal
+//! values, and which attributes differ.
+
+mod outline;
+mod reader;
+
+pub use self::outline::Outline;
+pub use self::reader::{Id, Instance, Object, Pickle};
