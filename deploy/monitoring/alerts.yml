@@ -13,9 +13,9 @@ groups:
         annotations:
           summary: "The cluster has fewer than three replicas: repair or replace a host before another one fails"
       - alert: ConcoordDiverged
-        expr: max(concoord_diverged_removals) > 0
+        expr: max(concoord_differences) > 0 or max(concoord_diverged_removals) > 0
         annotations:
-          summary: "The object of a replica diverged: its log names the first call with another result"
+          summary: "The copies of an object have differed: `concoord status` names the object and the method"
       - alert: ConcoordSnapshotFailing
         expr: concoord_snapshot_failing == 1
         for: 5m

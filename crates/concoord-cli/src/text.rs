@@ -1,6 +1,7 @@
 //! Describes times, states and the status of a cluster for people. Several commands print these texts.
 
 pub(crate) mod archive_status;
+pub(crate) mod differences;
 pub(crate) mod disk_status;
 pub(crate) mod history_status;
 pub(crate) mod holders;

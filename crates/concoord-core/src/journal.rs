@@ -21,13 +21,15 @@
 //! # Invariants
 //!
 //! - Each worker runs the calls in the order of the log.
-//! - The replica receives each answer once. The journal drops repeated answers.
+//! - The replica receives each answer once. The journal only compares a repeated one with the first
+//!   (`first_answers`).
 //! - The journal skips a call or a checkpoint only if the replica says so, since both change results.
 //!
 //! # Failures
 //!
-//! A unit gets `--apply-timeout`, which includes its guard, its constructor and the objects that it
-//! loads, but no waits for the disk. The constants below change that for some units.
+//! A unit gets `--apply-timeout`, which includes its guard and its constructor, but no waits for the
+//! disk. The constants below change that for some units. Which objects a unit must load depends on the
+//! cache of its worker. So loading has a limit of its own, and does not count towards the other one.
 //!
 //! - A unit hangs, or crashes the worker or the whole replica: the worker's last [mark](Mark) names it.
 //!   Once `crash_record` has quarantined it, new workers stop before its step, and the journal asks for a
@@ -38,6 +40,7 @@
 
 mod checkpoint_progress;
 mod crash_record;
+mod first_answers;
 mod progress;
 mod request_list;
 #[cfg(test)]
@@ -54,7 +57,7 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{
     ExportPage, FromWorker, MethodCall, SnapshotId, StepProgress, ToWorker, write_frame,
 };
-use concoord_protocol::unit::{Culprit, Mark, Place, SkippedUnit, UnitKind};
+use concoord_protocol::unit::{Attempt, Culprit, Mark, Place, SkippedUnit, UnitKind};
 use concoord_protocol::version::Version;
 
 pub use self::checkpoint_progress::CheckpointProgress;
@@ -65,10 +68,13 @@ use self::progress::{Awaited, Progress};
 use self::request_list::{LoggedStep, RequestList, state_id};
 use self::version1::DumpSchedule;
 use crate::peer::StepReport;
-use crate::replica::{Event, SavedChanges, WorkerAction};
+use crate::replica::{Event, NamedStep, SavedChanges, WorkerAction};
 
 /// The time limit of a method that has had a timeout before.
 const SHORT_LIMIT: Duration = Duration::from_secs(2);
+
+/// That limit is at least so many times the longest successful run of the method.
+const LONGEST_RUN_FACTOR: u32 = 4;
 
 /// A step that takes longer than the short limit divided by this factor waits for a verdict. So the
 /// speeds of replicas may differ by this factor.
@@ -76,6 +82,9 @@ const SPEED_FACTOR: u32 = 10;
 
 /// The limit of a step that can't be skipped any more, as a multiple of the usual limit.
 const FINAL_STEP_FACTOR: u32 = 4;
+
+/// How long a unit may load objects, as a multiple of its usual limit. The limit for saving caps this.
+const LOADING_FACTOR: u32 = 4;
 
 /// The requests for one worker, and for the processes that replace it.
 #[derive(Default)]
@@ -107,6 +116,8 @@ pub struct Journal {
     failed: bool,
     /// When the next timer of the worker is due, according to its last answer.
     wake_at: Option<u64>,
+    /// The first step that this worker has repeated with another result, until the server takes it.
+    changed_step: Option<NamedStep>,
     /// The number of the last export.
     last_export: u64,
     /// The result of that export, until the server takes it.
@@ -193,6 +204,7 @@ impl Journal {
             }
             WorkerAction::Skip(number) => return self.skip(number, None),
             WorkerAction::SkipUnit(number, unit) => return self.skip(number, Some(unit)),
+            WorkerAction::Abstain(attempt, culprit) => return Some(self.abstain(attempt, culprit)),
             WorkerAction::Limit(limits) => self.record.borrow_mut().set_limits(limits),
             WorkerAction::Code(_) => unreachable!("each version of the code has its own journal"),
         }
@@ -249,12 +261,35 @@ impl Journal {
         Some(Event::Done(vec![ended], self.wake_at))
     }
 
+    /// Quarantines an attempt that has not failed here, unless the replica may have externalized its step.
+    fn abstain(&mut self, attempt: Attempt, culprit: Culprit) -> Event {
+        let number = self.requests.number_of(attempt.step);
+        let is_delivered = match number {
+            Some(number) => number <= self.delivered,
+            None => attempt.step <= self.requests.last_step(),
+        };
+        // An earlier process of this replica may have answered the step.
+        if is_delivered || self.record.borrow().is_final(attempt.step) {
+            return Event::Abstained(StepReport { attempt, culprit: None });
+        }
+        self.record.borrow_mut().abstain(attempt, &culprit);
+        if number.is_some_and(|number| self.requests.is_sent(number)) {
+            self.progress.is_invalid = true;
+        }
+        Event::Abstained(StepReport { attempt, culprit: Some(culprit) })
+    }
+
     /// Returns earlier saved states, to be freed by another thread.
     pub fn take_outdated(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.outdated)
     }
 
-    /// Whether the worker must be replaced, because it has run a call that must be skipped.
+    /// Lets a new worker continue from the saved state. The end of this one counts against no unit.
+    pub const fn invalidate_worker(&mut self) {
+        self.progress.is_invalid = true;
+    }
+
+    /// Whether the worker must be replaced, as after it has run a call that must be skipped.
     pub fn is_invalid(&self) -> bool {
         self.progress.is_invalid
     }
@@ -456,11 +491,20 @@ impl Journal {
             }
             FromWorker::CheckpointDue => Ok(Some(Event::CheckpointDue)),
             FromWorker::Slow(number) => Ok(self.hold(number)),
-            FromWorker::Report(report) => Ok(Some(Event::WorkerReport(report))),
+            FromWorker::Report(report) => {
+                self.record.borrow_mut().learn_run_times(&report);
+                Ok(Some(Event::WorkerReport(report)))
+            }
             FromWorker::Snapshot(..) | FromWorker::Loaded(..) | FromWorker::NotLoaded(_) => {
                 Err(UnexpectedAnswer)
             }
         }
+    }
+
+    /// Returns an event if an answer has shown that this worker repeats a step with another result. Call
+    /// it after [`Journal::receive`].
+    pub fn take_changed_answer(&mut self) -> Option<Event> {
+        self.changed_step.take().map(|step| Event::AnswerChanged(Box::new(step)))
     }
 
     /// Holds back the answers from a slow step on, if the other replicas may still skip that step.
@@ -491,6 +535,12 @@ impl Journal {
             let number = done.number();
             if !(*first..=*last).contains(&number) {
                 return Err(UnexpectedAnswer);
+            }
+            if !*is_read && !self.requests.check_answer(&done) && !self.progress.has_changed_answer
+            {
+                // Later steps probably follow from this one.
+                self.progress.has_changed_answer = true;
+                self.changed_step = self.requests.name_step(number);
             }
             // A call may wake others. Their results come before its own, which is the last one.
             let is_last = done.is_last();
@@ -552,10 +602,13 @@ impl Journal {
         let old_count = progress.mark.as_ref().map(|mark| mark.count);
         let new_count = mark.as_ref().map(|mark| mark.count);
         let is_same_unit = !progress.has_answered && new_count == old_count;
-        if is_running && is_same_unit {
-            progress.age += passed;
-        } else {
+        if !is_running || !is_same_unit {
             progress.age = Duration::ZERO;
+            progress.loading_time = Duration::ZERO;
+        } else if mark.as_ref().is_some_and(|mark| mark.is_loading) {
+            progress.loading_time += passed;
+        } else {
+            progress.age += passed;
         }
         progress.has_answered = false;
         progress.mark = mark;
@@ -564,7 +617,8 @@ impl Journal {
 
     /// Returns the last mark, and for how long its unit has run.
     pub fn running(&self) -> Option<(&Mark, Duration)> {
-        self.progress.mark.as_ref().map(|mark| (mark, self.progress.age))
+        let Progress { mark, age, loading_time, .. } = &self.progress;
+        mark.as_ref().map(|mark| (mark, *age + *loading_time))
     }
 
     /// Returns the time of a step above which the worker must send [`FromWorker::Slow`].
@@ -583,7 +637,12 @@ impl Journal {
 
     /// Whether the unit of the last mark has exceeded its limit.
     pub fn has_timed_out(&self) -> bool {
-        self.progress.age > self.limit()
+        self.progress.age > self.limit() || self.progress.loading_time > self.loading_limit()
+    }
+
+    fn loading_limit(&self) -> Duration {
+        let longest = self.load_timeout.max(self.apply_timeout);
+        self.apply_timeout.saturating_mul(LOADING_FACTOR).min(longest)
     }
 
     fn limit(&self) -> Duration {
@@ -596,8 +655,11 @@ impl Journal {
             self.load_timeout
         } else if record.is_in_final_step(mark) {
             self.apply_timeout.saturating_mul(FINAL_STEP_FACTOR)
-        } else if record.restrictions().has_short_limit(&mark.unit) {
-            self.short_limit()
+        } else if record.restrictions().has_short_limit(&mark.unit)
+            && !self.requests.is_retried(mark.number)
+        {
+            let needed = record.longest_run(&mark.unit).saturating_mul(LONGEST_RUN_FACTOR);
+            needed.clamp(self.short_limit(), self.apply_timeout)
         } else {
             self.apply_timeout
         }

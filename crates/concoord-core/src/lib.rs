@@ -20,6 +20,7 @@ mod machine;
 pub mod object;
 pub mod peer;
 pub mod raft;
+pub mod reconcile;
 pub mod replica;
 pub mod state_tree;
 

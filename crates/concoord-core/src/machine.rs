@@ -71,7 +71,7 @@ pub(crate) use self::catalog::{Catalog, check_registered};
 use self::containment::Containment;
 pub(crate) use self::encoding::CapturedState;
 use self::hosted_steps::HostedSteps;
-pub(crate) use self::hosted_steps::StepResult;
+pub(crate) use self::hosted_steps::{SkippedStep, StepResult};
 use self::objects::Objects;
 use self::quota_state::Quotas;
 use self::recorder::Recorder;
@@ -330,6 +330,11 @@ impl Machine {
                     at.checkpoint();
                 }
             }
+            Command::Compare => {
+                at.checkpoint();
+                at.emit(Effect::Comparison);
+            }
+            Command::Retry(attempt) => steps.retry(at, attempt),
             Command::Publish(object, client) => self.start_publishing(object, client),
             Command::Skip(step) => steps.skip(at, step),
             Command::SkipUnit(attempt, culprit) => steps.skip_unit(at, attempt, &culprit),
@@ -424,6 +429,11 @@ impl Machine {
 
     pub(crate) fn take_erasures(&mut self) -> Vec<Erasure> {
         self.recorder.take_erasures()
+    }
+
+    /// Returns a step that has run here although the log skips it, once.
+    pub(crate) const fn take_overruled_skip(&mut self) -> Option<SkippedStep> {
+        self.steps.overruled_skip.take()
     }
 
     /// Sets the log time at which the next timer of the worker fires.

@@ -5,17 +5,20 @@ use std::time::Duration;
 
 use concoord_protocol::call::{Call, CallId, Outcome, SessionId};
 use concoord_protocol::code::UpgradeId;
+use concoord_protocol::difference::Difference;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::AdminRequest;
 use concoord_protocol::message::SnapshotHeader;
 use concoord_protocol::quota::Refusing;
 use concoord_protocol::unit::{Attempt, Culprit};
 use concoord_protocol::view::{Member, ReplicaId, View};
+use concoord_store::Summaries;
 use serde::{Deserialize, Serialize};
 
 use crate::format::entry::Command;
 use crate::format::entry::StepId;
 use crate::raft::Envelope;
+use crate::reconcile::{CopyAnswer, CopyQuestion};
 
 /// A message between replicas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,6 +80,34 @@ pub enum PeerMessage {
     ReadResult(u64, CallId, Outcome),
     /// For the leader: the sender will not answer its reads.
     ReadsDropped,
+    /// A message of a comparison or a repair. This and the following messages need version 4.
+    Copies(CopyMessage),
+    /// The problem that the sender has reported has ended.
+    Healthy,
+    /// As [`PeerMessage::StoreDigest`], for the table of the state machine alone. The last number is the
+    /// digest of the hosted answers, on which some of its keys depend.
+    MachineDigest((u64, u64), u64, u64),
+}
+
+/// Messages by which a follower compares its copy with the leader's, and repairs it. Each index is that
+/// of a [`Command::Compare`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the variants describe their fields")]
+pub enum CopyMessage {
+    /// For the leader: the sender waits for the offer at this index.
+    Request(u64),
+    /// From the leader: it answers questions about its checkpoint at this index, which has these tables.
+    Offer(u64, Summaries),
+    /// From the leader: it does not have that checkpoint, or no longer.
+    NoOffer(u64),
+    /// For the leader: the next question, or the last one again. Their numbers begin with 1.
+    Question { index: u64, number: u64, question: CopyQuestion },
+    /// From the leader: the answer to the question with this number.
+    Answer { index: u64, number: u64, answer: CopyAnswer },
+    /// For the leader: the sender has no further question. It may know that its copy is equal now.
+    End { index: u64, is_equal: bool },
+    /// The sender has found this difference.
+    Found(Box<Difference>),
 }
 
 /// How an attempt at a step has ended.
@@ -100,17 +131,34 @@ pub enum CheckpointMessage {
     Failed(u64),
 }
 
-/// A reason why a replica should not lead. Later variants are more severe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// A reason why a replica should not lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthProblem {
     /// Its disk or its worker is too slow.
     Slow,
     /// No worker can be started for its objects.
     NoWorker,
-    /// Its hosted objects have returned other results than those of the other replicas.
+    /// Its hosted objects have returned other results than those of the other replicas, so it must be
+    /// removed. Up to version 3.
     Diverged,
     /// It needs a snapshot, which fits on its disk only in place of its state. From version 3 on.
     NoSpace,
+    /// Its hosted objects are not the leader's, and wait for their repair. From version 4 on.
+    NeedsRepair,
+}
+
+impl HealthProblem {
+    /// Returns a greater number for a worse problem, and 0 for none.
+    pub(crate) const fn severity(problem: Option<Self>) -> u8 {
+        match problem {
+            None => 0,
+            Some(Self::Slow) => 1,
+            Some(Self::NeedsRepair) => 2,
+            Some(Self::NoWorker) => 3,
+            Some(Self::Diverged) => 4,
+            Some(Self::NoSpace) => 5,
+        }
+    }
 }
 
 /// Messages by which replicas compare their answers.
@@ -136,6 +184,11 @@ pub enum DivergenceMessage {
     List,
     /// The latest answers of the sender.
     Answers(AnswerList),
+    /// From the leader: the digest of the receiver at this index is not its own. This and the following
+    /// message need version 4.
+    Differs(u64),
+    /// For the leader: the sender has taken the state at this index, so earlier digests don't count.
+    Replaced(u64),
 }
 
 /// The latest answers of a replica.

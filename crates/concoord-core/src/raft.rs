@@ -50,6 +50,7 @@ mod persistence;
 mod random;
 mod snapshot_offers;
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -98,12 +99,27 @@ pub(crate) struct Consensus {
     persistence: Option<Persistence>,
     /// The last entry that was returned to be applied, alone or as part of a snapshot.
     applied_index: u64,
+    /// The committed entries after that one, as far as the library has returned them.
+    unapplied: VecDeque<Entry>,
+    /// Bytes of those entries.
+    unapplied_bytes: usize,
+    pace: Pace,
     /// The state of the snapshot whose metadata the library has received.
     received_snapshot: Option<Snapshot>,
     /// Only at a witness: all replicas with objects have the log up to this index, as the leader
     /// reported.
     replicated_index: u64,
     is_witness: bool,
+}
+
+/// How many committed entries one output has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Pace {
+    Batches,
+    /// One, so that the replica can pause after any entry.
+    SingleEntries,
+    /// None. The replica still takes entries and votes, but starts no election.
+    Paused,
 }
 
 /// Timeouts, in ticks.
@@ -240,6 +256,9 @@ impl Consensus {
             do_followers_wait: false,
             persistence,
             applied_index: applied,
+            unapplied: VecDeque::new(),
+            unapplied_bytes: 0,
+            pace: Pace::Batches,
             received_snapshot: None,
             replicated_index: 0,
             is_witness: false,
@@ -422,6 +441,15 @@ impl Consensus {
         self.applied_index
     }
 
+    pub(crate) const fn set_pace(&mut self, pace: Pace) {
+        self.pace = pace;
+    }
+
+    /// Returns the bytes of the committed entries that wait because of the pace.
+    pub(crate) const fn unapplied_bytes(&self) -> usize {
+        self.unapplied_bytes
+    }
+
     /// Returns the content of that entry, if it is still in the log.
     pub(crate) fn entry(&self, index: u64) -> Option<&[u8]> {
         self.node.store().entry(index).map(|entry| &*entry.data)
@@ -531,6 +559,10 @@ impl Consensus {
         }
         let is_disk_full = self.persistence.as_ref().is_some_and(Persistence::is_full);
         if is_disk_full && (brings_log || message.has_snapshot()) {
+            return;
+        }
+        // The leader does not know yet that this replica can't take over.
+        if self.pace == Pace::Paused && message.get_msg_type() == MessageType::MsgTimeoutNow {
             return;
         }
         if !self.is_plausible(&message) {
@@ -657,13 +689,15 @@ impl Consensus {
 
     fn take_output(&mut self) -> Option<RaftOutput> {
         let released = self.persistence.as_mut().map(Persistence::release).unwrap_or_default();
-        if self.is_going_solo() || released.is_empty() && !self.node.has_ready() {
+        let can_apply = self.pace != Pace::Paused && !self.unapplied.is_empty();
+        if self.is_going_solo() || released.is_empty() && !self.node.has_ready() && !can_apply {
             return None;
         }
         let mut output = RaftOutput { messages: released, ..RaftOutput::default() };
         if self.node.has_ready() {
             self.take_ready(&mut output);
         }
+        self.take_unapplied(&mut output);
         Some(output)
     }
 
@@ -697,6 +731,8 @@ impl Consensus {
             self.node.mut_store().restore(ready.snapshot());
             let state = self.received_snapshot.take().expect("the state came with the message");
             self.applied_index = state.index;
+            self.unapplied.clear();
+            self.unapplied_bytes = 0;
             output.committed.push(Committed::Snapshot(state));
         }
         // Append new entries to the log, and overwrite uncommitted ones that conflict with them.
@@ -728,10 +764,24 @@ impl Consensus {
         for to in gone {
             self.node.report_snapshot(to, SnapshotStatus::Failure);
         }
-        // Return the committed entries. Changes of the members take effect now.
-        self.applied_index = committed.last().map_or(self.applied_index, |entry| entry.index);
+        self.unapplied_bytes += committed.iter().map(|entry| entry.data.len()).sum::<usize>();
+        self.unapplied.extend(committed);
+    }
+
+    /// Returns the committed entries that the pace allows. Changes of the members take effect now.
+    fn take_unapplied(&mut self, output: &mut RaftOutput) {
+        let count = match self.pace {
+            Pace::Batches => self.unapplied.len(),
+            Pace::SingleEntries => 1,
+            Pace::Paused => 0,
+        };
+        for _ in 0..count {
+            let Some(entry) = self.unapplied.pop_front() else { break };
+            self.unapplied_bytes -= entry.data.len();
+            self.applied_index = entry.index;
+            output.committed.push(self.take_committed(entry));
+        }
         assert!(self.applied_index <= self.commit_index(), "only committed entries are applied");
-        output.committed.extend(committed.into_iter().map(|entry| self.take_committed(entry)));
         self.step_down_if_removed();
         self.advance_apply();
         self.reset_election_timeout();

@@ -12,8 +12,8 @@
 //! # Components
 //!
 //! ```text
-//! Requests  Peers  Membership  Snapshots  Health  Verdicts  Divergence  Upgrades
-//!     └───────┴────────┴─────┬─────┴────────┴────────┴──────────┴──────────┘
+//! Requests  Peers  Membership  Snapshots  Health  Verdicts  Copies  Upgrades
+//!     └───────┴────────┴─────┬─────┴────────┴────────┴────────┴────────┘
 //!                          Base                configuration, clock, liveness of members
 //!                  ┌─────────┴─────────┐
 //!              Consensus            Machine    the log, and the state that it determines
@@ -22,15 +22,16 @@
 //! The components decide what follows from events. Each owns its state, and documents its protocol:
 //! `requests` how a call passes through the replicas, `peers` whom a replica connects to, `membership`
 //! the changes of the members, `snapshots` the snapshots, `health` what happens to a replica that can't
-//! keep up, `upgrades` how the code changes.
+//! keep up or has diverged, `upgrades` how the code changes.
 //!
-//! Components don't see each other, except that `Health` reads `Verdicts` and `Divergence`, which are in
+//! Components don't see each other, except that `Health` reads `Verdicts` and `Copies`, which are in
 //! its folder. They borrow only parts of the base. The replica passes the events to them, and acts on
 //! what they return. These subjects have their own files:
 //!
 //! - `start`: a replica recovers from its disk, or creates a cluster;
 //! - `solo`: it continues alone;
 //! - `entries`: it applies the log;
+//! - `repairs`: it acts on what `Copies` decides;
 //! - `status`: what the server asks.
 
 mod base;
@@ -41,6 +42,7 @@ mod membership;
 mod peer_problems;
 mod peers;
 mod readiness;
+mod repairs;
 mod requests;
 mod snapshots;
 mod solo;
@@ -67,20 +69,22 @@ use tracing::Level;
 
 use self::base::{Actions, Base, Exit, Phase, RejoinReason};
 pub use self::events::{
-    Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, QuotaConfig, SavedChanges,
-    StopReason, StoreAction, WorkerAction,
+    Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, NamedStep, QuotaConfig,
+    SavedChanges, StopReason, StoreAction, WorkerAction,
 };
-use self::health::{Divergence, Health, Lineage, RecoveryAction, Verdicts, is_worker_full};
+use self::health::{
+    Copies, Health, Lineage, PlannedChange, RecoveryAction, Verdicts, is_worker_full,
+};
 use self::membership::Membership;
 use self::peers::Peers;
 use self::requests::{Capacity, Requests};
-use self::snapshots::Snapshots;
+use self::snapshots::{Snapshots, StoreDigest};
 use self::upgrades::{Stage, Upgrades};
 use crate::error::FatalError;
 use crate::format::durable::Persist;
 use crate::format::entry::Command;
 pub use crate::machine::Hosting;
-use crate::peer::{CheckpointMessage, PeerMessage};
+use crate::peer::{CheckpointMessage, PeerMessage, StepReport};
 use crate::raft::Envelope;
 
 /// Ticks between two checks of clients, checkpoints, witnesses, crashes and upgrades.
@@ -99,7 +103,7 @@ pub struct Replica {
     snapshots: Snapshots,
     health: Health,
     verdicts: Verdicts,
-    divergence: Divergence,
+    copies: Copies,
     upgrades: Upgrades,
 }
 
@@ -116,7 +120,7 @@ impl Replica {
             snapshots: Snapshots::new(config.snapshot_bytes),
             health: Health::default(),
             verdicts: Verdicts::default(),
-            divergence: Divergence::default(),
+            copies: Copies::default(),
             upgrades: Upgrades::default(),
             base: Base::new(config, hosting),
             actions: Actions::default(),
@@ -189,12 +193,14 @@ impl Replica {
                 let recovery = verdicts.report(base.facts(), actions);
                 self.perform(recovery);
             }
+            Event::Abstained(report) => Verdicts::report_abstention(report, base.facts(), actions),
             Event::ReadFailed(culprit) => {
                 if base.machine.state().has_containment() {
                     requests.enqueue(Command::Penalize(culprit));
                 }
             }
             Event::WorkerStuck => health.handle_stuck_worker(base.now()),
+            Event::AnswerChanged(step) => self.handle_changed_answer(*step),
             Event::WorkerReport(report) => requests.learn_costs(&report),
             Event::Snapshot(id, result) => {
                 snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
@@ -209,6 +215,7 @@ impl Replica {
             Event::Stored(at, summaries) => self.handle_stored(at, summaries),
             Event::DiskSpace(space) => snapshots.disks_mut().set_space(space),
             Event::View(snapshot) => snapshots.handle_view(snapshot, &mut base.capturing(actions)),
+            Event::JobFinished(job) => self.handle_job(job),
             Event::StoreFailed(error) => self.handle_store_failure(error),
             Event::Migrated(id, result) => {
                 self.handle_migration(self.base.id(), (id, Stage::Background), result);
@@ -225,7 +232,7 @@ impl Replica {
             Event::Saved(index, result) => {
                 snapshots.handle_saved(index, result, &mut base.capturing(actions));
             }
-            Event::Leave => self.leave(),
+            Event::Leave => self.plan(PlannedChange::Stop),
         }
     }
 
@@ -242,6 +249,9 @@ impl Replica {
                 self.actions.answer(connection, Answer::Status(status));
             }
             Request::Disk => self.actions.answer(connection, Answer::Disk(self.disk_status())),
+            Request::Differences => {
+                self.actions.answer(connection, Answer::Differences(Ok(self.differences())));
+            }
             Request::Admin(request) => self.handle_admin_request(connection, &request),
             // A client also sends this to a witness that it asks for its status.
             Request::ReadAtFollowers => {
@@ -253,7 +263,7 @@ impl Replica {
             Request::Quotas => self.actions.answer(connection, Answer::Quotas(self.quota_status())),
             Request::KeepAlive(session) => match self
                 .health
-                .not_ready(&self.divergence, self.base.facts())
+                .not_ready(&self.copies, self.base.facts())
             {
                 Some(reason) => {
                     // No read index can be confirmed now. The client is active nevertheless, so its
@@ -303,7 +313,8 @@ impl Replica {
     /// Processes a message of a peer.
     #[expect(clippy::too_many_lines, reason = "it has a short arm for each message")]
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
-        let Self { base, actions, requests, membership, health, verdicts, divergence, .. } = self;
+        let has_wrong_state = self.has_wrong_state();
+        let Self { base, actions, requests, membership, health, verdicts, copies, .. } = self;
         if base.consensus.is_going_solo() {
             return;
         }
@@ -338,7 +349,7 @@ impl Replica {
             PeerMessage::Read(number, index, call) => {
                 let follows =
                     base.phase() == Phase::Joined && base.consensus.leader() == Some(from);
-                if follows && !divergence.has_diverged() {
+                if follows && !has_wrong_state {
                     requests.handle_delegated(from, number, index, call);
                 } else {
                     actions.send(from, PeerMessage::ReadsDropped);
@@ -368,13 +379,10 @@ impl Replica {
             PeerMessage::Unhealthy(problem) => {
                 health.handle_unhealthy(from, problem, base.facts(), actions);
             }
+            PeerMessage::Healthy => health.handle_healthy(from),
+            PeerMessage::Copies(message) => copies.handle(from, message, base.facts(), actions),
             PeerMessage::WorkerProgress(step) => health.set_worker_progress(from, step),
-            PeerMessage::Step(report) => {
-                // That worker waits for the commit.
-                base.consensus.followers_wait();
-                let recovery = verdicts.handle_report(from, report, base.facts(), actions);
-                self.perform(recovery);
-            }
+            PeerMessage::Step(report) => self.handle_step_report(from, report),
             PeerMessage::CallCrashed(call) => {
                 let recovery = verdicts.handle_crash_report(from, call, base.facts(), actions);
                 self.perform(recovery);
@@ -395,33 +403,60 @@ impl Replica {
             }
             PeerMessage::LongLog => self.snapshots.disks_mut().handle_long_log(from, now),
             PeerMessage::Disk(needs) => self.snapshots.disks_mut().handle_report(from, needs, now),
-            PeerMessage::StoreDigest(at, digest) => self.handle_store_digest(from, at, digest),
+            PeerMessage::StoreDigest(at, digest) => {
+                self.handle_store_digest(from, at, StoreDigest::Whole(digest));
+            }
+            PeerMessage::MachineDigest(at, digest, answers) => {
+                self.handle_store_digest(from, at, StoreDigest::Machine { digest, answers });
+            }
             PeerMessage::Checkpoint(message) => self.handle_checkpoint_message(from, message),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
                 let lineage = Lineage { recovery_epoch, fork };
-                let recovery = divergence.handle(from, lineage, message, base.facts(), actions);
-                self.perform(recovery);
+                copies.divergence_mut().handle(from, lineage, message, base.facts(), actions);
             }
         }
     }
 
+    /// A member reports how an attempt at a step has ended there.
+    fn handle_step_report(&mut self, from: ReplicaId, report: StepReport) {
+        let Self { base, actions, health, verdicts, copies, .. } = self;
+        // That worker waits for the commit.
+        base.consensus.followers_wait();
+        let facts = base.facts();
+        let is_unable = facts.has_repairs() && (health.lacks_worker() || copies.is_repairing());
+        let is_undecided = report.attempt >= facts.machine.state().containment.undecided;
+        if is_unable
+            && is_undecided
+            && facts.serving_leader() == Some(from)
+            && facts.machine.last_run() < report.attempt.step
+            && let Some(culprit) = report.culprit
+        {
+            return actions.push(Action::Worker(WorkerAction::Abstain(report.attempt, culprit)));
+        }
+        let recovery = verdicts.handle_report(from, report, facts, actions);
+        self.perform(recovery);
+    }
+
     /// Passes a message to the consensus, unless this replica must ignore it.
     fn handle_envelope(&mut self, from: ReplicaId, envelope: Envelope) {
-        let Self { base, requests, peers, snapshots, verdicts, .. } = self;
+        let Self { base, requests, peers, snapshots, verdicts, copies, .. } = self;
         let is_valid = envelope.from() == from && envelope.to() == base.id();
         // The peer repeats a request for a read index that gets no answer.
         let is_ignored = envelope.asks_to_read()
             && requests.has_contested_expiration(&base.consensus)
-            || peers.code().would_misread(&envelope, base.facts());
+            || peers.code().would_misread(&envelope, base.facts())
+            || envelope.has_snapshot() && copies.is_replacing_state();
         if is_valid && !is_ignored && !matches!(base.phase(), Phase::AwaitingGreeting { .. }) {
-            let is_full = is_worker_full(verdicts, base.facts()) || snapshots.is_full();
+            // No further checkpoint begins during a repair.
+            let is_store_full = snapshots.is_full() && !copies.is_repairing();
+            let is_full = is_worker_full(verdicts, copies, base.facts()) || is_store_full;
             base.consensus.receive(envelope, is_full);
         }
     }
 
     /// The worker has made progress. `due` is the log time at which its next timer fires.
     fn handle_progress(&mut self, done: Vec<StepProgress>, due: Option<u64>) {
-        let Self { base, actions, requests, snapshots, divergence, .. } = self;
+        let Self { base, actions, requests, snapshots, copies, .. } = self;
         base.machine.set_worker_due(due);
         for progress in done {
             let number = progress.number();
@@ -430,7 +465,7 @@ impl Replica {
             }
             match base.machine.done(&progress, |result| snapshots.record(number, result)) {
                 Some((answer, effect)) => {
-                    divergence.record(answer);
+                    copies.divergence_mut().record(answer);
                     if let Some(effect) = effect {
                         requests.effect(effect, base.id(), base.now(), actions);
                     }
@@ -463,7 +498,14 @@ impl Replica {
                 self.peers.code_loaded();
                 self.health.set_loading_code(false);
             }
-            Err(reason) => self.stop(Err(FatalError::WorkerRestore(reason))),
+            Err(reason) => {
+                let may_wait = self.base.facts().has_repairs()
+                    && self.base.facts().other_voters_with_objects().next().is_some()
+                    && self.health.handle_failed_restore(reason.clone(), self.base.now());
+                if !may_wait {
+                    self.stop(Err(FatalError::WorkerRestore(reason)));
+                }
+            }
         }
     }
 
@@ -492,15 +534,14 @@ impl Replica {
     }
 
     fn tick(&mut self) {
-        let Self { base, actions, requests, health, divergence, upgrades, .. } = self;
+        let Self { base, actions, requests, health, copies, upgrades, .. } = self;
         base.clock.tick();
         base.consensus.tick();
         health.measure(requests.oldest_hosted_read(), upgrades.has_missed_last(), base.facts());
         health.measure_store(self.snapshots.stalled_at(), base.now());
-        let recovery = divergence.tick(base.facts(), actions);
-        self.perform(recovery);
+        copies.divergence_mut().tick(base.facts(), actions);
         if let Some(problem) =
-            self.health.report_problem(&self.divergence, self.base.facts(), &mut self.actions)
+            self.health.report_problem(&self.copies, self.base.facts(), &mut self.actions)
         {
             self.transfer_leadership(&problem.to_string());
         }
@@ -552,7 +593,11 @@ impl Replica {
         if let Some(successor) = witness::successor(self.base.facts()) {
             self.base.consensus.transfer(successor);
         }
-        self.perform(self.health.rejoin_without_worker(&self.verdicts, self.base.facts()));
+        self.perform(self.health.rejoin_without_worker(
+            &self.verdicts,
+            &self.copies,
+            self.base.facts(),
+        ));
         self.go_solo_if_proven();
         self.propose_change();
     }
@@ -576,7 +621,10 @@ impl Replica {
         match recovery {
             Some(RecoveryAction::Propose(verdict)) => self.requests.enqueue_verdict(*verdict),
             Some(RecoveryAction::Rejoin(reason)) => self.rejoin(reason),
-            Some(RecoveryAction::StopServing) => self.requests.disconnect_all(&mut self.actions),
+            Some(RecoveryAction::ProposeDuringSilence(verdict, step)) => {
+                self.requests.enqueue_verdict(*verdict);
+                self.report_skip_during_silence(step);
+            }
             None => {}
         }
     }
@@ -629,7 +677,11 @@ impl Replica {
         // Repeat if readers of events have queued requests, or if there is a new leader: all requests
         // are then queued again.
         loop {
-            let has_capacity = !is_worker_full(&self.verdicts, self.base.facts())
+            self.advance_copies();
+            if self.base.phase() == Phase::Stopped {
+                return;
+            }
+            let has_capacity = !is_worker_full(&self.verdicts, &self.copies, self.base.facts())
                 && !self.snapshots.is_full()
                 && !self.snapshots.disks().is_log_too_long()
                 && !self.membership.is_leaving_voter_needed(self.base.facts());
@@ -652,6 +704,7 @@ impl Replica {
                     }
                 }
                 self.requests.confirm_reads(output.reads);
+                self.base.consensus.set_pace(self.copies.pace());
             }
             let applied = self.base.applied_index;
             assert_eq!(
@@ -664,7 +717,12 @@ impl Replica {
             for connection in requests.run_confirmed_reads(applied, &base.machine, actions) {
                 self.snapshots.request_backup(connection, applied);
             }
-            if requests.dispatch_reads(applied, base.now(), &mut base.machine, actions) {
+            if requests.dispatch_reads(
+                applied,
+                (base.now(), base.clock.wall_ms()),
+                &mut base.machine,
+                actions,
+            ) {
                 // Those members wait for it.
                 base.consensus.broadcast_commit_index();
                 continue;
@@ -684,14 +742,18 @@ impl Replica {
         }
         // Other replicas must not install a state that this one is about to discard.
         let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
-        let is_valid = !is_rejoining && !self.divergence.has_diverged();
-        self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
-        if let Some(checkpoint) = self.snapshots.propose(self.base.facts()) {
+        let is_valid = !is_rejoining && self.copies.problem().is_none();
+        if !self.copies.holds_store() {
+            self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
+        }
+        if !self.copies.is_repairing()
+            && let Some(checkpoint) = self.snapshots.propose(self.base.facts())
+        {
             self.requests.enqueue_before_calls(checkpoint);
             return self.advance();
         }
         self.verdicts.update_limits(self.base.facts(), &mut self.actions);
-        self.health.report_serving(&self.divergence, self.base.facts(), &mut self.actions);
+        self.health.report_serving(&self.copies, self.base.facts(), &mut self.actions);
     }
 
     /// Starts to count the silence of all members and clients now.
@@ -731,8 +793,8 @@ impl Replica {
         }
     }
 
-    /// The server asks this replica to stop. It leaves the cluster first, unless it is durable or
-    /// the only voter with objects.
+    /// Stops this replica. It leaves the cluster first, unless it is durable or the only voter with
+    /// objects.
     fn leave(&mut self) {
         // A learner asks as well: it may have been promoted without knowing it yet.
         let me = self.base.id();
@@ -745,19 +807,11 @@ impl Replica {
         }
     }
 
-    /// Joins again if a call has run here that the log makes all replicas skip. The state of the
-    /// others is the right one.
-    fn rejoin_if_skipped_call_ran(&mut self) {
-        if self.base.machine.steps().ran_skipped_call() {
-            self.rejoin(RejoinReason::RanSkippedCall);
-        }
-    }
-
     /// Leaves the cluster in order to join again with an empty state. If several replicas simply
     /// restarted at once, there might be no quorum.
     fn rejoin(&mut self, reason: RejoinReason) {
         // The others remove a diverged replica anyway.
-        if self.base.phase() == Phase::Joined && !self.divergence.has_diverged() {
+        if self.base.phase() == Phase::Joined && !self.is_removed_for_divergence() {
             self.actions.note(Level::WARN, reason.to_string());
             self.base.set_phase(Phase::Leaving { rejoin: Some(reason) });
             self.request_leave();
@@ -779,9 +833,9 @@ impl Replica {
 
     /// Another replica reports that this one is no longer a member.
     fn handle_own_removal(&mut self, view: &View) {
-        let Self { base, actions, membership, divergence, .. } = self;
-        if let Some(exit) =
-            membership.handle_own_removal(view, divergence.has_diverged(), base.facts(), actions)
+        let has_diverged = self.is_removed_for_divergence();
+        let Self { base, actions, membership, .. } = self;
+        if let Some(exit) = membership.handle_own_removal(view, has_diverged, base.facts(), actions)
         {
             self.exit(exit);
         }
@@ -918,6 +972,7 @@ impl Replica {
         let base = &mut self.base;
         base.consensus.unreachable(id);
         self.requests.take_back_reads(id);
+        self.copies.peer_lost(id);
         if base.consensus.leader() == Some(id) && base.phase().has_joined() {
             self.requests.leader_lost();
             base.consensus.leader_lost(&base.machine.state().view);
@@ -969,9 +1024,9 @@ impl Replica {
             actions,
         );
         if let Some(chosen) = membership.take_chosen_leader(base.facts()) {
-            base.consensus.transfer(chosen);
+            self.plan(PlannedChange::Lead(chosen));
         } else if membership.is_leader_dismissed(base.facts()) {
-            self.transfer_leadership("an operator removes this replica");
+            self.plan(PlannedChange::Resign);
         }
     }
 
@@ -996,7 +1051,7 @@ impl Replica {
     /// Updates all components after a change of the view.
     fn view_changed(&mut self) {
         self.peers.contacts_may_change();
-        let Self { base, actions, peers, membership, verdicts, divergence, .. } = self;
+        let Self { base, actions, peers, membership, verdicts, copies, .. } = self;
         let view = base.view().clone();
         if base.phase() == Phase::Joining && view.member(base.id()).is_some() {
             base.set_phase(Phase::Joined);
@@ -1009,7 +1064,7 @@ impl Replica {
             view.member(*id).is_some() || peers.is_outsider(*id) || membership.is_joining(*id)
         });
         verdicts.set_members(&view);
-        divergence.set_members(&view, base.id(), actions);
+        copies.set_members(&view, base.id(), actions);
         peers.view_changed(&view);
         // A durable member may have been restarted since it joined, so the process in the view may
         // be an old one.
@@ -1027,14 +1082,17 @@ impl Replica {
 impl Replica {
     /// The store has the checkpoint with that index and term.
     fn handle_stored(&mut self, at: (u64, u64), summaries: Summaries) {
-        let digest = summaries.digest();
-        if self.snapshots.handle_stored(summaries, &mut self.base.capturing(&mut self.actions)) {
+        let has_repairs = self.base.facts().has_repairs();
+        let Self { base, actions, snapshots, copies, .. } = self;
+        let digest = snapshots.handle_stored(summaries, has_repairs, &mut base.capturing(actions));
+        copies.handle_stored(at.0, || snapshots.take_written_keys(), actions);
+        if let Some(digest) = digest {
             self.handle_store_digest(self.base.id(), at, digest);
         }
     }
 
     /// The store of that member had this digest at a checkpoint.
-    fn handle_store_digest(&mut self, of: ReplicaId, at: (u64, u64), digest: u64) {
+    fn handle_store_digest(&mut self, of: ReplicaId, at: (u64, u64), digest: StoreDigest) {
         if self.snapshots.handle_digest(of, (at, digest), self.base.facts(), &mut self.actions) {
             self.discard_store(RejoinReason::StoreDiffers);
         }
@@ -1047,7 +1105,12 @@ impl Replica {
     /// Copies the state if that member has completed a checkpoint that crashes the worker here.
     fn handle_checkpoint_message(&mut self, from: ReplicaId, message: CheckpointMessage) {
         let Self { base, actions, snapshots, .. } = self;
-        if snapshots.handle_checkpoint_message(from, message, base.facts(), actions) {
+        if !snapshots.handle_checkpoint_message(from, message, base.facts(), actions) {
+            return;
+        }
+        if base.facts().has_repairs() {
+            self.health.handle_stuck_worker(base.now());
+        } else {
             self.rejoin(RejoinReason::CheckpointRanElsewhere);
         }
     }
@@ -1080,12 +1143,20 @@ impl Replica {
 
     /// Whether this replica must answer no call, since it can't trust its objects.
     fn has_wrong_state(&self) -> bool {
-        let is_discarding = matches!(
+        self.is_discarding_store() || self.copies.problem().is_some()
+    }
+
+    const fn is_discarding_store(&self) -> bool {
+        matches!(
             self.base.phase(),
             Phase::Leaving {
                 rejoin: Some(RejoinReason::StoreDamaged | RejoinReason::StoreDiffers)
             }
-        );
-        is_discarding || self.divergence.has_diverged()
+        )
+    }
+
+    /// Whether this replica has diverged in a cluster version that removes such members.
+    fn is_removed_for_divergence(&self) -> bool {
+        self.copies.divergence().has_diverged() && !self.base.facts().has_repairs()
     }
 }

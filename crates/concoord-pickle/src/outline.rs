@@ -35,6 +35,9 @@ const NAMES_MAX: usize = 64;
 /// Longer names are cut.
 const NAME_BYTES_MAX: usize = 48;
 
+/// A larger pickle counts as bytes. Reading one takes up to 17 times its size in memory.
+const PICKLE_BYTES_MAX: usize = 16 << 20;
+
 /// Each pickle of a worker begins with this instruction.
 const PROTO: u8 = 0x80;
 
@@ -53,9 +56,12 @@ pub struct Outline {
 }
 
 impl Outline {
-    /// Never fails: bytes that are no pickle that it understands count as bytes.
+    /// Never fails: a very large pickle, and one that it does not understand, count as bytes.
     #[must_use]
     pub fn of(value: &[u8]) -> Self {
+        if value.len() > PICKLE_BYTES_MAX {
+            return Self::without_names(xxh3_64(value));
+        }
         match whole_pickle(value) {
             Some(pickle) => Self::of_pickle(&pickle),
             None => Self::without_names(xxh3_64(value)),

@@ -210,6 +210,10 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Silence of a member after which it is removed, if the others still have a quorum.
 pub const DEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often the followers compare their hosted objects with the leader's, by default. A comparison needs
+/// a checkpoint, and so takes the place of the one that a minute would bring.
+pub const COMPARE_INTERVAL: Duration = Duration::from_secs(50);
+
 /// Maximum number of connections of a replica, clients and peers together.
 pub const CONNECTIONS_MAX: usize = 16_384;
 

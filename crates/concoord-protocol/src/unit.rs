@@ -79,12 +79,17 @@ pub enum Place {
     Own,
 }
 
+impl Place {
+    /// No unit has this place. To skip it only begins a new attempt, which has the full time limit.
+    pub const NONE: Self = Self::Nth(0);
+}
+
 /// One way to run a step. Later attempts are greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Attempt {
     /// The number of the step in the cluster.
     pub step: u64,
-    /// How many of its units are skipped.
+    /// How many of its units are skipped, with [`Place::NONE`].
     pub skips: u32,
 }
 
@@ -103,6 +108,8 @@ pub struct Mark {
     pub place: Place,
     /// The unit.
     pub unit: Unit,
+    /// Whether the unit waits while an object is loaded. That has a time limit of its own.
+    pub is_loading: bool,
 }
 
 impl Mark {
@@ -202,6 +209,23 @@ impl Restrictions {
         let mut blocks = self.blocks.iter().filter(|it| it.method.is(class, method));
         blocks.any(|block| block.name.as_ref().is_none_or(|it| it == name))
             || self.penalties.iter().any(|it| it.is_blocked && it.method.is(class, method))
+    }
+
+    /// Whether a unit of that method may have had the short time limit.
+    #[must_use]
+    pub fn may_have_short_limit(&self, method: &MethodName) -> bool {
+        self.penalties
+            .iter()
+            .any(|it| it.method == *method && (it.has_short_limit || it.is_blocked))
+            || self.blocks.iter().any(|block| block.method == *method)
+    }
+
+    /// Whether a method has lost the short time limit that it may have had under `earlier`.
+    #[must_use]
+    pub fn is_easier_than(&self, earlier: &Self) -> bool {
+        let penalized = earlier.penalties.iter().map(|penalty| &penalty.method);
+        let mut methods = penalized.chain(earlier.blocks.iter().map(|block| &block.method));
+        methods.any(|it| earlier.may_have_short_limit(it) && !self.may_have_short_limit(it))
     }
 
     /// Whether a unit has the short time limit. That applies to one that runs despite a block, too.

@@ -185,6 +185,7 @@ impl ClientConnection {
                 | Request::Quotas
                 | Request::History
                 | Request::Activity
+                | Request::Differences
                 | Request::Deadline(..)
                 | Request::Window
                 | Request::ReadAtFollowers

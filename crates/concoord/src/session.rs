@@ -619,6 +619,7 @@ impl Session {
             | Answer::ClassNames(_)
             | Answer::Backup(..)
             | Answer::Part(_)
+            | Answer::Differences(_)
             | Answer::Disk(_) | Answer::Retention(_) | Answer::NoBackup(_) => {}
         }
         self.restart_answer_timeout(now);

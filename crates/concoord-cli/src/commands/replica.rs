@@ -151,6 +151,9 @@ pub(crate) struct Options {
     /// An explicit value also applies to replicas with -w, even after a normal stop.
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     dead_timeout: Option<Duration>,
+    /// How often the followers compare their Python objects with this replica's, if it leads [default: 50s]
+    #[arg(long, value_parser = seconds, value_name = "DURATION")]
+    compare_every: Option<Duration>,
     /// End when this parent process does; for `concoord dev`
     #[arg(long, hide = true)]
     parent: Option<i32>,
@@ -163,6 +166,7 @@ pub(crate) struct Options {
         requires = "boot",
         conflicts_with_all = [
             "learner", "python", "packages", "apply_timeout", "slow_call", "cache", "session_timeout", "dead_timeout",
+            "compare_every",
             "peer_death", "fence_cmd", "quota", "memory_quota", "history",
             "history_keep"
         ]
@@ -486,6 +490,7 @@ fn configure(
     config.removes_durable = options.dead_timeout.is_some();
     config.session_timeout = options.session_timeout.unwrap_or(config.session_timeout);
     config.dead_timeout = options.dead_timeout.unwrap_or(config.dead_timeout);
+    config.compare_interval = options.compare_every.unwrap_or(config.compare_interval);
     config.audit_log.clone_from(&options.audit_log);
     config.history_bytes = options.history;
     config.history_keep = options.history_keep;

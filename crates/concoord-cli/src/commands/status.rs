@@ -16,6 +16,7 @@ use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
 use crate::output::{grouped, say_result, table};
 use crate::text::archive_status;
+use crate::text::differences;
 use crate::text::disk_status;
 use crate::text::history_status;
 use crate::text::time::{ago, in_words, utc};
@@ -46,12 +47,14 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             answers.iter().filter_map(|(it, _, answer)| Some((*it, answer.as_ref().ok()?)));
         let disks = disk_status::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
         let archives = archive_status::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
+        let differences = differences::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
         let histories = history_status::ask(&boot, statuses, timeout);
         let mut json = to_json(view, classes, answers);
         if let Json::Object(fields) = &mut json {
             fields
                 .insert("quotas".into(), quotas.as_ref().map(concoord_json::quotas_to_json).into());
             fields.insert("archive".into(), archive_status::to_json(&archives));
+            fields.insert("differences".into(), differences::to_json(&differences));
             fields.insert("disks".into(), disk_status::to_json(&disks));
             fields.insert("history".into(), history_status::to_json(&histories));
         }
@@ -64,7 +67,12 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             archive_status::to_line(&archives),
         ];
         let lines: Vec<_> = lines.into_iter().flatten().collect();
-        say_result(options.json, &json, &to_text(view, classes, &lines, answers));
+        let difference_lines = differences::to_lines(&differences);
+        say_result(
+            options.json,
+            &json,
+            &to_text(view, classes, &difference_lines, &lines, answers),
+        );
     })?;
     if divergences.is_empty() {
         return Ok(());
@@ -177,6 +185,7 @@ pub(crate) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a
 fn to_text(
     view: &View,
     classes: Option<&[String]>,
+    difference_lines: &[String],
     usage_lines: &[String],
     answers: &[Answered<'_>],
 ) -> String {
@@ -212,12 +221,14 @@ fn to_text(
         rows.push(row);
     }
     let divergences = find_divergences(view, answers);
-    let mut summary = if divergences.is_empty() {
+    let mut summary = if !divergences.is_empty() {
+        format!("DIVERGED  {}", list(&divergences))
+    } else if difference_lines.is_empty() {
         "divergence: none found".to_owned()
     } else {
-        format!("DIVERGED  {}", list(&divergences))
+        "divergence: none now, but within the last day".to_owned()
     };
-    for line in usage_lines {
+    for line in difference_lines.iter().chain(usage_lines) {
         summary += &format!("\n{line}");
     }
     // Without the list, a cluster that has no default class may still have others.
@@ -410,7 +421,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
 127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14001  leader         12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14002  learner         -  -                        -        -       -        -  -     nothing listens there";
-        assert_eq!(to_text(&view, None, &[], &answers), expected);
+        assert_eq!(to_text(&view, None, &[], &[], &answers), expected);
         let json = to_json(&view, None, &answers);
         assert_eq!(json["leader"], "127.0.0.1:14001");
         assert_eq!(json["members"][2]["unreachable"], "nothing listens there");
@@ -440,7 +451,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         let reported = answers("objects diverged", 0, 12);
         assert_eq!(found(&reported), "127.0.0.1:14000: objects diverged");
         let line = "\nDIVERGED  127.0.0.1:14000: objects diverged\n";
-        assert!(to_text(&view, None, &[], &reported).contains(line));
+        assert!(to_text(&view, None, &[], &[], &reported).contains(line));
     }
 
     #[test]
@@ -457,7 +468,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
             removed(7, 2, RemovalReason::Silent),
             removed(8, 25, RemovalReason::Left),
         ];
-        let text = to_text(&view, None, &[], &[]);
+        let text = to_text(&view, None, &[], &[], &[]);
         let rows: Vec<&str> = text.lines().filter(|line| line.contains("  removed")).collect();
         assert_eq!(rows.len(), 1, "{text}");
         assert!(rows[0].starts_with("127.0.0.1:14007  removed"), "{text}");
@@ -478,7 +489,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         view.members[1].0.witness = true;
         let witness = view.members[1].0.clone();
         let answers = [(&witness, Role::Voter, Ok(status(1, &view)))];
-        let text = to_text(&view, None, &[], &answers);
+        let text = to_text(&view, None, &[], &[], &answers);
         let row: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(row, ["127.0.0.1:14001", "witness", "12", "-", "-", "0", "-", "-", "61", "s"]);
         let json = to_json(&view, None, &answers);

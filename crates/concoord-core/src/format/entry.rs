@@ -71,6 +71,11 @@ pub enum Command {
     Refuse(CallId),
     /// Drop the events that are too old at the time of the entry. Any other step would do so, too.
     DropOldEvents,
+    /// Create a checkpoint after this entry, at which the followers compare their copies with the
+    /// leader's. This and the following command need version 4.
+    Compare,
+    /// End this attempt, which has exceeded a short time limit. The next one has the full limit.
+    Retry(Attempt),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -111,7 +116,7 @@ impl fmt::Display for StepId {
 impl Command {
     /// Whether workers wait for this.
     pub(crate) const fn is_verdict(&self) -> bool {
-        matches!(self, Self::Skip(_) | Self::SkipUnit(..) | Self::Keep(_))
+        matches!(self, Self::Skip(_) | Self::SkipUnit(..) | Self::Keep(_) | Self::Retry(_))
     }
 
     /// Returns the approximate size in bytes.
@@ -137,6 +142,8 @@ impl Command {
             | Self::Penalize(_)
             | Self::Refuse(_)
             | Self::DropOldEvents
+            | Self::Compare
+            | Self::Retry(_)
             | Self::Fire(_)
             | Self::Wake => 32,
         }
@@ -168,6 +175,8 @@ impl fmt::Display for Command {
             Self::Keep(attempt) => write!(f, "keep step {}", attempt.step),
             Self::Refuse(call) => write!(f, "refuse call {}.{}", call.session, call.sequence),
             Self::DropOldEvents => f.write_str("drop old events"),
+            Self::Compare => f.write_str("compare the copies"),
+            Self::Retry(attempt) => write!(f, "retry step {}", attempt.step),
             Self::Penalize(_) => f.write_str("penalize a method"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
             Self::EndUpgrade(_, Ok(())) | Self::CommitSparing(..) => {

@@ -15,10 +15,12 @@
 //! - A quarantine outlasts the skip. After a restart, the replica may not know yet that the skip is
 //!   committed.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::call::CallId;
-use concoord_protocol::unit::{Attempt, Culprit, Mark, Place, Restrictions};
+use concoord_protocol::unit::{Attempt, Culprit, Mark, MethodName, Place, Restrictions, Unit};
 use serde::{Deserialize, Serialize};
 
 use crate::replica::Limits;
@@ -27,6 +29,9 @@ use crate::replica::Limits;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 const SUSPECTS_MAX: usize = 32;
+
+/// A shorter run raises no time limit.
+const NOTABLE_RUN: Duration = Duration::from_millis(250);
 
 /// How a worker has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -82,6 +87,16 @@ impl Suspect {
             WorkId::Read(_) => None,
         }
     }
+
+    /// Whether that work must not run. A replica may abstain at an attempt before it knows that the log
+    /// has ended the earlier ones. So those must not run either.
+    fn forbids(&self, work: WorkId) -> bool {
+        let is_covered = match (self.id, work) {
+            (WorkId::Step(own), WorkId::Step(other)) => own.step == other.step && other <= own,
+            _ => self.id == work,
+        };
+        self.is_quarantined && is_covered
+    }
 }
 
 /// Keeps a [`CrashRecord`] for the next process. The replica works without the record, so no method
@@ -113,6 +128,8 @@ pub struct CrashRecord {
     /// The last step that this replica has externalized.
     externalized: u64,
     limits: Limits,
+    /// The longest time that a unit of each method has taken, of those that have ended.
+    longest_runs: BTreeMap<MethodName, Duration>,
     /// The last step that was written to the disk as finished.
     progress: u64,
     /// The time of that write.
@@ -169,6 +186,21 @@ impl CrashRecord {
         &self.limits.restrictions
     }
 
+    pub(super) fn learn_run_times(&mut self, report: &WorkerReport) {
+        for (method, time) in &report.methods {
+            if let Some(longest) = self.longest_runs.get_mut(method) {
+                *longest = time.longest.max(*longest);
+            } else if time.longest > NOTABLE_RUN {
+                self.longest_runs.insert(method.clone(), time.longest);
+            }
+        }
+    }
+
+    /// Returns the longest time that the method of that unit has taken, if that is notable.
+    pub(super) fn longest_run(&self, unit: &Unit) -> Duration {
+        self.longest_runs.get(&unit.method_name()).copied().unwrap_or_default()
+    }
+
     /// Whether that step can't be skipped any more.
     pub(super) fn is_final(&self, step: u64) -> bool {
         step <= self.externalized.max(self.limits.decided)
@@ -213,18 +245,27 @@ impl CrashRecord {
 
     /// Quarantines an attempt that the log has ended. It need not have failed at this replica.
     pub(super) fn quarantine(&mut self, attempt: Attempt) {
-        let id = WorkId::Step(attempt);
-        let is_known = self.evidence.suspects.iter().any(|it| it.id == id && it.is_quarantined);
-        if !is_known {
-            self.add(Suspect {
-                id,
-                culprit: Culprit::default(),
-                ends: 0,
-                is_quarantined: true,
-                number: None,
-            });
+        if self.add_quarantine(attempt, &Culprit::default()) {
             self.save(false);
         }
+    }
+
+    /// Quarantines an attempt that has failed at the leader. That relies on it, also after a loss of power.
+    pub(super) fn abstain(&mut self, attempt: Attempt, culprit: &Culprit) {
+        if self.add_quarantine(attempt, culprit) {
+            self.save(true);
+        }
+    }
+
+    /// Returns false if the attempt had a quarantine.
+    fn add_quarantine(&mut self, attempt: Attempt, culprit: &Culprit) -> bool {
+        let id = WorkId::Step(attempt);
+        if self.evidence.suspects.iter().any(|it| it.id == id && it.is_quarantined) {
+            return false;
+        }
+        let culprit = culprit.clone();
+        self.add(Suspect { id, culprit, ends: 0, is_quarantined: true, number: None });
+        true
     }
 
     /// Whether any read is a suspect.
@@ -242,11 +283,13 @@ impl CrashRecord {
     /// step or read is quarantined.
     pub(super) fn check(&mut self, id: WorkId, number: u64) -> Option<Culprit> {
         let is_kept = matches!(id, WorkId::Step(attempt) if attempt.step <= self.limits.decided);
-        for suspect in self.evidence.suspects.iter_mut().filter(|it| it.id == id) {
-            if suspect.is_quarantined && !is_kept {
+        for suspect in &mut self.evidence.suspects {
+            if suspect.forbids(id) && !is_kept {
                 return Some(suspect.culprit.clone());
             }
-            suspect.number = Some(number);
+            if suspect.id == id {
+                suspect.number = Some(number);
+            }
         }
         None
     }

@@ -20,8 +20,12 @@ pub(super) struct Progress {
     pub(super) woken: Vec<StepProgress>,
     /// The last mark that was observed.
     pub(super) mark: Option<Mark>,
-    /// How long that mark has been the same.
+    /// How long the unit of that mark has run, without loading objects.
     pub(super) age: Duration,
+    /// How long it has waited for those.
+    pub(super) loading_time: Duration,
+    /// Whether the worker has repeated a step with another result.
+    pub(super) has_changed_answer: bool,
     /// Whether the worker has answered a request since that observation.
     pub(super) has_answered: bool,
     /// The last slow step that needed a verdict.

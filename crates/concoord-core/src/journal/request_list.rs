@@ -6,12 +6,13 @@ use std::ops::RangeInclusive;
 use bytes::BytesMut;
 use concoord_protocol::limits::LOG_BYTES_MAX;
 use concoord_protocol::message::{
-    HostedCall, HostedStep, MethodCall, SnapshotId, ToWorker, write_frame,
+    HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, write_frame,
 };
 use concoord_protocol::unit::{Attempt, Place, SkippedUnit};
 use concoord_protocol::version::Version;
 
-use crate::replica::WorkerAction;
+use super::first_answers::FirstAnswers;
+use crate::replica::{NamedStep, WorkerAction};
 
 /// Bytes of calls since the saved state, after which the journal requests a newer one.
 /// Normally the replica requests one earlier, which serves as well.
@@ -32,8 +33,12 @@ pub(super) struct RequestList {
     calls: usize,
     /// Size of these calls.
     bytes: usize,
+    /// The last step that was added, even if it has been removed since.
+    last_step: u64,
     /// The units that must not run, by the numbers of their steps and checkpoints.
     skipped: BTreeMap<u64, Vec<SkippedUnit>>,
+    /// What the steps have answered.
+    answers: FirstAnswers,
     /// How many requests the worker has received completely.
     sent: usize,
     /// How many calls of the next request it has received. A quarantined one stops the rest.
@@ -60,6 +65,7 @@ impl RequestList {
         if let ToWorker::Apply { calls, .. } = &request {
             self.calls += calls.len();
             self.bytes += calls.iter().map(size).sum::<usize>();
+            self.last_step = calls.last().map_or(self.last_step, |call| call.first_token);
         }
         self.all.push_back(request);
     }
@@ -145,6 +151,23 @@ impl RequestList {
     pub(super) fn rewind(&mut self) {
         self.sent = 0;
         self.calls_sent = 0;
+        self.answers.interrupt();
+    }
+
+    /// See [`FirstAnswers::check`].
+    pub(super) fn check_answer(&mut self, progress: &StepProgress) -> bool {
+        self.answers.check(progress)
+    }
+
+    /// Names the step with that number.
+    pub(super) fn name_step(&self, number: u64) -> Option<NamedStep> {
+        self.all.iter().find_map(|request| {
+            let ToWorker::Apply { index, .. } = *request else { return None };
+            let call = find_call(request, number)?.step.call();
+            let object = call.map(|call| call.object.clone());
+            let method = call.map(|call| call.method.clone()).unwrap_or_default();
+            Some(NamedStep { index, object, method })
+        })
     }
 
     /// Removes everything that a restored state replaces.
@@ -155,6 +178,7 @@ impl RequestList {
         self.calls = 0;
         self.bytes = 0;
         self.skipped.clear();
+        self.answers = FirstAnswers::default();
         self.rewind();
     }
 
@@ -169,6 +193,14 @@ impl RequestList {
     /// Omits a unit of the step or checkpoint with that number from now on.
     pub(super) fn skip(&mut self, number: u64, unit: SkippedUnit) {
         self.skipped.entry(number).or_default().push(unit);
+        self.answers.forget_from(number);
+    }
+
+    /// Whether the step with that number has the full time limit, whatever its methods are.
+    pub(super) fn is_retried(&self, number: u64) -> bool {
+        self.skipped
+            .get(&number)
+            .is_some_and(|units| units.iter().any(|it| it.place == Place::NONE))
     }
 
     /// Whether the whole step with that number is skipped.
@@ -188,6 +220,17 @@ impl RequestList {
     pub(super) fn attempt(&self, step: &HostedCall) -> Attempt {
         let skips = self.skipped.get(&step.number).map_or(0, Vec::len) as u32;
         Attempt { step: step.first_token, skips }
+    }
+
+    pub(super) const fn last_step(&self) -> u64 {
+        self.last_step
+    }
+
+    /// Returns the number of that step, if it is in this list.
+    pub(super) fn number_of(&self, step: u64) -> Option<u64> {
+        let applies = self.all.iter().filter(|request| matches!(request, ToWorker::Apply { .. }));
+        let call = applies.flat_map(calls_of).find(|call| call.first_token == step)?;
+        Some(call.number)
     }
 
     /// Returns the step with that number.
@@ -245,6 +288,11 @@ impl RequestList {
                     self.calls -= 1;
                     self.bytes -= size(call);
                 }
+            }
+            if let ToWorker::Apply { calls, .. } = &request
+                && let Some(last) = calls.last()
+            {
+                self.answers.forget_until(last.number);
             }
             // An export may end after a later state. Then the worker still owes it.
             if matches!(state_id(&request), Some(SnapshotId::Export(_))) {

@@ -18,6 +18,11 @@ pub(crate) struct AnswerHash {
 }
 
 impl AnswerHash {
+    /// Returns a hash that tells this progress from any other of the same step.
+    pub(crate) fn of_progress(progress: &StepProgress) -> u64 {
+        Self::new(0, StepId::Internal(0), progress).hash
+    }
+
     pub(super) fn new(index: u64, step: StepId, done: &StepProgress) -> Self {
         // A step may end other calls before it ends itself. Which step of an entry ends them may
         // differ between replicas: timers fire before the first step that the worker gets.

@@ -36,6 +36,8 @@ pub(crate) enum Effect {
     Blocked(Block, bool),
     /// A checkpoint follows this entry.
     Checkpoint,
+    /// The replicas compare their copies at that checkpoint.
+    Comparison,
     /// The upgrade is committed. The worker must switch to this code, if the code has changed.
     /// The named classes are spared.
     Upgraded(Option<Arc<Code>>, BTreeSet<String>),

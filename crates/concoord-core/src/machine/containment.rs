@@ -41,12 +41,20 @@ impl Containment {
         }
     }
 
-    /// Returns false if the attempt has had a verdict.
-    pub(super) fn skip(&mut self, attempt: Attempt, culprit: &Culprit, clock_ms: u64) -> bool {
+    /// Begins the next attempt at the same step. Returns false if this one has had a verdict.
+    pub(super) fn end_attempt(&mut self, attempt: Attempt) -> bool {
         if attempt < self.undecided {
             return false;
         }
         self.undecided = Attempt { skips: attempt.skips.saturating_add(1), ..attempt };
+        true
+    }
+
+    /// Returns false if the attempt has had a verdict.
+    pub(super) fn skip(&mut self, attempt: Attempt, culprit: &Culprit, clock_ms: u64) -> bool {
+        if !self.end_attempt(attempt) {
+            return false;
+        }
         if culprit.method.is_none() {
             let rest = if culprit.was_slow { REST_AFTER_TIMEOUT_MS } else { REST_MS };
             self.rest_until_ms = clock_ms + rest;

@@ -125,6 +125,11 @@ impl CapturedState {
         encode(&OldState::of(&self.state), &self.objects)
     }
 
+    /// Returns the digest of the answers of hosted objects, with the late results.
+    pub(crate) fn answers(&self) -> u64 {
+        self.late.iter().fold(self.state.answers, |sum, result| sum.wrapping_add(result.hash()))
+    }
+
     /// Records the late results in the state, which must be complete.
     pub(super) fn record_late_results(&mut self) {
         for result in self.late.drain(..) {

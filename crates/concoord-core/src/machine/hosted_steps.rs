@@ -10,7 +10,7 @@ use concoord_protocol::code::UpgradeError;
 use concoord_protocol::limits::DEFERRED_BYTES_MAX;
 use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
 use concoord_protocol::operation::Operation;
-use concoord_protocol::unit::{Attempt, Culprit, SkippedUnit};
+use concoord_protocol::unit::{Attempt, Culprit, MethodName, Place, SkippedUnit};
 use concoord_protocol::value::{Exception, Value};
 use serde::{Deserialize, Serialize};
 
@@ -42,11 +42,25 @@ pub(crate) struct HostedSteps {
     last_number: u64,
     /// The log time at which the next timer of the worker fires, as it reported last.
     pub(super) due: Option<u64>,
-    ran_skipped_call: bool,
+    /// A step that has run here, and that the others skip.
+    pub(super) overruled_skip: Option<SkippedStep>,
+    /// The last step that the worker has got.
+    last_step: u64,
+    /// The last step that has the full time limit, whatever its methods are.
+    retried_step: u64,
+    /// The last step that the worker had got when a penalty or a block last ended.
+    last_step_at_easing: u64,
     /// The rules for the events of the unfinished steps, each from the step with that number on.
     event_rules: VecDeque<(u64, Rules)>,
     /// The names of the object that each unfinished erasure concerns, by the number of its step.
     pub(super) erased: BTreeMap<u64, Vec<ObjectName>>,
+}
+
+/// A step that the log skips.
+pub(crate) struct SkippedStep {
+    /// The entry of the verdict.
+    pub(crate) index: u64,
+    pub(crate) method: Option<MethodName>,
 }
 
 /// Sending steps.
@@ -121,8 +135,12 @@ impl HostedSteps {
         at: &mut Applying<'_>,
         change: impl FnOnce(&mut Containment, u64) -> T,
     ) -> T {
-        let before = at.state.containment.restrictions.all_blocks();
+        let earlier = at.state.containment.restrictions.clone();
+        let before = earlier.all_blocks();
         let result = change(&mut at.state.containment, at.state.clock_ms);
+        if at.state.containment.restrictions.is_easier_than(&earlier) {
+            self.last_step_at_easing = self.last_step;
+        }
         let after = at.state.containment.restrictions.all_blocks();
         for (blocks, others, is_blocked) in [(&before, &after, false), (&after, &before, true)] {
             for block in blocks.iter().filter(|block| !others.contains(block)) {
@@ -144,8 +162,23 @@ impl HostedSteps {
         if let Some((number, _)) = self.unfinished.iter().find(|(_, it)| it.step == attempt.step) {
             let blocks = at.state.containment.restrictions.all_blocks();
             at.emit(Effect::SkipUnit(*number, SkippedUnit { place: culprit.place, blocks }));
-        } else {
-            self.ran_skipped_call |= at.state.has_run_whole(attempt.step);
+        } else if at.state.has_run_whole(attempt.step) {
+            self.overruled_skip =
+                Some(SkippedStep { index: at.index, method: culprit.method.clone() });
+        }
+    }
+
+    /// Makes the worker run a step again with the full time limit, unless the attempt has had a verdict.
+    pub(super) fn retry(&mut self, at: &mut Applying<'_>, attempt: Attempt) {
+        if !at.state.containment.end_attempt(attempt) {
+            return;
+        }
+        self.retried_step = attempt.step;
+        if let Some((number, _)) = self.unfinished.iter().find(|(_, it)| it.step == attempt.step) {
+            at.emit(Effect::SkipUnit(
+                *number,
+                SkippedUnit { place: Place::NONE, blocks: Vec::new() },
+            ));
         }
     }
 
@@ -155,7 +188,7 @@ impl HostedSteps {
         if let Some((number, _)) = self.unfinished.iter().find(|(_, it)| it.id == id) {
             at.emit(Effect::Skip(*number));
         } else if self.status(at.state, id) == CallStatus::Ran {
-            self.ran_skipped_call = true;
+            self.overruled_skip = Some(SkippedStep { index: at.index, method: None });
         }
     }
 
@@ -174,6 +207,7 @@ impl HostedSteps {
         if self.event_rules.back().is_none_or(|(_, last)| *last != rules) {
             self.event_rules.push_back((number, rules));
         }
+        self.last_step = unfinished.step;
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.push_back((number, unfinished));
@@ -241,6 +275,11 @@ pub(crate) struct StepResult {
 }
 
 impl StepResult {
+    /// Returns what this adds to the digest of the answers.
+    pub(super) fn hash(&self) -> u64 {
+        AnswerHash::new(self.step.index, self.step.id, &self.progress).hash
+    }
+
     /// Records this in a state that contains the step. Returns the hash to compare with other
     /// replicas, and the reply to the client.
     pub(super) fn record(self, state: &mut State) -> (AnswerHash, Option<Effect>) {
@@ -342,9 +381,19 @@ impl HostedSteps {
         self.unfinished.front().map_or(applied, |(_, first)| first.index - 1)
     }
 
-    /// Whether this replica has run a call that the others skip.
-    pub(crate) const fn ran_skipped_call(&self) -> bool {
-        self.ran_skipped_call
+    /// Returns the last step that the worker has got since the state was loaded; 0 if there is none.
+    pub(crate) const fn last_step(&self) -> u64 {
+        self.last_step
+    }
+
+    /// Whether a penalty or a block has ended since the entry of that step.
+    pub(crate) const fn has_outlasted_a_restriction(&self, step: u64) -> bool {
+        step <= self.last_step_at_easing
+    }
+
+    /// Whether the log has given that step the full time limit.
+    pub(crate) const fn is_retried(&self, step: u64) -> bool {
+        self.retried_step == step
     }
 
     /// Returns how a step ended here.

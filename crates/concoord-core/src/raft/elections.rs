@@ -8,7 +8,7 @@
 use concoord_protocol::view::View;
 use raft_rs::StateRole;
 
-use super::{Consensus, Random};
+use super::{Consensus, Pace, Random};
 
 /// How often a follower campaigns early after its stream to the leader broke. Then it waits for the
 /// normal election timeout.
@@ -69,11 +69,15 @@ impl Consensus {
     ///
     /// - The replica must be a voter. Others can campaign too, and the library panics if they win.
     /// - A received snapshot must be persisted.
+    /// - The replica must apply entries.
     /// - The log of an only voter must be persisted, since it commits without any other replica.
     pub(super) fn may_campaign(&self) -> bool {
         let raft = &self.node.raft;
         if self.is_leader() {
             return true;
+        }
+        if self.pace == Pace::Paused {
+            return false;
         }
         if !raft.promotable() || raft.raft_log.applied < self.node.store().start() {
             return false;

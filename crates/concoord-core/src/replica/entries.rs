@@ -19,6 +19,7 @@ use crate::replica::base::{Actions, Base};
 use crate::replica::events::{Action, CodeAction, WorkerAction};
 use crate::replica::membership::Membership;
 use crate::replica::requests::Requests;
+use crate::replica::snapshots::CheckpointKind;
 
 impl Replica {
     /// Applies a committed part of the log.
@@ -79,16 +80,25 @@ impl Replica {
             machine.apply(index, command, &mut |effect| effects.handle(effect))?;
         }
         effects.pass_calls();
-        let is_checkpoint = effects.is_checkpoint;
+        let checkpoint = effects.checkpoint;
         if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
             self.snapshots.code_changed(index, &mut self.base.capturing(&mut self.actions));
             self.disconnect_if_requests_are_outdated(&old);
         }
-        if is_checkpoint {
-            self.snapshots.checkpoint((index, term), &mut self.base.capturing(&mut self.actions));
+        if let Some(kind) = checkpoint {
+            self.snapshots.checkpoint(
+                (index, term),
+                kind,
+                &mut self.base.capturing(&mut self.actions),
+            );
+        }
+        if checkpoint == Some(CheckpointKind::Compared) {
+            self.copies.begin((index, term), self.base.facts(), &mut self.actions);
         }
         self.upgrades.prepare(self.base.facts(), &mut self.actions);
-        self.rejoin_if_skipped_call_ran();
+        if self.base.phase().has_joined() {
+            self.check_overruled_skip();
+        }
         Ok(())
     }
 
@@ -106,7 +116,7 @@ impl Replica {
             actions,
             calls: Vec::new(),
             expected_calls: 0,
-            is_checkpoint: false,
+            checkpoint: None,
         };
         (machine, effects)
     }
@@ -151,7 +161,7 @@ impl Replica {
 
     /// Replaces the state of this replica by the snapshot.
     pub(super) fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
-        let Self { base, actions, snapshots, health, divergence, .. } = self;
+        let Self { base, actions, snapshots, health, copies, .. } = self;
         base.config().member.versions.check(snapshot.version())?;
         if base.is_witness() {
             base.machine.replace_view(snapshots.installed_by_witness(snapshot)?);
@@ -180,8 +190,8 @@ impl Replica {
         if let Some(restore) = restore.filter(|_| base.machine.has_worker()) {
             actions.push(Action::Worker(restore));
             health.begin_restore(base.now());
-            divergence.begin_after(snapshot.index);
         }
+        copies.state_replaced(snapshot.index, base.facts());
         snapshots.installed(snapshot, &mut base.capturing(actions));
         self.upgrades.snapshot_installed(base.facts(), actions);
         self.disconnect_if_requests_are_outdated(&old);
@@ -210,8 +220,8 @@ struct EntryEffects<'a> {
     calls: Vec<HostedCall>,
     /// The capacity to reserve in `calls` at the first call. Calls are large, so growing is costly.
     expected_calls: usize,
-    /// Whether the entry contains a checkpoint.
-    is_checkpoint: bool,
+    /// The checkpoint that follows the entry, if any does.
+    checkpoint: Option<CheckpointKind>,
 }
 
 impl EntryEffects<'_> {
@@ -241,7 +251,10 @@ impl EntryEffects<'_> {
                     if is_blocked { (Level::WARN, "blocked") } else { (Level::INFO, "unblocked") };
                 self.actions.note(level, format!("{method}{object} is {state}"));
             }
-            Effect::Checkpoint => self.is_checkpoint = true,
+            Effect::Checkpoint => {
+                self.checkpoint.get_or_insert(CheckpointKind::Ordinary);
+            }
+            Effect::Comparison => self.checkpoint = Some(CheckpointKind::Compared),
             Effect::Upgraded(code, spared) => {
                 self.pass_calls();
                 let classes = code.as_ref().map(|code| code.classes().join(" and "));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::address::Address;
-use concoord_protocol::call::{ConnectionId, Origin};
+use concoord_protocol::call::{ConnectionId, ObjectName, Origin};
 use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::history::Batch;
@@ -17,7 +17,7 @@ use concoord_protocol::message::{
 };
 use concoord_protocol::quota::{ChosenQuotas, PerQuota};
 use concoord_protocol::retention::Erasure;
-use concoord_protocol::unit::{Culprit, Restrictions, SkippedUnit};
+use concoord_protocol::unit::{Attempt, Culprit, Restrictions, SkippedUnit};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
@@ -25,6 +25,7 @@ use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
 use crate::error::FatalError;
 use crate::format::durable::{Persist, Snapshot};
 use crate::peer::{PeerMessage, StepReport};
+use crate::reconcile::{FinishedJob, Job};
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -64,6 +65,8 @@ pub struct Config {
     /// How long the worker may lag. Beyond it a leader transfers leadership to a replica with a
     /// faster worker. The time includes all attempts to find a call that crashes the worker.
     pub worker_timeout: Duration,
+    /// How often the followers compare their hosted objects with the leader's, while those change.
+    pub compare_interval: Duration,
     /// Whether refused connections prove that a member is dead.
     pub refused_is_dead: bool,
     /// How long a first replica waits for greetings of a cluster that it belonged to, before it
@@ -147,10 +150,14 @@ pub enum Event {
     CallCrashed(u64),
     /// The worker waits until the log has a verdict on the step with this number.
     VerdictNeeded(u64, StepReport),
+    /// The answer to [`WorkerAction::Abstain`]. It has no culprit if this replica has run the step.
+    Abstained(StepReport),
     /// A read is refused, since it has hung or has crashed workers.
     ReadFailed(Culprit),
     /// Workers fail at a step that can't be skipped any more. Only another state helps.
     WorkerStuck,
+    /// A new worker has repeated this step, with another result than the first time.
+    AnswerChanged(Box<NamedStep>),
     /// What the worker has done since its last report.
     WorkerReport(Box<WorkerReport>),
     /// The snapshot of the hosted objects that was requested with this id, or the reason why
@@ -175,6 +182,8 @@ pub enum Event {
     CheckpointWanted(u64),
     /// The answer to [`StoreAction::OpenView`].
     View(Snapshot),
+    /// The answer to [`StoreAction::Run`].
+    JobFinished(FinishedJob),
     /// The store can't be read or written. On a full disk the server tries again, and reports only a
     /// snapshot that would fit in place of the present state.
     StoreFailed(StoreError),
@@ -194,6 +203,17 @@ pub enum Event {
     /// The replica must stop. It transfers leadership, leaves the cluster unless it is durable, and
     /// then returns [`Action::Stop`].
     Leave,
+}
+
+/// Names a step of the worker for people.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedStep {
+    /// Its entry.
+    pub index: u64,
+    /// The object that a client has called, if that is known.
+    pub object: Option<ObjectName>,
+    /// The method of that call; otherwise empty.
+    pub method: String,
 }
 
 /// The worker's part of a checkpoint.
@@ -274,6 +294,8 @@ pub enum StoreAction {
     Commit(Checkpoint),
     /// Answer with the last checkpoint, as [`Event::View`].
     OpenView,
+    /// Run this, and answer with [`Event::JobFinished`].
+    Run(Job),
 }
 
 /// Why a replica stops without an error.
@@ -333,6 +355,8 @@ pub enum WorkerAction {
     Skip(u64),
     /// Skip one unit of the step with this number, as all replicas do.
     SkipUnit(u64, SkippedUnit),
+    /// Quarantine this attempt, which has failed at the leader. [`Event::Abstained`] follows.
+    Abstain(Attempt, Culprit),
     Limit(Limits),
     Code(CodeAction),
 }

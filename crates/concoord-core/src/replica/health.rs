@@ -1,17 +1,17 @@
 //! The health of this replica: whether it can answer calls, and whether it should lead.
 //!
 //! A replica whose disk or worker lags makes every call slow if it leads. So it reports the problem
-//! to the others, and transfers leadership to a better one. One that has no worker, or whose
-//! objects have diverged, installs the state of another replica.
+//! to the others, and transfers leadership to a better one.
 //!
 //! The replica owns three components from this folder:
 //!
 //! - [`Health`] finds the problems of this replica. `worker_lag` measures how far the worker is behind
 //!   the log.
 //! - [`Verdicts`] decides about units that hang or crash the worker.
-//! - [`Divergence`] compares the answers of hosted objects between replicas. `divergence_check`
-//!   describes this protocol.
+//! - [`Copies`] compares the hosted objects between replicas, and repairs a follower whose objects or
+//!   whose worker are of no use. `divergence_check` describes how it compares their answers.
 
+mod copies;
 mod divergence;
 mod divergence_check;
 mod verdicts;
@@ -25,13 +25,14 @@ use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
-pub(crate) use self::divergence::{Divergence, Lineage};
+pub(crate) use self::copies::{Circumstances, Copies, CopyAction, PlannedChange, Sighting, Strain};
+pub(crate) use self::divergence::Lineage;
 pub(crate) use self::verdicts::Verdicts;
 use self::worker_lag::WorkerLag;
 use crate::format::entry::Command;
 use crate::peer::{HealthProblem, PeerMessage};
 use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
-use crate::replica::events::Action;
+use crate::replica::events::{Action, NamedStep};
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
 use crate::replica::witness;
 
@@ -41,10 +42,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time limit of a checkpoint, as a multiple of the limit of a write to the log.
 const STORE_FACTOR: u32 = 10;
 
+/// The bytes of the steps and entries that may wait at a follower until it is repaired.
+const FOLLOWER_BACKLOG_BYTES_MAX: usize = 3 * UNFINISHED_BYTES_MAX;
+
 #[derive(Default)]
 pub(crate) struct Health {
-    /// When this replica last reported a problem.
-    last_report: Option<Duration>,
+    /// The last problem that this replica has reported, and when.
+    last_report: Option<(HealthProblem, Duration)>,
     /// Writes that the disk has not confirmed.
     unpersisted: Backlog,
     /// The checkpoint that the store is writing, if calls wait for it.
@@ -111,10 +115,10 @@ impl CallRate {
 pub(crate) enum RecoveryAction {
     /// This leader must propose this verdict on a step.
     Propose(Box<Command>),
+    /// The same for a skip, although a silent member may have answered this step.
+    ProposeDuringSilence(Box<Command>, NamedStep),
     /// This replica must leave, and join again to install the state of the others.
     Rejoin(RejoinReason),
-    /// This replica has just been found to have diverged: it must serve no clients.
-    StopServing,
 }
 
 impl Health {
@@ -158,14 +162,14 @@ impl Health {
     /// Tells the server when this replica is ready for the first time.
     pub(crate) fn report_serving(
         &mut self,
-        divergence: &Divergence,
+        copies: &Copies,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
         if !self.has_reported_serving
             && !self.is_loading_code
             && facts.phase == Phase::Joined
-            && self.not_ready(divergence, facts).is_none()
+            && self.not_ready(copies, facts).is_none()
         {
             self.has_reported_serving = true;
             actions.push(Action::Serving);
@@ -173,8 +177,8 @@ impl Health {
     }
 
     /// Returns the worst problem of this replica, if it has one.
-    fn problem(&self, divergence: &Divergence, facts: Facts<'_>) -> Option<Problem> {
-        if let Some(problem) = divergence.problem() {
+    fn problem(&self, copies: &Copies, facts: Facts<'_>) -> Option<Problem> {
+        if let Some(problem) = copies.problem() {
             return Some(problem);
         }
         if facts.now() < self.lacks_space_until {
@@ -199,33 +203,39 @@ impl Health {
     /// one.
     pub(crate) fn report_problem(
         &mut self,
-        divergence: &Divergence,
+        copies: &Copies,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<Problem> {
-        let Some(problem) = self.problem(divergence, facts) else {
-            self.last_report = None;
+        let Some(problem) = self.problem(copies, facts) else {
+            // The others would otherwise avoid this replica for some more seconds.
+            if self.last_report.take().is_some() && facts.has_repairs() {
+                actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::Healthy);
+            }
             return None;
         };
-        if self.last_report.is_some_and(|reported_at| facts.now() < reported_at + REPORT_INTERVAL) {
+        let kind = problem.kind(facts.has_repairs());
+        let is_recent = |(last, at)| last == kind && facts.now() < at + REPORT_INTERVAL;
+        if self.last_report.is_some_and(is_recent) {
             return None;
         }
-        // The others remove a diverged replica as soon as they know. So this replica first looks
-        // for the first difference.
-        if divergence.is_searching() {
+        // Up to version 3, the others remove a diverged replica as soon as they know. So this replica
+        // first looks for the first difference.
+        if !facts.has_repairs() && copies.divergence().is_searching() {
             return None;
         }
-        self.last_report = Some(facts.now());
-        actions.send_to_each(
-            facts.other_voters_with_objects(),
-            &PeerMessage::Unhealthy(problem.kind()),
-        );
-        // The report of the first difference has told operators of a divergence.
-        if !divergence.has_diverged() {
+        self.last_report = Some((kind, facts.now()));
+        actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::Unhealthy(kind));
+        // `Copies` tells operators of its own problems.
+        if copies.problem().is_none() {
             actions.note(Level::WARN, problem.to_string());
         }
         let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
-        if leads && has_healthier_voter(problem.kind(), &self.reported, facts) {
+        // `Copies` decides whether a diverged leader stays one.
+        if leads
+            && kind != HealthProblem::NeedsRepair
+            && has_healthier_voter(kind, &self.reported, facts)
+        {
             Some(problem)
         } else {
             None
@@ -250,6 +260,11 @@ impl Health {
         }
     }
 
+    /// A member reports that its problem has ended.
+    pub(crate) fn handle_healthy(&mut self, id: ReplicaId) {
+        self.reported.forget(id);
+    }
+
     /// Returns the problems of the other members.
     pub(crate) const fn reported(&self) -> &ReportedProblems {
         &self.reported
@@ -261,7 +276,7 @@ impl Health {
     }
 
     /// Returns the reason why calls would not be answered now; `None` if they would.
-    pub(crate) fn not_ready(&self, divergence: &Divergence, facts: Facts<'_>) -> Option<NotReady> {
+    pub(crate) fn not_ready(&self, copies: &Copies, facts: Facts<'_>) -> Option<NotReady> {
         if let Some(reason) = facts.phase.not_ready() {
             return Some(reason);
         }
@@ -280,10 +295,10 @@ impl Health {
             Some(Role::Learner) => return Some(NotReady::CatchingUp),
             None => return Some(NotReady::NoMember),
         }
-        if let Some(problem) = self.problem(divergence, facts) {
+        if let Some(problem) = self.problem(copies, facts) {
             // If all workers lag, no replica would serve better. Locks and leases must continue here.
             let all_workers_lag = matches!(problem, Problem::SlowWorker(_))
-                && !has_healthier_voter(problem.kind(), &self.reported, facts);
+                && !has_healthier_voter(problem.kind(facts.has_repairs()), &self.reported, facts);
             if !all_workers_lag {
                 return Some(NotReady::Unhealthy(problem));
             }
@@ -357,7 +372,26 @@ impl Health {
         self.worker.set_peer_progress(of, step);
     }
 
-    /// Checks whether this replica must join again since no worker can be started here, and the
+    /// Whether no worker runs, and none can be started for now.
+    pub(crate) const fn lacks_worker(&self) -> bool {
+        self.worker.missing().is_some()
+    }
+
+    /// Whether no worker can reach the present state.
+    pub(crate) fn is_worker_stuck(&self) -> bool {
+        self.worker.missing().is_some_and(|missing| missing.is_unrecoverable)
+    }
+
+    /// No worker could load the state that this replica has got. Returns false if it has never served:
+    /// then it is probably set up wrongly, and must stop.
+    pub(crate) fn handle_failed_restore(&mut self, reason: ExternalError, now: Duration) -> bool {
+        self.worker.end_restore();
+        self.worker.set_unrecoverable(reason, now);
+        self.is_loading_code = false;
+        self.has_reported_serving
+    }
+
+    /// Up to version 3: checks whether this replica must join again since no worker can be started here, and the
     /// leader waits for this replica. The leader waits
     /// - for room in the backlog of this replica, or
     /// - for its report on a call that crashes the leader's worker.
@@ -370,10 +404,11 @@ impl Health {
     pub(crate) fn rejoin_without_worker(
         &self,
         verdicts: &Verdicts,
+        copies: &Copies,
         facts: Facts<'_>,
     ) -> Option<RecoveryAction> {
         let missing = self.worker.missing()?;
-        if facts.is_serving_leader() {
+        if facts.is_serving_leader() || facts.has_repairs() {
             return None;
         }
         // The new state comes from the leader.
@@ -396,7 +431,8 @@ impl Health {
         if self.worker.progress_of(leader).is_none_or(|step| step < facts.machine.last_run()) {
             return None;
         }
-        let is_waited_for = is_worker_full(verdicts, facts) || verdicts.has_failure_report(leader);
+        let is_waited_for =
+            is_worker_full(verdicts, copies, facts) || verdicts.has_failure_report(leader);
         if is_waited_for { Some(rejoin) } else { None }
     }
 
@@ -413,15 +449,35 @@ impl Health {
 
 /// Whether the worker has so many calls to run that this replica accepts no more entries.
 ///
-/// A follower still accepts entries while it waits for the log to skip a call or to remove it:
-/// that entry may come after all others. Its backlog stays bounded, since the leader proposes
+/// A follower still accepts entries while it waits for the log to skip a call, to compare the copies or
+/// to remove it: that entry may come after all others. Its backlog stays bounded, since the leader proposes
 /// calls only while its own worker keeps up.
-pub(crate) fn is_worker_full(verdicts: &Verdicts, facts: Facts<'_>) -> bool {
-    let waits_for_entry = verdicts.is_waiting() || matches!(facts.phase, Phase::Leaving { .. });
+///
+/// A follower that can be repaired has more room, so that its repair comes first.
+pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<'_>) -> bool {
+    let waits_for_entry = verdicts.is_waiting()
+        || copies.awaits_comparison()
+        || matches!(facts.phase, Phase::Leaving { .. });
     if waits_for_entry && !facts.is_serving_leader() {
         return false;
     }
-    facts.machine.steps().bytes() > UNFINISHED_BYTES_MAX
+    let bytes = facts.machine.steps().bytes() + facts.consensus.unapplied_bytes();
+    if facts.has_repairs() && !facts.is_serving_leader() {
+        return bytes > FOLLOWER_BACKLOG_BYTES_MAX;
+    }
+    bytes > UNFINISHED_BYTES_MAX
+}
+
+/// Returns how much the steps weigh that wait for the worker. The log on disk may be `is_log_growing`.
+pub(crate) const fn strain(is_log_growing: bool, facts: Facts<'_>) -> Strain {
+    let bytes = facts.machine.steps().bytes();
+    if bytes > UNFINISHED_BYTES_MAX / 2 * 3 {
+        Strain::Critical
+    } else if bytes > UNFINISHED_BYTES_MAX / 2 || is_log_growing {
+        Strain::High
+    } else {
+        Strain::Low
+    }
 }
 
 /// Whether this replica can reach another voter with objects that has no problem, or a less severe
@@ -430,6 +486,7 @@ fn has_healthier_voter(own: HealthProblem, reported: &ReportedProblems, facts: F
     facts.view().voters_with_objects().any(|other| {
         other.id != facts.id()
             && facts.is_reachable(other.id)
-            && reported.of(other.id, facts.now()).is_none_or(|theirs| theirs < own)
+            && HealthProblem::severity(reported.of(other.id, facts.now()))
+                < HealthProblem::severity(Some(own))
     })
 }

@@ -80,7 +80,7 @@ use self::admin::{AdminRequests, OpenRequest, RequestProgress};
 use self::changes::Changes;
 use self::notices::Notices;
 use self::persisted_views::PersistedViews;
-use crate::peer::PeerMessage;
+use crate::peer::{HealthProblem, PeerMessage};
 use crate::replica::base::{Actions, Exit, Facts, Phase};
 use crate::replica::events::{Action, StopReason};
 use crate::replica::peer_problems::{LoggedProblems, PeerProblem};
@@ -231,7 +231,7 @@ impl Membership {
         let others = facts.view().voters_with_objects().filter(|other| other.id != facts.id());
         let candidates = others.filter(|other| !self.changes.is_leaving(other.id));
         candidates.max_by_key(|Member { id, .. }| {
-            let health = Reverse(problems.of(*id, facts.now()));
+            let health = Reverse(HealthProblem::severity(problems.of(*id, facts.now())));
             (facts.is_reachable(*id), health, facts.consensus.matched(*id))
         })
     }

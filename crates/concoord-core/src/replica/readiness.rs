@@ -87,6 +87,8 @@ pub(crate) enum Problem {
     /// Its objects have diverged. The text names the first difference, as in ` at entry 23, a call
     /// of a.B.c`, or is empty.
     Diverged(String),
+    /// It takes the state of the leader, and applies no entries meanwhile.
+    Repairing,
     /// No worker can be started, for this reason.
     NoWorker(ExternalError),
     /// See [`HealthProblem::NoSpace`].
@@ -99,8 +101,10 @@ pub(crate) enum Problem {
 
 impl Problem {
     /// Returns the problem as the other replicas learn it.
-    pub(crate) const fn kind(&self) -> HealthProblem {
+    pub(crate) const fn kind(&self, has_repairs: bool) -> HealthProblem {
         match self {
+            Self::Diverged(_) if has_repairs => HealthProblem::NeedsRepair,
+            Self::Repairing => HealthProblem::NeedsRepair,
             Self::Diverged(_) => HealthProblem::Diverged,
             Self::NoWorker(_) => HealthProblem::NoWorker,
             Self::NoSpace => HealthProblem::NoSpace,
@@ -115,6 +119,7 @@ impl fmt::Display for Problem {
             Self::Diverged(first) => {
                 write!(f, "objects diverged from the other replicas{first}")
             }
+            Self::Repairing => f.write_str("the replica takes the state of the leader"),
             Self::NoWorker(reason) => write!(f, "the object has no worker: {reason}"),
             Self::NoSpace => f.write_str(
                 "the disk has no space for a snapshot; the replica deletes its old state once the \
@@ -143,6 +148,10 @@ impl ReportedProblems {
     pub(crate) fn of(&self, id: ReplicaId, now: Duration) -> Option<HealthProblem> {
         let (problem, reported_at) = self.0.get(&id)?;
         (*reported_at + PROBLEM_TIMEOUT > now).then_some(*problem)
+    }
+
+    pub(crate) fn forget(&mut self, id: ReplicaId) {
+        self.0.remove(&id);
     }
 
     /// Forgets the reports of replicas that are no members.

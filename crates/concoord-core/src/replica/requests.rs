@@ -222,6 +222,7 @@ impl Requests {
             // The replica or the server has answered these.
             Request::Status
             | Request::Disk
+            | Request::Differences
             | Request::Retention
             | Request::Quotas
             | Request::History
@@ -574,6 +575,7 @@ impl Requests {
             | Effect::SkipUnit(..)
             | Effect::Blocked(..)
             | Effect::Checkpoint
+            | Effect::Comparison
             | Effect::Upgraded(..)
             | Effect::UpgradeAborted(_) => {}
         }

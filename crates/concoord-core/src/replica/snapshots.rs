@@ -45,12 +45,14 @@ use concoord_protocol::message::{Answer, SnapshotMetadata};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, Member, ReplicaId, View};
-use concoord_store::Summaries;
+use concoord_store::{Checkpoint, Summaries};
 use tracing::Level;
 
+pub(crate) use self::checkpoints::CheckpointKind;
 use self::checkpoints::Checkpoints;
 use self::crashed_checkpoint::CrashedCheckpoint;
 use self::digests::Digests;
+pub(crate) use self::digests::StoreDigest;
 use self::version1::Dumps;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
@@ -59,6 +61,7 @@ use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
 use crate::machine::{Machine, StepResult};
 use crate::raft::{Audience, SnapshotPosition};
+use crate::reconcile::WrittenKeys;
 use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, Config, SavedChanges, StoreAction};
 use crate::replica::space::disks::Disks;
@@ -185,7 +188,8 @@ impl Snapshots {
         self.install_fallback(snapshot, parts);
         self.discard();
         self.meter.note_checkpoint(snapshot.index, parts.machine);
-        self.checkpoints.restart(snapshot, parts.config.member.durable);
+        let answers = parts.machine.state().answers;
+        self.checkpoints.restart(snapshot, parts.config.member.durable, answers);
         if let Content::Tables(view) = &snapshot.content {
             self.summaries = view.summaries();
         }
@@ -249,12 +253,17 @@ impl Snapshots {
     }
 
     /// Begins the checkpoint after the entry with that index and term.
-    pub(crate) fn checkpoint(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
+    pub(crate) fn checkpoint(
+        &mut self,
+        at: (u64, u64),
+        kind: CheckpointKind,
+        parts: &mut Capturing<'_>,
+    ) {
         if version1::has_dumps(parts.machine) {
             return self.reload(at, parts);
         }
         self.meter.note_checkpoint(at.0, parts.machine);
-        self.checkpoints.begin(at, parts);
+        self.checkpoints.begin(at, kind, parts);
         self.keep_log(parts);
     }
 
@@ -263,7 +272,7 @@ impl Snapshots {
         self.preferred_index = at.0;
         self.set_fallback(None, parts);
         self.discard();
-        self.checkpoint(at, parts);
+        self.checkpoint(at, CheckpointKind::Ordinary, parts);
     }
 
     /// The step with that number has changed the events of hosted objects.
@@ -294,6 +303,26 @@ impl Snapshots {
 
     pub(crate) fn stored_index(&self) -> Option<u64> {
         self.checkpoints.stored()
+    }
+
+    /// Returns the index of the first checkpoint that the store has yet to get.
+    pub(crate) fn unstored_index(&self) -> Option<u64> {
+        self.checkpoints.first_unstored()
+    }
+
+    /// Whether the store is writing a checkpoint or a snapshot.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.checkpoints.is_writing()
+    }
+
+    /// Returns the keys of hosted tables that were written since the last call.
+    pub(crate) fn take_written_keys(&mut self) -> WrittenKeys {
+        self.checkpoints.take_written_keys()
+    }
+
+    /// Writes the checkpoint of a repair. The replica then continues from it, as from a snapshot.
+    pub(crate) fn write_repair(&mut self, checkpoint: Checkpoint, actions: &mut Actions) {
+        self.checkpoints.write_repair(checkpoint, actions);
     }
 
     /// Returns the bytes of a table at the last stored checkpoint.
@@ -332,20 +361,23 @@ impl Snapshots {
         }
     }
 
-    /// The store has written a checkpoint. Returns whether it belongs to the present state.
+    /// The store has written a checkpoint. Returns its digest if it belongs to the present state.
     pub(crate) fn handle_stored(
         &mut self,
         summaries: Summaries,
+        has_repairs: bool,
         parts: &mut Capturing<'_>,
-    ) -> bool {
+    ) -> Option<StoreDigest> {
         // An offer that no peer has taken would keep the store from reusing space.
         parts.consensus.abandon_snapshot();
-        let is_current = self.checkpoints.written(parts);
-        if is_current {
-            self.summaries = summaries;
-            self.keep_log(parts);
-        }
-        is_current
+        let answers = self.checkpoints.written(parts)?;
+        self.summaries = summaries;
+        self.keep_log(parts);
+        Some(if has_repairs {
+            StoreDigest::of_machine(&self.summaries, answers)
+        } else {
+            StoreDigest::Whole(self.summaries.digest())
+        })
     }
 
     /// The store of a member had that digest at a checkpoint. Returns whether this proves that the
@@ -353,7 +385,7 @@ impl Snapshots {
     pub(crate) fn handle_digest(
         &mut self,
         of: ReplicaId,
-        digest: ((u64, u64), u64),
+        digest: ((u64, u64), StoreDigest),
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {

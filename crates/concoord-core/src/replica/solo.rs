@@ -56,11 +56,12 @@ impl Replica {
         if others.next().is_some() || view.role(facts.id()) != Some(Role::Voter) {
             return None;
         }
-        if facts.consensus.is_going_solo() {
+        // A repair that is given up leaves committed entries, which the next turn applies.
+        if facts.consensus.is_going_solo() || self.copies.is_repairing() {
             return None;
         }
         // A durable replica may come back with the right objects.
-        if self.divergence.has_diverged() && other.durable {
+        if self.is_removed_for_divergence() && other.durable {
             return None;
         }
         // A witness has no objects, and may have deleted entries that no other replica has.
@@ -96,6 +97,11 @@ impl Replica {
         if facts.consensus.is_going_solo() {
             let text = "it is about to continue alone: try again in a moment";
             return Err(AdminResponse::NotNow(text.into()));
+        }
+        if self.copies.is_repairing() {
+            return Err(AdminResponse::NotNow(
+                "it is being repaired: try again in a moment".into(),
+            ));
         }
         // A removed replica may have a view that consists of one other member.
         if facts.view().members.len() == 1 && facts.view().member(facts.id()).is_some() {

@@ -56,7 +56,7 @@ impl Replica {
         base.set_phase(Phase::Joined);
         this.peers.restarted(base.config());
         this.view_changed();
-        this.rejoin_if_skipped_call_ran();
+        this.check_overruled_skip();
         Ok(this)
     }
 

@@ -7,6 +7,7 @@ use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Access, Call, Origin, Outcome, SessionId};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
+use concoord_protocol::difference::Difference;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
@@ -151,8 +152,8 @@ impl Replica {
             committed: consensus.commit_index(),
             applied: machine.steps().finished(consensus.applied_index()),
             digest: 0,
-            verified_index: self.divergence.verified_index(),
-            divergence: text(self.divergence.problem()),
+            verified_index: self.copies.divergence().verified_index(),
+            divergence: text(self.copies.divergence().problem()),
             sessions: machine.state().sessions.len() as u64,
             connections: 0,
             calls: machine.state().calls,
@@ -169,6 +170,18 @@ impl Replica {
     #[must_use]
     pub fn snapshot_failure(&self) -> Option<&ExternalError> {
         self.snapshots.failure()
+    }
+
+    /// Returns the differences between copies that the members have found within the last day.
+    #[must_use]
+    pub fn differences(&self) -> Vec<Difference> {
+        self.copies.differences()
+    }
+
+    /// Returns how often this replica has taken the state of its leader.
+    #[must_use]
+    pub const fn repair_count(&self) -> u64 {
+        self.copies.repair_count()
     }
 
     /// Returns the quotas, and the usage at the last checkpoint; `None` if the cluster has no quotas.
@@ -255,7 +268,7 @@ impl Replica {
     /// Returns the reason why calls would not be answered now; `None` if they would.
     pub(super) fn not_ready(&self) -> Option<NotReady> {
         let facts = self.base.facts();
-        if self.has_wrong_state() && !self.divergence.has_diverged() {
+        if self.is_discarding_store() {
             return Some(NotReady::DiscardsStore);
         }
         if self.membership.is_leaving_voter_needed(facts) {
@@ -264,6 +277,6 @@ impl Replica {
                 return Some(NotReady::NeedsLeavingVoter(silent));
             }
         }
-        self.health.not_ready(&self.divergence, facts)
+        self.health.not_ready(&self.copies, facts)
     }
 }

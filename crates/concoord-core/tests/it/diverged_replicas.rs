@@ -1,14 +1,20 @@
-//! Replicas whose objects have diverged from those of the others.
+//! Replicas whose objects have diverged, in cluster version 3. They leave and join again.
 
 use concoord_protocol::view::RemovalReason;
 
 use crate::sim::{SECOND, cluster, for_seeds, seeds};
-use crate::world::World;
 use crate::world::disk::End;
+use crate::world::{RELEASE_2_2, World};
+
+fn of_release_2_2(seed: u64) -> World {
+    let mut world = World::new(seed);
+    world.release = RELEASE_2_2;
+    world
+}
 
 /// Starts replicas with a worker each, and clients that call all the time.
 fn busy(seed: u64, replicas: usize) -> World {
-    let mut world = World::new(seed);
+    let mut world = of_release_2_2(seed);
     world.hosted = true;
     start(&mut world, replicas);
     world
@@ -117,7 +123,7 @@ fn with_two_replicas_the_follower_installs_the_state_of_the_leader() {
 fn diverged_durable_replica_installs_another_state() {
     for seed in seeds(20) {
         for replicas in [2, 3] {
-            let mut world = World::new(seed);
+            let mut world = of_release_2_2(seed);
             (world.hosted, world.durable) = (true, true);
             // Two replicas on one host can prove each other's death, and the survivor would
             // continue alone.
@@ -186,7 +192,7 @@ fn replica_that_keeps_diverging_waits_longer_each_time() {
 /// Replicas diverge, pause and lose their links at random. In the end all are members and have the
 /// same state.
 fn diverge_under_faults(seed: u64) -> World {
-    let mut world = World::new(seed ^ 0xA62E_0000);
+    let mut world = of_release_2_2(seed ^ 0xA62E_0000);
     (world.hosted, world.durable) = (true, world.random.chance(30));
     world.has_sets = world.random.chance(30);
     let replicas = 2 + world.random.below(4) as usize;
@@ -224,7 +230,7 @@ fn diverged_replicas_converge_under_faults() {
 fn diverged_leader_judges_no_other_replica() {
     let mut seen = 0;
     for seed in 0..20 {
-        let mut world = World::new(seed);
+        let mut world = of_release_2_2(seed);
         world.hosted = true;
         cluster(&mut world, 2);
         let (leader, follower) = (world.leader(), world.follower());
@@ -250,7 +256,7 @@ fn diverged_leader_judges_no_other_replica() {
 #[test]
 fn diverged_replica_serves_calls_if_it_has_the_only_copy() {
     for seed in seeds(20) {
-        let mut world = World::new(seed);
+        let mut world = of_release_2_2(seed);
         // The kernel proves that the leader is dead.
         (world.hosted, world.same_host) = (true, true);
         start(&mut world, 2);

@@ -261,6 +261,7 @@ fn config(durable: bool) -> Config {
         snapshot_bytes: if durable { MIB } else { 1 << 30 },
         disk_timeout: Duration::from_secs(1),
         worker_timeout: WORKER_TIMEOUT,
+        compare_interval: Duration::from_secs(50),
         refused_is_dead: false,
         session_secret: [1; 32],
         founders: Vec::new(),

@@ -22,6 +22,7 @@ mod member_changes;
 mod planted;
 mod regressions;
 mod released_messages;
+mod repairs;
 mod sessions;
 mod sim;
 mod slow_units;

@@ -12,7 +12,7 @@ use concoord_protocol::view::Role;
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check, seeds};
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_0, World};
+use crate::world::{RELEASE_2_0, RELEASE_2_2, World};
 
 /// Adds a replica through a member, and waits until a member knows that the newcomer votes. Returns
 /// `None` if the newcomer knows it, too.
@@ -530,7 +530,7 @@ fn member_is_not_removed_while_the_others_may_be_dead() {
 fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
     for seed in seeds(10) {
         let mut world = World::new(seed);
-        (world.same_host, world.hosted) = (false, true);
+        (world.same_host, world.hosted, world.release) = (false, true, RELEASE_2_2);
         cluster(&mut world, 3);
         check_calls(&mut world);
         let leader = world.leader();

@@ -20,6 +20,13 @@ fn no_acknowledged_call_is_skipped_within_the_factor_while_one_is_silent() {
 }
 
 #[test]
+fn no_cache_and_no_penalty_decides_a_skip_while_one_is_silent() {
+    let name = "no_cache_and_no_penalty_decides_a_skip_while_one_is_silent";
+    let expected = ["unit timed out", "call skipped", "skip during a silence"];
+    for_seeds(name, &expected, cold_workers);
+}
+
+#[test]
 fn no_refused_call_runs_although_leaders_change() {
     for_seeds(
         "no_refused_call_runs_although_leaders_change",
@@ -72,6 +79,30 @@ pub(crate) fn silent_members(seed: u64) -> World {
             world.heal();
         }
     }
+    check(world)
+}
+
+/// Some calls hang, so their method has the short limit. The others may exceed that where a worker is a
+/// hundred times slower, or has to load its objects. The replica that has answered them is cut off.
+pub(crate) fn cold_workers(seed: u64) -> World {
+    let mut world = World::new(seed ^ 0xC01D_0000);
+    (world.hosted, world.durable, world.snapshot_bytes) = (true, true, 10_000);
+    world.removes_durable = false;
+    let times = &mut world.unit_times;
+    (times.percent, times.usual, times.factor) = (20, SECOND / 40..SECOND / 25, 100);
+    (times.limit, times.hanging_percent, times.names_method) = (Some(5 * SECOND), 2, true);
+    times.loading = [0, 3 * SECOND, 6 * SECOND][seed as usize % 3];
+    cluster(&mut world, 3);
+    world.add_client(200);
+    for _ in 0..5 {
+        let time = world.random.below(20 * SECOND);
+        world.run_for(time);
+        let Some(leader) = world.up().into_iter().find(|node| world.leads(*node)) else { continue };
+        (1..3).for_each(|other| world.partition(leader, (leader + other) % 3));
+        world.run_for(20 * SECOND);
+        world.heal();
+    }
+    world.unit_times.loading = 0;
     check(world)
 }
 

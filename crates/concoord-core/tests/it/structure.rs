@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "format::snapshot_file",
     "format",
     "raft",
+    "reconcile",
     "peer",
     "machine",
     "replica::events",
@@ -214,7 +215,7 @@ fn replica_has_at_most_ten_fields() {
 
 #[test]
 fn replica_and_components_have_only_private_fields() {
-    let others = ["replica", "replica::health::verdicts", "replica::health::divergence"];
+    let others = ["replica", "replica::health::verdicts", "replica::health::copies"];
     for module in COMPONENTS.into_iter().chain(others) {
         for field in fields(module) {
             assert!(!field.starts_with("pub ") && !field.starts_with("pub("), "{module}: {field}");

@@ -1,19 +1,38 @@
 //! Replicas whose worker is stalled, crashes, or can't be started.
+//!
+//! In release 2.2, a member that needs the state of the others leaves, and joins again. Later ones repair it.
 
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
+use concoord_protocol::version::Versions;
+use concoord_protocol::view::ReplicaId;
 
 use crate::sim::{SECOND, cluster, recover_and_check};
 use crate::world::disk::End;
-use crate::world::{Time, World};
+use crate::world::{RELEASE_2_2, Time, World};
 
 const HOSTING_ERROR: &str = "its source has changed";
 
 /// Starts replicas with a worker each.
 fn hosted(seed: u64, replicas: usize) -> World {
+    hosted_in(Versions::SUPPORTED, seed, replicas)
+}
+
+fn hosted_in(release: Versions, seed: u64, replicas: usize) -> World {
     let mut world = World::new(seed);
-    world.hosted = true;
+    (world.hosted, world.release) = (true, release);
     cluster(&mut world, replicas);
     world
+}
+
+const RELEASES: [Versions; 2] = [RELEASE_2_2, Versions::SUPPORTED];
+
+/// Whether a node has taken the state of the others, in the way of its release. It had the id `before`.
+fn has_taken_state(world: &World, node: usize, before: ReplicaId) -> bool {
+    if world.release == RELEASE_2_2 {
+        return world.id(node) != before;
+    }
+    assert_eq!(world.id(node), before, "it stays a member\n{}", world.dump());
+    world.repairs(node) > 0
 }
 
 /// Adds clients whose calls have that many times the bytes that a worker may lag behind.
@@ -38,7 +57,7 @@ fn largest_backlog(world: &mut World, node: usize, limit: Time) -> usize {
 /// snapshot.
 #[test]
 fn stalled_worker_costs_bounded_memory_on_its_replica_only() {
-    let mut world = hosted(3, 3);
+    let mut world = hosted_in(RELEASE_2_2, 3, 3);
     world.padding = 400_000;
     let stalled = world.follower();
     world.pause_worker(stalled, true);
@@ -72,8 +91,8 @@ fn leader_without_a_worker_transfers_leadership_and_recovers() {
 /// another replica helps.
 #[test]
 fn replica_whose_workers_keep_crashing_installs_a_snapshot() {
-    for leads in [false, true] {
-        let mut world = hosted(19, 3);
+    for (release, leads) in RELEASES.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let mut world = hosted_in(release, 19, 3);
         world.add_client(100);
         world.run_until(60 * SECOND, World::are_clients_done);
         let lost = if leads { world.leader() } else { world.follower() };
@@ -81,7 +100,7 @@ fn replica_whose_workers_keep_crashing_installs_a_snapshot() {
         world.break_worker(lost);
         world.add_client(100);
         world.run_until(60 * SECOND, |world| world.are_clients_done() && world.is_complete());
-        assert_ne!(world.id(lost), before, "it joins with a new id\n{}", world.dump());
+        world.wait_for(10 * SECOND, |world| has_taken_state(world, lost, before));
         recover_and_check(&mut world);
         assert_eq!(world.reason(lost), "");
         assert_eq!(world.view().unwrap().0.members.len(), 3);
@@ -89,8 +108,9 @@ fn replica_whose_workers_keep_crashing_installs_a_snapshot() {
 }
 
 /// Starts replicas whose workers have sets. The simulation compares their order after each call.
-fn with_sets(seed: u64, replicas: usize) -> World {
+fn with_sets(release: Versions, seed: u64, replicas: usize) -> World {
     let mut world = World::new(seed);
+    world.release = release;
     (world.hosted, world.has_sets, world.durable) = (true, true, seed.is_multiple_of(2));
     cluster(&mut world, replicas);
     world
@@ -98,13 +118,13 @@ fn with_sets(seed: u64, replicas: usize) -> World {
 
 #[test]
 fn replica_whose_worker_alone_crashes_at_a_checkpoint_copies_the_state() {
-    for seed in 0..8 {
-        let mut world = with_sets(seed, 2 + seed as usize / 4);
+    for seed in 0..16 {
+        let mut world = with_sets(RELEASES[seed as usize / 8], seed, 2 + seed as usize / 4 % 2);
         let lost = if seed % 4 < 2 { world.leader() } else { world.follower() };
         let before = world.id(lost);
         world.crash_at_checkpoints = [lost].into();
         world.add_client(100);
-        world.wait_for(30 * SECOND, |world| world.id(lost) != before);
+        world.wait_for(30 * SECOND, |world| has_taken_state(world, lost, before));
         world.crash_at_checkpoints.clear();
         world.wait_for(30 * SECOND, World::is_complete);
         recover_and_check(&mut world);
@@ -115,13 +135,13 @@ fn replica_whose_worker_alone_crashes_at_a_checkpoint_copies_the_state() {
 #[test]
 fn checkpoint_that_only_fails_elsewhere_is_not_skipped() {
     for seed in 0..4 {
-        let mut world = with_sets(seed, 3);
+        let mut world = with_sets(RELEASE_2_2, seed, 3);
         world.run_for(SECOND);
         let lost = world.follower();
         let before = world.id(lost);
         (world.crash_at_checkpoints, world.failed_checkpoints_percent) = ([lost].into(), 100);
         world.add_client(100);
-        world.wait_for(30 * SECOND, |world| world.id(lost) != before);
+        world.wait_for(30 * SECOND, |world| has_taken_state(world, lost, before));
         (world.crash_at_checkpoints, world.failed_checkpoints_percent) = ([].into(), 0);
         world.wait_for(90 * SECOND, World::is_complete);
         recover_and_check(&mut world);
@@ -132,7 +152,7 @@ fn checkpoint_that_only_fails_elsewhere_is_not_skipped() {
 fn calls_continue_if_all_workers_crash_at_checkpoints() {
     for seed in 0..6 {
         let replicas = 1 + seed as usize / 2;
-        let mut world = with_sets(seed, replicas);
+        let mut world = with_sets(Versions::SUPPORTED, seed, replicas);
         world.run_for(SECOND);
         let (view, _) = world.view().unwrap();
         world.crash_at_checkpoints = (0..replicas).collect();
@@ -152,6 +172,7 @@ fn member_without_a_worker_delays_the_other_one_for_a_limited_time() {
     for durable in [false, true] {
         let mut world = World::new(7);
         (world.hosted, world.padding, world.durable) = (true, 400_000, durable);
+        world.release = RELEASE_2_2;
         cluster(&mut world, 2);
         let workerless = world.follower();
         world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
@@ -173,6 +194,7 @@ fn member_without_a_worker_delays_the_other_one_for_a_limited_time() {
 fn calls_wait_while_the_vote_of_a_departing_member_is_needed() {
     let mut world = World::new(3);
     (world.hosted, world.padding, world.same_host) = (true, 2_000_000, false);
+    world.release = RELEASE_2_2;
     cluster(&mut world, 3);
     let (leader, workerless) = (world.leader(), world.follower());
     world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
@@ -186,8 +208,9 @@ fn calls_wait_while_the_vote_of_a_departing_member_is_needed() {
 }
 
 /// Restarts two durable replicas that must run more calls than a worker may lag behind.
-fn restart_two_with_backlog() -> World {
+fn restart_two_with_backlog(release: Versions) -> World {
     let mut world = World::new(7);
+    world.release = release;
     (world.hosted, world.padding, world.durable) = (true, 400_000, true);
     (world.snapshot_bytes, world.sends_poison) = (usize::MAX / 4, true);
     cluster(&mut world, 2);
@@ -207,8 +230,8 @@ fn restart_two_with_backlog() -> World {
 }
 
 /// Restarts two replicas with a backlog, and pauses their workers until one of the replicas leads.
-fn restart_two_with_full_backlog() -> World {
-    let mut world = restart_two_with_backlog();
+fn restart_two_with_full_backlog(release: Versions) -> World {
+    let mut world = restart_two_with_backlog(release);
     for node in 0..2 {
         world.pause_worker(node, true);
     }
@@ -219,9 +242,9 @@ fn restart_two_with_full_backlog() -> World {
 /// The commit that ends the situation must get through, however large the backlog is.
 #[test]
 fn two_replicas_continue_after_a_restart_with_a_large_backlog() {
-    for dies in [true, false] {
-        let mut world =
-            if dies { restart_two_with_backlog() } else { restart_two_with_full_backlog() };
+    for (release, dies) in RELEASES.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let restart = if dies { restart_two_with_backlog } else { restart_two_with_full_backlog };
+        let mut world = restart(release);
         if dies {
             world.crash_on_poison = (0..2).collect();
         } else {
@@ -237,7 +260,7 @@ fn two_replicas_continue_after_a_restart_with_a_large_backlog() {
 /// The calls that ran on this member alone may have been acknowledged.
 #[test]
 fn member_without_a_worker_stays_until_the_leaders_worker_has_caught_up() {
-    let mut world = restart_two_with_full_backlog();
+    let mut world = restart_two_with_full_backlog(RELEASE_2_2);
     let (leader, workerless) = (world.leader(), world.follower());
     let before = (world.id(workerless), world.backlog_bytes(workerless));
     world.pause_worker(workerless, false);
@@ -254,7 +277,7 @@ fn member_without_a_worker_stays_until_the_leaders_worker_has_caught_up() {
 /// Clients that wait learn which member they wait for.
 #[test]
 fn leader_reports_which_member_accepts_no_more_entries() {
-    let mut world = hosted(7, 2);
+    let mut world = hosted_in(RELEASE_2_2, 7, 2);
     world.padding = 400_000;
     let (stalled, leader) = (world.follower(), world.leader());
     world.pause_worker(stalled, true);
@@ -272,14 +295,15 @@ fn leader_reports_which_member_accepts_no_more_entries() {
 /// decision to skip it.
 #[test]
 fn member_without_a_worker_does_not_prevent_skipping_a_call() {
-    for workerless in 0..3 {
-        let mut world = hosted(11 + workerless as u64, 3);
+    for (release, workerless) in RELEASES.into_iter().flat_map(|it| [(it, 0), (it, 1), (it, 2)]) {
+        let mut world = hosted_in(release, 11 + workerless as u64, 3);
         world.sends_poison = true;
         world.crash_on_poison = (0..3).filter(|node| *node != workerless).collect();
         world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
         // Three calls in a hundred crash workers.
         world.add_client(500);
         world.wait_for(60 * SECOND, World::are_clients_done);
+        world.set_hosting(workerless, Ok(()));
         recover_and_check(&mut world);
     }
 }
@@ -313,7 +337,7 @@ fn member_without_a_worker_stays_while_the_leader_does_not_wait_for_it() {
     world.add_client(300);
     world.run_for(60 * SECOND);
     assert!(world.are_clients_done(), "{}", world.dump());
-    assert_ne!(world.id(other), before.1, "it takes the leader's state\n{}", world.dump());
+    assert!(has_taken_state(&world, other, before.1), "{}", world.dump());
     assert_eq!(world.id(workerless), before.0, "it stays\n{}", world.dump());
 }
 

@@ -44,6 +44,7 @@ use self::list_clients::ListClient;
 use self::lock_clients::LockClients;
 use self::network::{Stream, is_snapshot};
 use self::recorded::Histories;
+pub(crate) use self::worker_process::Noise;
 use self::workers::Worker;
 use crate::history::Operation;
 
@@ -179,6 +180,10 @@ pub(crate) struct World {
     pub(crate) workers_crash: bool,
     /// How many appends the worker of a node still has to skip. Each one makes its object diverge.
     appends_to_skip: BTreeMap<usize, u64>,
+    /// What each append does besides, at each node that has an entry.
+    pub(crate) noise: BTreeMap<usize, Noise>,
+    /// How many times as long as usual the worker of a node takes.
+    pub(crate) slowness: BTreeMap<usize, u64>,
     /// Whether any object has diverged in this run.
     has_diverged: bool,
     /// Nodes that keep their log in memory although others are durable.
@@ -269,6 +274,8 @@ impl World {
             crash_at_checkpoints: BTreeSet::new(),
             workers_crash: false,
             appends_to_skip: BTreeMap::new(),
+            noise: BTreeMap::new(),
+            slowness: BTreeMap::new(),
             has_diverged: false,
             in_memory: BTreeSet::new(),
             sends_poison: false,

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::activity::Activity;
 use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
+use crate::difference::Difference;
 use crate::history_query::HistoryStatus;
 use crate::interface::Interface;
 use crate::message::{EventPoll, SnapshotHeader, SnapshotMetadata};
@@ -82,6 +83,8 @@ pub enum Request {
     Disk,
     /// Return what is kept of the past. [`Answer::Retention`] follows.
     Retention,
+    /// Return the differences between copies. [`Answer::Differences`] follows. It needs version 4.
+    Differences,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -233,6 +236,8 @@ pub enum Answer {
     Disk(Option<DiskStatus>),
     /// The answer to [`Request::Retention`].
     Retention(Box<Retention>),
+    /// The differences of the last day, the latest first, if the client may read all objects.
+    Differences(Result<Vec<Difference>, Refusal>),
 }
 
 /// The status of a replica and its cluster.

@@ -117,7 +117,7 @@ impl Authorizer {
             | Request::Disk
             | Request::Retention
             | Request::Quotas => Ok(()),
-            Request::Activity => Ok(self.identity.check_all(Right::Read)?),
+            Request::Activity | Request::Differences => Ok(self.identity.check_all(Right::Read)?),
             Request::Events(_, poll) if poll.filter == EventFilter::Class => {
                 self.check_class(&poll.object)
             }
@@ -235,6 +235,7 @@ impl Denial {
                 Some(Answer::Reply { sequence: call.sequence, outcome })
             }
             (_, Request::Activity) => Some(Answer::Activity(Err(refusal(text)))),
+            (_, Request::Differences) => Some(Answer::Differences(Err(refusal(text)))),
             (_, Request::Events(number, _)) => {
                 Some(Answer::Events(*number, Outcome::Refused(refusal(text))))
             }

@@ -87,7 +87,9 @@ impl WorkerSwitch {
                 self.waiting.push_front(action);
             }
             // The migration may wait for these.
-            WorkerAction::Stored(_) | WorkerAction::Limit(_) => self.waiting.push_front(action),
+            WorkerAction::Stored(_) | WorkerAction::Limit(_) | WorkerAction::Abstain(..) => {
+                self.waiting.push_front(action);
+            }
             // Bypass the queue: the old worker may be stuck at this call, which blocks the
             // migration.
             WorkerAction::Skip(number) | WorkerAction::SkipUnit(number, _)

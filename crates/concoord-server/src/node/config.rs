@@ -74,6 +74,8 @@ pub struct ReplicaConfig {
     pub session_timeout: Duration,
     /// Silence after which a member is removed, if the others have a quorum.
     pub dead_timeout: Duration,
+    /// How often the followers compare their hosted objects with the leader's, while those change.
+    pub compare_interval: Duration,
     /// Whether `dead_timeout` also applies to durable members.
     pub removes_durable: bool,
     /// Size of the log in bytes after which a durable replica writes a snapshot.
@@ -249,6 +251,7 @@ impl ReplicaConfig {
             object,
             session_timeout: limits::SESSION_TIMEOUT,
             dead_timeout: limits::DEAD_TIMEOUT,
+            compare_interval: limits::COMPARE_INTERVAL,
             removes_durable: false,
             snapshot_bytes: limits::SNAPSHOT_LOG_BYTES,
             history_bytes: None,

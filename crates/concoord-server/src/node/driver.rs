@@ -56,6 +56,9 @@ const NEW_EVENTS_MIN: usize = 2;
 /// How long a replica that is stopped may take to leave the view.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The same with hosted objects. Their last comparison comes first, and may take a second.
+const HOSTED_LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long [`run`] waits for its files to close. Short, so that a hanging disk can't block the exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -72,7 +75,7 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 
 /// Runs a replica on `listener` until `shutdown` completes.
 ///
-/// After `shutdown` the replica has one second to leave the view. `serving` is called once, when
+/// After `shutdown` the replica has up to two seconds to leave the view. `serving` is called once, when
 /// the replica starts to serve calls. Returns the reason for the end as a sentence for operators.
 ///
 /// At the end it waits up to one second for its files to close. Until they have, the data folder stays
@@ -210,7 +213,7 @@ impl Driver {
                 () = sleep_until(timer_deadline) => {}
                 () = &mut shutdown, if !leaving => {
                     leaving = true;
-                    leave_timeout.set(tokio::time::sleep(LEAVE_TIMEOUT));
+                    leave_timeout.set(tokio::time::sleep(self.leave_timeout()));
                     self.inbox.post(Event::Leave);
                 }
                 () = &mut leave_timeout, if leaving => {
@@ -245,6 +248,15 @@ impl Driver {
             if let Some(end) = end {
                 return end;
             }
+        }
+    }
+
+    fn leave_timeout(&self) -> Duration {
+        let replica = self.replica.borrow();
+        if replica.has_leader() && !replica.code().is_empty() {
+            HOSTED_LEAVE_TIMEOUT
+        } else {
+            LEAVE_TIMEOUT
         }
     }
 

@@ -11,6 +11,7 @@ use concoord_core::replica::Replica;
 use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Access, Call, Origin, Outcome, SessionId};
 use concoord_protocol::classes::Interfaces;
+use concoord_protocol::difference::Difference;
 use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
@@ -125,6 +126,14 @@ impl ReplicaHandle {
 
     pub(crate) fn disk_status(&self) -> Option<DiskStatus> {
         self.replica.borrow().disk_status()
+    }
+
+    pub(crate) fn differences(&self) -> Vec<Difference> {
+        self.replica.borrow().differences()
+    }
+
+    pub(crate) fn repair_count(&self) -> u64 {
+        self.replica.borrow().repair_count()
     }
 
     pub(crate) fn is_snapshot_failing(&self) -> bool {

@@ -7,6 +7,7 @@ mod exposition;
 mod histogram;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::rc::{Rc, Weak};
@@ -15,6 +16,7 @@ use std::time::Instant;
 use concoord_core::replica::{Action, Event, WorkerAction};
 use concoord_protocol::activity::{Activity, RunTime};
 use concoord_protocol::call::Call;
+use concoord_protocol::difference::{Difference, DifferenceKind};
 use concoord_protocol::history_query::HistoryUsage;
 use concoord_protocol::limits::CONNECTION_CALLS_MAX;
 use concoord_protocol::message::Status;
@@ -179,6 +181,9 @@ impl Metrics {
     pub(crate) fn to_text(&self, status: &Status) -> String {
         let mut to = Exposition::default();
         add_status(status, &mut to);
+        add_differences(status, &self.replica.differences(), &mut to);
+        let help = "How often this replica has taken the state of the leader.";
+        to.counter("concoord_repairs_total", help, self.replica.repair_count());
         if let Some(quotas) = self.replica.quota_status() {
             add_quotas(&quotas, &mut to);
         }
@@ -237,6 +242,19 @@ impl Metrics {
     }
 }
 
+fn add_differences(status: &Status, differences: &[Difference], to: &mut Exposition) {
+    let help = "Kinds of differences between copies that were found within the last day.";
+    to.gauge("concoord_differences", help, differences.len());
+    let Some(view) = &status.view else { return };
+    let removed = view.removed.iter().filter(|it| it.reason == RemovalReason::Diverged);
+    let removed = removed.filter(|it| is_recent(it.at_ms)).count();
+    let diverged = differences.iter().filter(|it| it.kind != DifferenceKind::SkipDuringSilence);
+    let repaired: BTreeSet<_> = diverged.map(|difference| &difference.replica).collect();
+    let help =
+        "Replicas that were repaired or removed within the last day because they had diverged.";
+    to.gauge("concoord_diverged_removals", help, removed + repaired.len());
+}
+
 fn add_status(status: &Status, to: &mut Exposition) {
     let replica = status.replica.id.to_string();
     let labels =
@@ -255,13 +273,6 @@ fn add_status(status: &Status, to: &mut Exposition) {
             .count();
         let help = "Members that failed, were removed within the last day, and are not back.";
         to.gauge("concoord_failed_members", help, failed);
-        let diverged = view
-            .removed
-            .iter()
-            .filter(|it| it.reason == RemovalReason::Diverged && is_recent(it.at_ms))
-            .count();
-        let help = "Replicas removed within the last day because they had diverged.";
-        to.gauge("concoord_diverged_removals", help, diverged);
     }
     let leads = status.leader == Some(status.replica.id);
     to.gauge("concoord_leader", "1 if this replica leads.", u8::from(leads));

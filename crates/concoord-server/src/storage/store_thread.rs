@@ -1,5 +1,5 @@
-//! The thread that writes checkpoints to the store. In between it deletes unused tables, checks the
-//! records, and measures the disk. A replica without a data folder has one, too.
+//! The thread that writes checkpoints to the store, and runs the jobs of comparisons and repairs. In between
+//! it deletes unused tables, checks the records, and measures the disk. A replica without a data folder has one, too.
 
 use std::cell::Cell;
 use std::io;
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
+use concoord_core::reconcile::Job;
 use concoord_core::replica::{DiskSpace, Event, StoreAction};
 use concoord_store::{Checkpoint, Store, StoreError, Summaries};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -155,6 +156,7 @@ impl Writer {
             match self.requests.recv_timeout(idle) {
                 Ok(StoreAction::Commit(checkpoint)) => self.commit(&checkpoint, stored)?,
                 Ok(StoreAction::OpenView) => self.open_view()?,
+                Ok(StoreAction::Run(job)) => self.run_job(job),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
@@ -177,6 +179,10 @@ impl Writer {
         Ok(())
     }
 
+    fn run_job(&self, job: Job) {
+        self.shared.post(Event::JobFinished(job.run(&self.shared.store)));
+    }
+
     /// Writes a checkpoint. Tries again while the disk is full.
     fn commit(&self, checkpoint: &Checkpoint, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
         let mut was_full = false;
@@ -195,6 +201,7 @@ impl Writer {
             let is_deleting = self.delete_unused()?;
             match self.requests.recv_timeout(if is_deleting { Duration::ZERO } else { RETRY }) {
                 Ok(StoreAction::OpenView) => self.open_view()?,
+                Ok(StoreAction::Run(job)) => self.run_job(job),
                 Ok(StoreAction::Commit(_)) => unreachable!("the core waits for each commit"),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),

@@ -36,7 +36,6 @@ pub struct Patch {
     changes: NamedChanges,
     /// The memory of those changes.
     bytes: usize,
-    records: u64,
 }
 
 /// How a patch continues.
@@ -86,14 +85,7 @@ impl Patch {
             tables: Tables::new(),
             changes: NamedChanges::default(),
             bytes: 0,
-            records: 0,
         }
-    }
-
-    /// Returns how many records it has replaced, added or deleted.
-    #[must_use]
-    pub const fn records(&self) -> u64 {
-        self.records
     }
 
     /// Continues the patch.
@@ -107,7 +99,8 @@ impl Patch {
             return Ok(Patching::Busy);
         }
         if !current.missing.is_empty() {
-            let subject = Subject::Records(first_keys(&current.missing), current.begun.len() as u64);
+            let subject =
+                Subject::Records(first_keys(&current.missing), current.begun.len() as u64);
             return Ok(Patching::Ask(Question { table: current.search.table().into(), subject }));
         }
         match current.search.advance()? {
@@ -133,11 +126,9 @@ impl Patch {
         if !(1..=current.missing.len()).contains(&pieces.len()) {
             return Err(ReconcileError::InvalidAnswer);
         }
-        let before = current.missing.len();
         for piece in pieces {
             current.add(piece, &self.copy)?;
         }
-        self.records += (before - current.missing.len()) as u64;
         Ok(())
     }
 
@@ -173,7 +164,9 @@ impl Patch {
         let table = match ended.target {
             Target::InPlace => self.own_table(name),
             Target::Draft(draft) => draft,
-            Target::Filling(..) => unreachable!("the changes stay too large until the draft is full"),
+            Target::Filling(..) => {
+                unreachable!("the changes stay too large until the draft is full")
+            }
         };
         self.tables.insert(name.into(), table);
         *self.changes.of(name) = ended.changes;

@@ -91,7 +91,8 @@ fn check(own: &Records, theirs: &Records) -> usize {
 #[test]
 fn copy_becomes_equal_whatever_it_has() {
     for seed in 0..40_u64 {
-        let draw = |salt: u64, number: u64| xxh3_64_with_seed(&number.to_le_bytes(), seed << 8 | salt);
+        let draw =
+            |salt: u64, number: u64| xxh3_64_with_seed(&number.to_le_bytes(), seed << 8 | salt);
         let count = [0, 1, 33, 1024, 3000][draw(0, 0) as usize % 5];
         let subset = |salt| {
             let permille = [0, 500, 990, 1000][draw(salt, 0) as usize % 4];

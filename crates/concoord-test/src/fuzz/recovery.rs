@@ -71,6 +71,7 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         snapshot_bytes: 1 << 20,
         disk_timeout: Duration::from_secs(1),
         worker_timeout: Duration::MAX,
+        compare_interval: Duration::from_secs(50),
         restore: None,
         refused_is_dead: false,
         session_secret: [1; 32],

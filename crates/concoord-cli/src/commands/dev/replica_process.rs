@@ -123,6 +123,7 @@ impl Shared {
         if let Some((_, etcd)) = etcd_addresses.find(|(own, _)| **own == self.address) {
             command.args(["--etcd", &etcd.to_string(), "--etcd-anonymous"]);
         }
+        command.args(["--compare-every", "1s"]);
         command.args(["--slow-call", "100ms", "--parent", &std::process::id().to_string()]);
         if std::env::var_os(FILTER_VARIABLE).is_none() {
             command.env(FILTER_VARIABLE, "warn,worker=info");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use concoord_protocol::message::HostedCall;
-use concoord_protocol::unit::{Block, Mark, MethodName, Restrictions};
+use concoord_protocol::unit::{Attempt, Block, Culprit, Mark, MethodName, Restrictions};
 use concoord_test::Random;
 
 use super::*;
@@ -254,4 +254,75 @@ fn exactly_the_deadly_steps_are_skipped_among_other_crashes() {
         }
         assert_eq!((quarantined, replica.externalized), (deadly, STEPS), "seed {seed}");
     }
+}
+
+/// Returns whether the replica has abstained at that step.
+fn abstains(replica: &mut Replica, step: u64) -> bool {
+    let action = WorkerAction::Abstain(Attempt { step, skips: 0 }, Culprit::default());
+    let Some(Event::Abstained(report)) = replica.journal.add(action) else { panic!("no answer") };
+    report.culprit.is_some()
+}
+
+#[test]
+fn abstention_outlasts_a_restart_and_ends_with_the_verdict() {
+    let mut replica = Replica::new();
+    assert!(abstains(&mut replica, 5));
+    replica.restart();
+    assert_eq!(replica.run_to(5), End::Quarantined(5));
+    replica.keep(5);
+    assert_eq!(replica.run_to(5), End::At(5));
+}
+
+#[test]
+fn abstention_replaces_a_worker_that_has_got_the_step() {
+    let mut replica = Replica::new();
+    replica.run_to(4);
+    assert!(abstains(&mut replica, 9) && !replica.journal.is_invalid());
+    assert!(abstains(&mut replica, 5) && replica.journal.is_invalid());
+}
+
+#[test]
+fn replica_does_not_abstain_at_a_step_that_it_has_answered() {
+    let mut replica = Replica::new();
+    replica.run_to(5);
+    assert!(!abstains(&mut replica, 4));
+    replica.restart();
+    assert!(!abstains(&mut replica, 4));
+    assert_eq!(replica.run_to(5), End::At(5));
+}
+
+#[test]
+fn abstention_covers_the_earlier_attempts() {
+    let mut replica = Replica::new();
+    replica.journal.add(WorkerAction::Abstain(Attempt { step: 5, skips: 1 }, Culprit::default()));
+    assert_eq!(replica.run_to(5), End::Quarantined(5));
+}
+
+#[test]
+fn loading_has_a_limit_of_its_own() {
+    let mut replica = Replica::new();
+    replica.run_to(5);
+    let set_loading = |replica: &mut Replica, is_loading| {
+        replica.mark.as_mut().unwrap().is_loading = is_loading;
+    };
+    set_loading(&mut replica, true);
+    assert!(!replica.wait(MINUTE));
+    set_loading(&mut replica, false);
+    assert!(!replica.wait(MINUTE));
+    set_loading(&mut replica, true);
+    assert!(replica.wait(MINUTE));
+}
+
+#[test]
+fn repeated_step_with_another_result_is_reported_once() {
+    let mut replica = Replica::new();
+    replica.run_to(3);
+    replica.end_worker();
+    replica.run_to(2);
+    assert!(replica.journal.take_changed_answer().is_none());
+    let other = StepProgress::Ended(replica.offset + 2, Outcome::Returned("other".into()));
+    replica.journal.receive(FromWorker::Done { done: vec![other], wake_at: None }).unwrap();
+    let event = replica.journal.take_changed_answer();
+    assert!(matches!(event, Some(Event::AnswerChanged(step)) if step.method == "add"));
+    assert!(replica.journal.take_changed_answer().is_none());
 }

@@ -10,10 +10,11 @@ fn apply(number: u64) -> WorkerAction {
 }
 
 /// The requests of a journal that contains only this call, which the worker has received.
-fn only_sent(number: u64) -> RequestList {
+fn only_answered(number: u64) -> RequestList {
     let mut journal = Journal::new(MINUTE, MINUTE);
     journal.add(apply(number));
     send(&mut journal);
+    journal.receive(done(number)).unwrap();
     journal.requests
 }
 
@@ -36,8 +37,8 @@ fn long_journal_requests_a_snapshot_and_continues_from_it() {
     // The core has not requested this snapshot. It only learns that the state can be saved.
     let saved = journal.receive_state(SnapshotId::Journal(1), Ok(state(false)));
     assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Journal(1), Ok(_)))));
-    assert_eq!(journal.requests, only_sent(last + 1));
     journal.receive(done(last + 1)).unwrap();
+    assert_eq!(journal.requests, only_answered(last + 1));
     journal.worker_ended();
     assert_eq!(send(&mut journal), 2, "the saved state and the call after it");
 }
@@ -60,7 +61,7 @@ fn state_with_sets_replaces_the_journal_only_at_a_checkpoint() {
     let saved = journal.receive_state(SnapshotId::Core(3), Ok(state(true)));
     assert!(matches!(saved, Some(Event::Snapshot(SnapshotId::Core(3), Ok(_)))));
     assert!(matches!(&journal.saved_state, StartingState::Dump(it) if *it == state(true).bytes));
-    assert_eq!(journal.requests, only_sent(4), "the call that came later");
+    assert_eq!(journal.requests, only_answered(4), "the call that came later");
 }
 
 #[test]

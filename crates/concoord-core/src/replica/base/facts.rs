@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId, View};
 
 use super::{Clock, Liveness, Phase};
@@ -45,6 +46,18 @@ impl<'a> Facts<'a> {
     /// Returns the voters with objects, without this replica.
     pub(crate) fn other_voters_with_objects(&self) -> impl Iterator<Item = ReplicaId> {
         self.view().voters_with_objects().map(|voter| voter.id).filter(|id| *id != self.id())
+    }
+
+    /// Returns the voters and learners with objects, without this replica.
+    pub(crate) fn other_members_with_objects(&self) -> impl Iterator<Item = ReplicaId> + use<'a> {
+        let me = self.id();
+        let members = self.view().members.iter().map(|(member, _)| member);
+        members.filter(move |member| !member.witness && member.id != me).map(|member| member.id)
+    }
+
+    /// Whether followers are repaired. In earlier cluster versions, they discard their state and join again.
+    pub(crate) fn has_repairs(&self) -> bool {
+        self.view().version >= Version::V4
     }
 
     /// Returns the view if this replica has joined. It may have been removed since.

@@ -5,7 +5,6 @@
 use concoord_protocol::view::{ReplicaId, Role, View, ViewId};
 use tracing::Level;
 
-use super::RecoveryAction;
 use super::divergence_check::{
     DivergenceCheck, Finding, FirstDifference, Outgoing, Replicas, WorkerProgress,
 };
@@ -13,6 +12,7 @@ use crate::format::entry::{Command, StepId, unpack};
 use crate::machine::AnswerHash;
 use crate::peer::{DivergenceMessage, PeerMessage};
 use crate::replica::base::{Actions, Facts};
+use crate::replica::events::NamedStep;
 use crate::replica::readiness::Problem;
 
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(crate) struct Divergence {
     check: DivergenceCheck,
     /// Names the first difference, once it is known, as in ` at entry 23, a call of a.B.c`.
     first_difference: String,
+    /// The step of that difference, until it is taken.
+    first_call: Option<NamedStep>,
 }
 
 /// The recovery epoch and the fork of a replica. Replicas that differ in one may rightly give other answers.
@@ -47,8 +49,33 @@ impl Divergence {
     }
 
     /// This replica continues from a snapshot at that index.
-    pub(crate) fn begin_after(&mut self, index: u64) {
+    pub(super) fn begin_after(&mut self, index: u64, facts: Facts<'_>) {
         self.check.begin_after(index);
+        if facts.has_repairs() {
+            self.forget();
+        }
+    }
+
+    /// Something else than an answer shows that this replica has diverged, in objects of that class.
+    pub(super) fn set_diverged(&mut self, index: u64, class: &str) {
+        if !self.check.set_diverged() {
+            return;
+        }
+        let place = if class.is_empty() { String::new() } else { format!(", in {class}") };
+        self.first_difference = format!(" at entry {index}{place}");
+    }
+
+    /// The objects of this replica are the right ones from now on. Returns the problem that it had.
+    pub(super) fn forget(&mut self) -> Option<Problem> {
+        let problem = self.problem();
+        self.check.forget_difference();
+        self.first_difference.clear();
+        problem
+    }
+
+    /// Returns the step whose answer was the first to differ, once.
+    pub(super) const fn take_first_call(&mut self) -> Option<NamedStep> {
+        self.first_call.take()
     }
 
     /// Returns the last entry up to which all replicas are known to have given the same answers.
@@ -74,27 +101,22 @@ impl Divergence {
     }
 
     /// At each tick: asks other replicas for their digests, or answers the leader.
-    pub(crate) fn tick(
-        &mut self,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
+    pub(crate) fn tick(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         // Only answers of hosted objects are compared.
         if !facts.machine.has_worker() || facts.joined_view().is_none() {
-            return None;
+            return;
         }
         let now = facts.now();
         let progress = worker_progress(facts);
         let sent = if self.judges(facts) {
-            self.check.ask(facts.id(), now, progress, || replicas(facts.view()))
+            self.check.ask(facts.id(), now, progress, || replicas(facts))
         } else {
             self.check.answer(progress).into_iter().collect()
         };
-        let recovery = self.send(sent, facts, actions);
+        self.send(sent, facts, actions);
         if let Some(Finding { reference, first }) = self.check.report(now) {
             self.report(reference, first, facts, actions);
         }
-        recovery
     }
 
     /// Whether this replica compares the digests of all others. A diverged leader does not: with two
@@ -109,8 +131,7 @@ impl Divergence {
         let has_others = view.voters_with_objects().any(|voter| voter.id != me);
         let is_member = view.member(me).is_some();
         if self.has_diverged() && is_member && !has_others {
-            self.check.forget_difference();
-            self.first_difference.clear();
+            self.forget();
             let text = "the objects of this replica had diverged, but the others are gone: it serves \
                         calls again";
             actions.note(Level::WARN, text);
@@ -125,70 +146,67 @@ impl Divergence {
         message: DivergenceMessage,
         facts: Facts<'_>,
         actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
+    ) {
         if lineage != Lineage::of(facts.view()) {
-            return None;
+            return;
         }
         let progress = worker_progress(facts);
         let is_from_leader = facts.consensus.leader() == Some(from);
+        let loaded_index = self.check.loaded_index();
         match message {
+            DivergenceMessage::Ask { index, .. } if facts.has_repairs() && index < loaded_index => {
+                actions.send(from, lineage.wrap(DivergenceMessage::Replaced(loaded_index)));
+            }
+            DivergenceMessage::Differs(index) if index <= loaded_index => {
+                actions.send(from, lineage.wrap(DivergenceMessage::Replaced(loaded_index)));
+            }
+            DivergenceMessage::Replaced(index) => self.check.drop_rounds_until(index),
+            DivergenceMessage::Differs(_) if is_from_leader => {
+                self.diverge(from, facts, actions);
+            }
             DivergenceMessage::Ask { index, verified_index } if is_from_leader => {
                 self.check.handle_question(from, index, verified_index);
             }
             DivergenceMessage::Digest { index, digest } if self.judges(facts) => {
-                let replicas = replicas(facts.view());
+                let replicas = replicas(facts);
                 let sent = self.check.compare(facts.id(), from, index, digest, &replicas);
-                return self.send(sent, facts, actions);
+                self.send(sent, facts, actions);
             }
             DivergenceMessage::Diverged(reference) if is_from_leader => {
-                return self.diverge(reference, facts, actions);
+                self.diverge(reference, facts, actions);
             }
             DivergenceMessage::List => {
                 let list = self.check.list(progress);
-                return self.send(vec![Outgoing { to: from, message: list }], facts, actions);
+                self.send(vec![Outgoing { to: from, message: list }], facts, actions);
             }
             DivergenceMessage::Answers(listed) => self.check.search(from, &listed, progress),
             // The sender or this replica no longer leads.
             DivergenceMessage::Ask { .. }
             | DivergenceMessage::Digest { .. }
+            | DivergenceMessage::Differs(_)
             | DivergenceMessage::Diverged(_) => {}
         }
-        None
     }
 
     /// Sends these messages. One of them may say that this replica itself has diverged.
-    fn send(
-        &mut self,
-        messages: Vec<Outgoing>,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
+    fn send(&mut self, messages: Vec<Outgoing>, facts: Facts<'_>, actions: &mut Actions) {
         let lineage = Lineage::of(facts.view());
-        let mut recovery = None;
         for Outgoing { to, message } in messages {
             if let DivergenceMessage::Diverged(reference) = message
                 && to == facts.id()
             {
-                recovery = self.diverge(reference, facts, actions);
+                self.diverge(reference, facts, actions);
             } else {
                 actions.send(to, lineage.wrap(message));
             }
         }
-        recovery
     }
 
     /// This replica has diverged from `reference`: it asks that one for its answers.
-    fn diverge(
-        &mut self,
-        reference: ReplicaId,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<RecoveryAction> {
-        if !self.check.diverge(reference, facts.now()) {
-            return None;
+    fn diverge(&mut self, reference: ReplicaId, facts: Facts<'_>, actions: &mut Actions) {
+        if self.check.diverge(reference, facts.now()) {
+            actions.send(reference, Lineage::of(facts.view()).wrap(DivergenceMessage::List));
         }
-        actions.send(reference, Lineage::of(facts.view()).wrap(DivergenceMessage::List));
-        Some(RecoveryAction::StopServing)
     }
 
     fn report(
@@ -198,21 +216,34 @@ impl Divergence {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
+        let unnamed = |index| NamedStep { index, object: None, method: String::new() };
+        let named = match first {
+            FirstDifference::Step(index, step) => {
+                name_call(index, step, facts).unwrap_or_else(|| unnamed(index))
+            }
+            FirstDifference::Before(index) => unnamed(index),
+            FirstDifference::Unknown => unnamed(facts.consensus.applied_index()),
+        };
         self.first_difference = match first {
             FirstDifference::Step(index, step) => {
-                format!(" at entry {index}, {}", describe_step(index, step, facts))
+                format!(" at entry {index}, {}", describe_step(step, &named))
             }
             FirstDifference::Before(index) => format!(" at entry {index} or before"),
             FirstDifference::Unknown => String::new(),
         };
+        self.first_call = Some(named);
         let compared_with = match facts.view().member(reference) {
             Some(member) => format!(" (compared with {})", member.address),
             // It was removed in the meantime.
             None => String::new(),
         };
+        let remedy = if facts.has_repairs() {
+            "taken the leader's state"
+        } else {
+            "installed a snapshot from them"
+        };
         let text = format!(
-            "{}{compared_with}: this replica refuses calls until it has installed a snapshot from \
-             them",
+            "{}{compared_with}: this replica refuses calls until it has {remedy}",
             Problem::Diverged(self.first_difference.clone()),
         );
         actions.note(Level::ERROR, text);
@@ -224,30 +255,35 @@ fn worker_progress(facts: Facts<'_>) -> WorkerProgress {
     WorkerProgress { index, digest: facts.machine.state().answers }
 }
 
-/// Names the call of that step, if the log still has it.
-fn describe_step(index: u64, step: StepId, facts: Facts<'_>) -> String {
-    let StepId::Call(step) = step else {
-        return "the end of a session, a timer or a removal".into();
-    };
-    let entry = facts.consensus.entry(index).and_then(|data| unpack(data).ok());
-    let commands = entry.map(|(_, commands)| commands).unwrap_or_default();
-    let called = commands.into_iter().find_map(|command| {
+/// Names the call of that step, if it has one and the log still has that.
+pub(super) fn name_call(index: u64, step: StepId, facts: Facts<'_>) -> Option<NamedStep> {
+    let StepId::Call(id) = step else { return None };
+    let (_, commands) = unpack(facts.consensus.entry(index)?).ok()?;
+    let mut call = commands.into_iter().find_map(|command| {
         let Command::Call(call) = command else { return None };
-        if call.id() == step { Some(call) } else { None }
-    });
-    let Some(call) = called else {
-        return format!("call {} of session {}", step.sequence, step.session);
-    };
-    let interface = facts.machine.interface_of(&call.object.class);
-    let class = interface.map_or(&call.object.class, |interface| &interface.class);
-    format!("a call of {class}.{}", call.method)
+        if call.id() == id { Some(call) } else { None }
+    })?;
+    if let Some(interface) = facts.machine.interface_of(&call.object.class) {
+        call.object.class.clone_from(&interface.class);
+    }
+    Some(NamedStep { index, object: Some(call.object), method: call.method })
+}
+
+fn describe_step(step: StepId, NamedStep { object, method, .. }: &NamedStep) -> String {
+    match (step, object) {
+        (StepId::Internal(_), _) => "the end of a session, a timer or a removal".into(),
+        (StepId::Call(id), None) => format!("call {} of session {}", id.sequence, id.session),
+        (StepId::Call(_), Some(object)) => format!("a call of {}.{method}", object.class),
+    }
 }
 
 /// The members that host objects.
-fn replicas(view: &View) -> Replicas {
+fn replicas(facts: Facts<'_>) -> Replicas {
+    let view = facts.view();
     let learners = view.members.iter().filter(|(it, role)| *role == Role::Learner && !it.witness);
     Replicas {
         voters: view.voters_with_objects().map(|member| member.id).collect(),
         learners: learners.map(|(member, _)| member.id).collect(),
+        leader_wins: facts.has_repairs(),
     }
 }

@@ -23,33 +23,33 @@
 //! ```text
 //!  leader ── Ask(N) ──────▶ every replica with the objects
 //!  leader ◀─ Digest(N) ──── each, once its worker has run all calls up to N
-//!  leader ── Diverged(R) ─▶ X, whose digest differs from the reference digest, which R has
-//!       X ── List ────────▶ R
-//!       X ◀─ Answers ────── R
+//!  leader ── Differs(N) ──▶ X, whose digest is not the leader's
+//!       X ── List ────────▶ leader
+//!       X ◀─ Answers ────── leader
 //! ```
 //!
 //! 1. While there are new answers, the leader asks four times a second. It names the last entry
 //!    that its own worker has finished.
-//! 2. The *reference digest* is the one that a majority of the voters report, witnesses excluded.
-//!    If all of them have reported and no digest has a majority, it is the leader's. So with two
-//!    replicas it is always the leader's.
-//! 3. A replica with another digest has diverged, even if it leads. It stops serving at once. It
-//!    compares its answers one by one with those of a replica that has the reference digest, and
-//!    logs the first difference.
-//! 4. Then it tells the others. If it leads, it transfers the leadership. The leader removes it
-//!    through the log as soon as the others are a majority without its vote. It joins again and
-//!    installs a snapshot.
-//! 5. If all other replicas with objects are gone, the diverged one has the only copy. Then it serves
-//!    calls again.
-//! 6. A replica that diverges again within an hour waits before it is added again
-//!    ([`rejoin_delay`](crate::replica::membership)).
+//! 2. A follower with another digest has diverged. It stops serving at once. It compares its answers
+//!    one by one with those of the leader, and logs the first difference.
+//! 3. `copies` repairs it. It then tells the leader that its earlier digests no longer count.
+//!
+//! # Up to cluster version 3
+//!
+//! Replicas of release 2.2 can't repair, so these rules apply instead:
+//!
+//! - The *reference digest* is the one that a majority of the voters report. If all of them have reported
+//!   and no digest has a majority, it is the leader's. `Diverged` names a replica that has it.
+//! - A diverged replica transfers the leadership if it has it. The leader removes it through the log as
+//!   soon as the others are a majority without its vote. It joins again and installs a snapshot.
+//! - If all other replicas with objects are gone, the diverged one serves calls again.
+//! - A replica that diverges again within an hour waits before it is added again
+//!   ([`rejoin_delay`](crate::replica::membership)).
 //!
 //! # Invariants
 //!
 //! - A diverged replica judges no other one, even if it leads.
-//! - A diverged replica votes until the log has removed it. So no quorum is lost, and two halves
-//!   cannot remove each other: each removal needs a leader and a majority of the members before it.
-//! - Replicas accept `Diverged` only from the present leader, and only within one recovery epoch and
+//! - Replicas accept a judgement only from the present leader, and only within one recovery epoch and
 //!   fork.
 //! - The leader ignores digests of witnesses and of replicas that are no longer members.
 //!
@@ -57,13 +57,13 @@
 //!
 //! - Built-in objects: `concoord status` compares digests of their results.
 //! - Answers of read-only calls, which may run on any replica.
-//! - The state of hosted objects: a difference shows only in an answer.
+//! - The state of hosted objects: `copies` compares that.
 //!
 //! # Examples
 //!
 //! `tests/golden` shows these cases message by message:
 //!
-//! - `divergence.txt`: a replica diverges and joins again
+//! - `divergence.txt`: a replica diverges and is repaired
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -106,6 +106,8 @@ pub(crate) struct Outgoing {
 pub(crate) struct Replicas {
     pub(crate) voters: Vec<ReplicaId>,
     pub(crate) learners: Vec<ReplicaId>,
+    /// Whether the leader's digest is the reference, whatever the others report.
+    pub(crate) leader_wins: bool,
 }
 
 impl Replicas {
@@ -137,6 +139,8 @@ pub(crate) struct DivergenceCheck {
     question: Option<Question>,
     /// Set once this replica has diverged.
     difference: Option<Difference>,
+    /// The index of the last state that this replica has loaded.
+    loaded_index: u64,
 }
 
 /// A leader asks for the digest at an index.
@@ -170,6 +174,16 @@ impl DivergenceCheck {
     /// This replica continues from a snapshot at that index.
     pub(crate) fn begin_after(&mut self, index: u64) {
         self.history = AnswerHistory { latest: VecDeque::new(), start: index };
+        self.loaded_index = index;
+    }
+
+    pub(crate) const fn loaded_index(&self) -> u64 {
+        self.loaded_index
+    }
+
+    /// At the leader: a follower has loaded the state at that index. So the earlier rounds can't end.
+    pub(crate) fn drop_rounds_until(&mut self, index: u64) {
+        self.rounds.retain(|round| round.index > index);
     }
 
     /// All replicas are known to have given the same answers up to this entry.
@@ -247,20 +261,24 @@ impl DivergenceCheck {
         let Some(round) = self.rounds.iter().find(|round| round.index == index) else {
             return Vec::new();
         };
-        let Some(digest) = round.reference_digest(me, &replicas.voters) else {
+        let Some(digest) = round.reference_digest(me, replicas) else {
             return Vec::new();
         };
         // Diverged replicas compare their answers with the leader if it has the reference digest.
         let mut candidates = std::iter::once(me).chain(replicas.voters.iter().copied());
         let reference = candidates.find(|id| round.digests.get(id) == Some(&digest));
         let reference = reference.expect("the leader or a voter has reported the reference digest");
+        let judgement = if replicas.leader_wins {
+            DivergenceMessage::Differs(index)
+        } else {
+            DivergenceMessage::Diverged(reference)
+        };
         let mut to_diverged = Vec::new();
         let mut have_all_reported = true;
         for id in replicas.all() {
             match round.digests.get(&id) {
                 Some(reported) if *reported == digest => {}
-                Some(_) => to_diverged
-                    .push(Outgoing { to: id, message: DivergenceMessage::Diverged(reference) }),
+                Some(_) => to_diverged.push(Outgoing { to: id, message: judgement.clone() }),
                 None => have_all_reported = false,
             }
         }
@@ -307,7 +325,14 @@ impl DivergenceCheck {
         true
     }
 
-    /// No other replica is left, so this one has not diverged from any.
+    /// Something else than an answer shows that this replica has diverged. Returns false if that was known.
+    pub(crate) fn set_diverged(&mut self) -> bool {
+        let is_new = !self.has_diverged();
+        self.difference.get_or_insert(Difference::Reported);
+        is_new
+    }
+
+    /// The objects of this replica are the right ones again.
     pub(crate) fn forget_difference(&mut self) {
         self.difference = None;
     }
@@ -360,8 +385,12 @@ pub(crate) struct Finding {
 }
 
 impl Round {
-    /// The digest of a majority of `voters`, or else the leader's once all voters have reported.
-    fn reference_digest(&self, leader: ReplicaId, voters: &[ReplicaId]) -> Option<u64> {
+    /// Returns the digest that all replicas should have, once that is decided.
+    fn reference_digest(&self, leader: ReplicaId, replicas: &Replicas) -> Option<u64> {
+        if replicas.leader_wins {
+            return self.digests.get(&leader).copied();
+        }
+        let voters = &replicas.voters;
         let reported = voters.iter().filter_map(|id| self.digests.get(id));
         for digest in reported.clone() {
             let votes = reported.clone().filter(|other| *other == digest).count();

@@ -14,11 +14,14 @@
 //! 2. A new worker runs the earlier steps. Then the replica reports the culprit to the leader, again and
 //!    again. A leader reports it to all members with objects.
 //! 3. A member that has run the step says so, and the leader proposes [`Command::Keep`]. The others
-//!    then run the step with more time. One that still fails copies the state of another member.
+//!    then run the step with more time. One that still fails takes the state of the leader.
 //! 4. If all members with objects have quarantined the attempt, the leader proposes [`Command::SkipUnit`].
-//!    A majority of the voters with objects is enough if the rest is silent or can't get the step.
+//!    A majority of the voters with objects is enough if the rest is silent or can't get the step. But
+//!    then the unit must have had the full time limit. If not, the leader proposes [`Command::Retry`].
 //! 5. A step that took more than a tenth of the shortest time limit is not externalized at once. The
 //!    replica reports that it has run it, and waits for the verdict.
+//! 6. A follower that can't run the step, since it has no worker or is being repaired, *abstains*: it
+//!    quarantines the leader's attempt as if that had failed here, and reports so.
 //!
 //! The first verdict on an attempt counts (`machine::containment`). The journal keeps the quarantine, and
 //! holds back the results of a slow step.
@@ -31,15 +34,15 @@
 //!   those final.
 //! - A replica never quarantines a step that it has externalized, also not after a restart.
 //! - If all members respond, no externalized step is skipped: one of them has not quarantined it.
-//! - If a member is silent, no externalized step is skipped for a timeout, unless the majority was ten times
-//!   slower than that member. None is skipped for a crash, if the members have equal memory.
+//! - If a member is silent, an externalized step is skipped only if it exceeds the full time limit, or
+//!   crashes, at all others that can run it. The leader reports that it may have been answered.
 //!
 //! # Failures
 //!
 //! - A report or a leader is lost: reports are repeated.
 //! - A host loses power: it may forget what it has externalized in its last 0.1 s. For those steps, it is
 //!   like a silent member.
-//! - A silent member has externalized a skipped step: it discards its state when it applies the verdict.
+//! - A silent member has externalized a skipped step: it has diverged when it applies the verdict.
 //!
 //! # Examples
 //!
@@ -58,10 +61,11 @@ use concoord_protocol::view::{ReplicaId, View};
 
 use self::version2::Crashes;
 use super::RecoveryAction;
+use super::divergence::name_call;
 use crate::format::entry::Command;
 use crate::peer::{PeerMessage, StepReport};
 use crate::replica::base::{Actions, Facts};
-use crate::replica::events::{Action, Limits, WorkerAction};
+use crate::replica::events::{Action, Limits, NamedStep, WorkerAction};
 
 /// How long a leader waits for the answer of a member that seems to lack the step. Only its
 /// confirmations may have been lost.
@@ -95,6 +99,18 @@ impl Verdicts {
     /// Whether the worker of this replica waits for a verdict.
     pub(crate) const fn is_waiting(&self) -> bool {
         self.awaited.is_some() || self.crashes.is_stuck()
+    }
+
+    /// The journal has answered [`WorkerAction::Abstain`].
+    pub(crate) fn report_abstention(report: StepReport, facts: Facts<'_>, actions: &mut Actions) {
+        let Some(leader) = facts.serving_leader().filter(|leader| *leader != facts.id()) else {
+            return;
+        };
+        let report = match report.culprit {
+            Some(_) => report,
+            None => StepReport { attempt: attempt_that_ran(report.attempt, facts), culprit: None },
+        };
+        actions.send(leader, PeerMessage::Step(report));
     }
 
     /// Whether that member has reported a step at which its worker fails.
@@ -189,13 +205,11 @@ impl Verdicts {
             // The step has failed at the member, and has not run here.
             Some(culprit) if facts.machine.last_run() < attempt.step => {
                 self.failures.insert(by, FailedAttempt { attempt, culprit });
-                self.agreed_skip(facts)?
+                return self.end_failed_attempt(facts).filter(|_| facts.is_serving_leader());
             }
             // The step has failed at the member, but has run here.
             Some(_) => {
-                // This replica may have run an earlier attempt, which the log has ended by now.
-                let skips = if undecided.step == attempt.step { undecided.skips } else { 0 };
-                let attempt = Attempt { skips, ..attempt };
+                let attempt = attempt_that_ran(attempt, facts);
                 if !facts.is_serving_leader() {
                     actions.send(by, PeerMessage::Step(StepReport { attempt, culprit: None }));
                 }
@@ -208,8 +222,8 @@ impl Verdicts {
         Some(RecoveryAction::Propose(verdict.into()))
     }
 
-    /// Returns the skip for the step at which this replica waits, if it has failed at enough members.
-    fn agreed_skip(&self, facts: Facts<'_>) -> Option<Command> {
+    /// Returns the verdict on the step at which this replica waits, if it has failed at enough members.
+    fn end_failed_attempt(&self, facts: Facts<'_>) -> Option<RecoveryAction> {
         let awaited = self.awaited.as_ref()?;
         let attempt = awaited.report.attempt;
         let index = facts.machine.steps().index_of(awaited.number)?;
@@ -235,7 +249,18 @@ impl Verdicts {
         // The last culprit counts, since some worker has got past each of the earlier places.
         let culprits = with_objects(view).filter_map(|id| self.culprit_at(id, attempt));
         let culprit = culprits.max_by_key(|culprit| culprit.place)?;
-        Some(Command::SkipUnit(attempt, culprit.clone()))
+        let skip = Command::SkipUnit(attempt, culprit.clone());
+        let is_any_silent = with_objects(view).any(|id| !has_failed(id) && facts.is_silent(id));
+        if !is_any_silent || !facts.has_repairs() {
+            return Some(RecoveryAction::Propose(skip.into()));
+        }
+        let mut culprits = with_objects(view).filter_map(|id| self.culprit_at(id, attempt));
+        if culprits.any(|culprit| may_have_been_cut_short(attempt, culprit, facts)) {
+            return Some(RecoveryAction::Propose(Command::Retry(attempt).into()));
+        }
+        let called = name_call(index, facts.machine.steps().id_of(awaited.number)?, facts);
+        let step = called.unwrap_or(NamedStep { index, object: None, method: String::new() });
+        Some(RecoveryAction::ProposeDuringSilence(skip.into(), step))
     }
 
     /// Returns the unit at which that attempt has failed at a member, if the member has reported that.
@@ -243,6 +268,24 @@ impl Verdicts {
         let failure = self.failures.get(&member)?;
         if failure.attempt == attempt { Some(&failure.culprit) } else { None }
     }
+}
+
+/// Returns the attempt with which this replica has run the step of that one. It may be an earlier
+/// attempt, which the log has ended by now.
+fn attempt_that_ran(attempt: Attempt, facts: Facts<'_>) -> Attempt {
+    let undecided = facts.machine.state().containment.undecided;
+    let skips = if undecided.step == attempt.step { undecided.skips } else { 0 };
+    Attempt { skips, ..attempt }
+}
+
+/// Whether that culprit may have exceeded only the short time limit.
+fn may_have_been_cut_short(attempt: Attempt, culprit: &Culprit, facts: Facts<'_>) -> bool {
+    let steps = facts.machine.steps();
+    let restrictions = &facts.machine.state().containment.restrictions;
+    let is_restricted =
+        culprit.method.as_ref().is_some_and(|it| restrictions.may_have_short_limit(it));
+    let was_restricted = is_restricted || steps.has_outlasted_a_restriction(attempt.step);
+    culprit.was_slow && was_restricted && !steps.is_retried(attempt.step)
 }
 
 fn with_objects(view: &View) -> impl Iterator<Item = ReplicaId> {

@@ -2,9 +2,14 @@
 //!
 //! - A replica whose worker lags for four times `--apply-timeout` is not ready, unless all voters
 //!   lag. One that can't start a worker is not ready at once. Both transfer leadership.
-//! - While 64 MiB of steps wait for the worker, a follower accepts no entries and a leader proposes
-//!   no calls. Entries that skip a step or remove the replica still pass.
-//! - A follower that has had no worker for `--dead-timeout` joins again if the others wait for it.
+//! - While 64 MiB of steps wait for the worker, a leader proposes no calls. Entries that skip a step or
+//!   remove the replica still pass.
+//! - A follower whose worker lags or can't reach the state is repaired: see `copies`.
+//!
+//! Up to cluster version 3, followers are not repaired:
+//!
+//! - While 64 MiB of steps wait for its worker, a follower accepts no entries.
+//! - One that has had no worker for `--dead-timeout` joins again if the others wait for it.
 //!   It stays if the leader's worker has not come as far as its own: calls that ran only here may
 //!   have been acknowledged, and without this replica the others could skip them.
 //! - If a new worker crashes at a step that has run here before, the replica joins again.

@@ -53,6 +53,8 @@ impl RequestKey {
             | Command::Penalize(_)
             | Command::Fire(_)
             | Command::Wake
+            | Command::Compare
+            | Command::Retry(_)
             | Command::DropOldEvents => None,
         }
     }

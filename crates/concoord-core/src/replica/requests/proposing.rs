@@ -229,7 +229,7 @@ impl Requests {
             if let Command::Call(call) = &command {
                 // The client was active at that replica.
                 self.activity.renew(call.session, now);
-            } else if matches!(command, Command::Checkpoint(_)) {
+            } else if matches!(command, Command::Checkpoint(_) | Command::Compare) {
                 self.queue.push_before_calls(command);
                 continue;
             }

@@ -18,7 +18,8 @@
 //!    that starts from it records them first. Their events are added to its records.
 //! 4. The worker encodes each changed object, and replaces it by what it loads from that record.
 //! 5. The store writes both parts and the index in one transaction, in its own thread. Checkpoints
-//!    that have waited for it are merged, as far as the disk has space for such a transaction.
+//!    that have waited for it are merged, as far as the disk has space for such a transaction, and
+//!    unless the replicas compare their copies there.
 //! 6. The worker is told, and may forget the records. The log before the checkpoint can go.
 //!
 //! # Invariants
@@ -52,7 +53,8 @@ use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
 use crate::machine::{CapturedState, Machine, StepResult, TABLE};
-use crate::replica::base::{Capturing, Facts};
+use crate::reconcile::WrittenKeys;
+use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, StoreAction, WorkerAction};
 use crate::replica::space::StoreState;
 
@@ -84,6 +86,8 @@ pub(super) struct Checkpoints {
     /// How many objects were erased up to the last complete one.
     erasures: u64,
     schedule: Schedule,
+    /// The keys of hosted tables that a follower has written since its last comparison.
+    written: WrittenKeys,
     /// How many bytes of log or of changes a checkpoint should have at most, given the free space on the disk.
     pub(super) bytes_max: Option<usize>,
 }
@@ -97,6 +101,7 @@ enum Writing {
         index: u64,
         number: Option<u64>,
         bytes: usize,
+        answers: u64,
     },
     /// A checkpoint of a state that a snapshot has replaced since.
     Outdated,
@@ -110,6 +115,7 @@ struct Open {
     state: CapturedState,
     changes: Changes,
     has_worker: bool,
+    kind: CheckpointKind,
     /// The log since the one before.
     log_bytes: usize,
 }
@@ -121,6 +127,18 @@ struct Complete {
     /// Approximate memory of the changes.
     bytes: usize,
     log_bytes: usize,
+    kind: CheckpointKind,
+    /// The digest of the answers of hosted objects.
+    answers: u64,
+}
+
+/// Whether the store needs exactly this checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheckpointKind {
+    /// A later one may include it.
+    Ordinary,
+    /// The replicas compare their stores there.
+    Compared,
 }
 
 /// When to propose the next one.
@@ -180,13 +198,27 @@ impl Checkpoints {
 /// The way of a checkpoint.
 impl Checkpoints {
     /// Begins the checkpoint after the entry with that index and term.
-    pub(super) fn begin(&mut self, (index, term): (u64, u64), parts: &mut Capturing<'_>) {
+    pub(super) fn begin(
+        &mut self,
+        (index, term): (u64, u64),
+        kind: CheckpointKind,
+        parts: &mut Capturing<'_>,
+    ) {
         let log_bytes = self.schedule.disk_bytes;
         self.schedule =
             Schedule { largest_record: self.schedule.largest_record, ..Schedule::default() };
         let (number, has_worker) = (parts.machine.next_number(), parts.machine.has_worker());
         let (state, changes) = parts.machine.checkpoint(index);
-        self.open.push_back(Open { number, index, term, state, changes, has_worker, log_bytes });
+        self.open.push_back(Open {
+            number,
+            index,
+            term,
+            state,
+            changes,
+            has_worker,
+            kind,
+            log_bytes,
+        });
         if has_worker {
             self.has_asked_worker = true;
             let save = WorkerAction::SaveChanges(number, parts.view().version);
@@ -249,16 +281,27 @@ impl Checkpoints {
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
         let mut bytes: usize = changes.sizes().sum();
-        let Open { index, term, mut log_bytes, .. } = open;
+        let Open { index, term, kind, mut log_bytes, .. } = open;
+        let answers = open.state.answers();
         let mut checkpoint =
             Checkpoint { index, term, state: open.state.encode(), tables, changes };
-        let fits = |it: &mut Complete| self.bytes_max.is_none_or(|max| it.bytes + bytes <= max);
-        if let Some(earlier) = self.ready.pop_back_if(fits) {
+        let may_merge = |earlier: &mut Complete| {
+            let fits = self.bytes_max.is_none_or(|max| earlier.bytes + bytes <= max);
+            fits && earlier.kind == CheckpointKind::Ordinary
+        };
+        if let Some(earlier) = self.ready.pop_back_if(may_merge) {
             checkpoint = earlier.checkpoint.then(checkpoint);
             bytes += earlier.bytes;
             log_bytes += earlier.log_bytes;
         }
-        self.ready.push_back(Complete { number: Some(number), checkpoint, bytes, log_bytes });
+        self.ready.push_back(Complete {
+            number: Some(number),
+            checkpoint,
+            bytes,
+            log_bytes,
+            kind,
+            answers,
+        });
     }
 
     /// Passes the complete checkpoints to the store, if that is idle.
@@ -270,31 +313,60 @@ impl Checkpoints {
         if let Some(open) = self.open.iter().rfind(is_complete) {
             self.complete(open.number, Tables::new(), NamedChanges::default());
         }
-        if self.writing == Writing::Nothing
-            && self.installing.is_none()
-            && let Some(Complete { number, checkpoint, bytes, .. }) = self.ready.pop_front()
+        if !self.is_writing()
+            && let Some(Complete { number, checkpoint, bytes, answers, .. }) =
+                self.ready.pop_front()
         {
-            self.writing = Writing::Checkpoint { index: checkpoint.index, number, bytes };
+            self.writing = Writing::Checkpoint { index: checkpoint.index, number, bytes, answers };
+            self.note_written_keys(&checkpoint, parts);
             parts.actions.push(Action::Store(StoreAction::Commit(checkpoint)));
         }
     }
 
-    /// The store has written a checkpoint. Returns whether it belongs to the present state.
-    pub(super) fn written(&mut self, parts: &mut Capturing<'_>) -> bool {
-        let Writing::Checkpoint { index, number, .. } = std::mem::take(&mut self.writing) else {
-            return false;
+    fn note_written_keys(&mut self, checkpoint: &Checkpoint, parts: &Capturing<'_>) {
+        if parts.consensus.is_leader() {
+            self.written = WrittenKeys::default();
+            return;
+        }
+        for (table, changes) in checkpoint.changes.0.iter().filter(|(table, _)| *table != TABLE) {
+            self.written.add(table, changes);
+        }
+    }
+
+    pub(super) fn take_written_keys(&mut self) -> WrittenKeys {
+        std::mem::take(&mut self.written)
+    }
+
+    /// Whether the store is writing a checkpoint or a snapshot.
+    pub(super) fn is_writing(&self) -> bool {
+        self.writing != Writing::Nothing || self.installing.is_some()
+    }
+
+    /// The store has written a checkpoint. Returns the digest of its answers if it belongs to the present
+    /// state.
+    pub(super) fn written(&mut self, parts: &mut Capturing<'_>) -> Option<u64> {
+        let Writing::Checkpoint { index, number, answers, .. } = std::mem::take(&mut self.writing)
+        else {
+            return None;
         };
         self.stored = Some(index);
         let for_worker = number.filter(|_| self.has_asked_worker);
         parts.actions.extend(for_worker.map(|number| Action::Worker(WorkerAction::Stored(number))));
-        true
+        Some(answers)
     }
 }
 
 /// Snapshots that replace the state.
 impl Checkpoints {
+    /// Passes the checkpoint of a repair to the store, which must be idle. [`Checkpoints::restart`] follows.
+    pub(super) fn write_repair(&mut self, checkpoint: Checkpoint, actions: &mut Actions) {
+        assert!(!self.is_writing(), "the store has what the repair was made for");
+        self.writing = Writing::Outdated;
+        actions.push(Action::Store(StoreAction::Commit(checkpoint)));
+    }
+
     /// The replica continues from that snapshot. A durable one finds it in its store, or persists it.
-    pub(super) fn restart(&mut self, snapshot: &Snapshot, is_durable: bool) {
+    pub(super) fn restart(&mut self, snapshot: &Snapshot, is_durable: bool, answers: u64) {
         let writing =
             if self.writing == Writing::Nothing { self.writing } else { Writing::Outdated };
         *self = Self { writing, installing: self.installing, ..Self::default() };
@@ -303,8 +375,15 @@ impl Checkpoints {
         if is_durable {
             self.stored = Some(snapshot.index);
         } else {
-            let complete =
-                |checkpoint| Complete { number: None, checkpoint, bytes: 0, log_bytes: 0 };
+            let kind = CheckpointKind::Ordinary;
+            let complete = |checkpoint| Complete {
+                number: None,
+                checkpoint,
+                bytes: 0,
+                log_bytes: 0,
+                kind,
+                answers,
+            };
             self.ready.extend(snapshot.as_checkpoint().map(complete));
         }
     }
@@ -359,6 +438,11 @@ impl Checkpoints {
         let known = self.stored.into_iter().chain(writing);
         let ready = self.ready.iter().map(|ready| ready.checkpoint.index);
         known.chain(ready).chain(self.open.iter().map(|open| open.index))
+    }
+
+    /// Returns the index of the first checkpoint that the store has yet to get.
+    pub(super) fn first_unstored(&self) -> Option<u64> {
+        self.indexes().nth(self.stored.iter().count())
     }
 
     fn latest(&self) -> Option<u64> {

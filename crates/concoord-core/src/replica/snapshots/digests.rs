@@ -3,13 +3,19 @@
 //! Each replica sends the others the digest of its last checkpoint: the sum of the hashes of all keys
 //! and versions. One that finds a majority of the voters agreeing on another digest discards its
 //! state, and copies theirs.
+//!
+//! From version 4 on, hosted objects must cost no member its place. So the digest covers only the table
+//! of the state machine. That has the events of hosted objects, too. So digests count only between
+//! replicas whose hosted objects have given the same answers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use concoord_protocol::view::ReplicaId;
+use concoord_store::Summaries;
 use tracing::Level;
 
+use crate::machine::TABLE;
 use crate::peer::PeerMessage;
 use crate::replica::base::{Actions, Facts};
 
@@ -22,9 +28,43 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The index and the term of a checkpoint.
 type Position = (u64, u64);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoreDigest {
+    /// That of all tables, up to version 3.
+    Whole(u64),
+    /// That of the state machine, beside that of the hosted answers.
+    Machine { digest: u64, answers: u64 },
+}
+
+impl StoreDigest {
+    pub(super) fn of_machine(summaries: &Summaries, answers: u64) -> Self {
+        Self::Machine { digest: summaries.0.get(TABLE).map_or(0, |table| table.digest), answers }
+    }
+
+    /// Whether one of the stores is wrong if these digests are not equal.
+    const fn is_comparable(self, other: Self, has_repairs: bool) -> bool {
+        match (self, other) {
+            (Self::Whole(_), Self::Whole(_)) => !has_repairs,
+            (Self::Machine { answers, .. }, Self::Machine { answers: others, .. }) => {
+                answers == others
+            }
+            (Self::Whole(_), Self::Machine { .. }) | (Self::Machine { .. }, Self::Whole(_)) => {
+                false
+            }
+        }
+    }
+
+    const fn to_message(self, at: Position) -> PeerMessage {
+        match self {
+            Self::Whole(digest) => PeerMessage::StoreDigest(at, digest),
+            Self::Machine { digest, answers } => PeerMessage::MachineDigest(at, digest, answers),
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Digests {
-    known: BTreeMap<ReplicaId, VecDeque<(Position, u64)>>,
+    known: BTreeMap<ReplicaId, VecDeque<(Position, StoreDigest)>>,
     /// The last own digest that was sent, and when.
     sent: Option<(Position, Duration)>,
     has_warned: bool,
@@ -35,7 +75,7 @@ impl Digests {
     pub(super) fn record(
         &mut self,
         of: ReplicaId,
-        (at, digest): (Position, u64),
+        (at, digest): (Position, StoreDigest),
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {
@@ -47,9 +87,11 @@ impl Digests {
 
         let digest_of = |id| Some(self.known.get(&id)?.iter().find(|(other, _)| *other == at)?.1);
         let Some(own) = digest_of(facts.id()) else { return false };
+        let comparable =
+            |id| digest_of(id).filter(|digest| own.is_comparable(*digest, facts.has_repairs()));
         let voters: Vec<_> =
-            facts.view().voters_with_objects().map(|it| digest_of(it.id)).collect();
-        let has_majority = |digest: &u64| {
+            facts.view().voters_with_objects().map(|it| comparable(it.id)).collect();
+        let has_majority = |digest: &StoreDigest| {
             2 * voters.iter().filter(|it| **it == Some(*digest)).count() > voters.len()
         };
         let majority = voters.iter().flatten().copied().find(has_majority);
@@ -77,8 +119,6 @@ impl Digests {
             return;
         }
         self.sent = Some((at, facts.now()));
-        let members = facts.view().members.iter().map(|(member, _)| member);
-        let others = members.filter(|it| !it.witness && it.id != facts.id()).map(|it| it.id);
-        actions.send_to_each(others, &PeerMessage::StoreDigest(at, digest));
+        actions.send_to_each(facts.other_members_with_objects(), &digest.to_message(at));
     }
 }

@@ -62,6 +62,7 @@ pub(crate) struct Disks {
     /// When other members have last reported that their log is too long.
     long_logs: BTreeMap<ReplicaId, Duration>,
     is_log_too_long: bool,
+    is_own_log_growing: bool,
 }
 
 /// The refusal that a replica has asked for, and when.
@@ -91,6 +92,11 @@ impl Disks {
         self.is_log_too_long
     }
 
+    /// Whether the log that waits for this replica's worker is half as long as it may get.
+    pub(crate) const fn is_own_log_growing(&self) -> bool {
+        self.is_own_log_growing
+    }
+
     /// Returns the largest checkpoint that suits the free space; `None` if any size does.
     pub(crate) fn checkpoint_bytes_max(&self) -> Option<usize> {
         let free = self.own?.free;
@@ -103,6 +109,7 @@ impl Disks {
 
     fn check_log(&mut self, bytes: u64, facts: Facts<'_>, actions: &mut Actions) {
         let is_own_long = self.own.is_some_and(|space| bytes > space.free / 2);
+        self.is_own_log_growing = self.own.is_some_and(|space| bytes > space.free / 4);
         if is_own_long && let Some(leader) = facts.serving_leader().filter(|it| *it != facts.id()) {
             actions.send(leader, PeerMessage::LongLog);
         }

@@ -237,6 +237,7 @@ impl Cluster {
             snapshot_bytes: if options.short_log { 12_000 } else { 1_000_000 },
             disk_timeout: Duration::from_secs(1),
             worker_timeout: Duration::from_secs(5),
+            compare_interval: Duration::from_secs(50),
             refused_is_dead: false,
             session_secret: [1; 32],
             founders: Vec::new(),

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use concoord_core::peer::DivergenceMessage;
 use concoord_core::peer::PeerMessage;
+use concoord_core::peer::{CopyMessage, DivergenceMessage};
+use concoord_core::reconcile::CopyQuestion;
 use concoord_protocol::message::AdminRequest;
 
 /// What the sender of a stream has printed before.
@@ -74,7 +75,8 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         PeerMessage::AdminRefused(_, reason) => format!("AdminRefused: {reason}"),
         PeerMessage::Migrated(_, Ok(())) => "Migrated".into(),
         PeerMessage::Migrated(_, Err(reason)) => format!("Migrated, failed: {reason}"),
-        PeerMessage::StoreDigest((index, _), digest) => {
+        PeerMessage::StoreDigest((index, _), digest)
+        | PeerMessage::MachineDigest((index, _), digest, _) => {
             format!("StoreDigest {:04x} at {index}", digest & 0xffff)
         }
         PeerMessage::Checkpoint(message) => format!("Checkpoint {message:?}"),
@@ -87,9 +89,13 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
                 format!("Digest {:04x} at {index}", digest & 0xffff)
             }
             DivergenceMessage::Diverged(reference) => format!("Diverged from {reference}"),
+            DivergenceMessage::Differs(index) => format!("Differs at {index}"),
+            DivergenceMessage::Replaced(index) => format!("Replaced at {index}"),
             DivergenceMessage::List => "List".into(),
             DivergenceMessage::Answers(_) => "Answers".into(),
         },
+        PeerMessage::Healthy => "Healthy".into(),
+        PeerMessage::Copies(message) => describe_copy_message(message),
         PeerMessage::ViewPersisted(..)
         | PeerMessage::ReplicatedIndex(_)
         | PeerMessage::Deadlines(_)
@@ -110,5 +116,24 @@ pub(super) fn describe_request(request: AdminRequest) -> String {
         AdminRequest::Promote(member) => format!("promote {member}"),
         AdminRequest::ForceSolo => "force solo".into(),
         AdminRequest::Lead(member) => format!("lead {member}"),
+    }
+}
+
+fn describe_copy_message(message: &CopyMessage) -> String {
+    match message {
+        CopyMessage::Request(index) => format!("Request {index}"),
+        CopyMessage::Offer(index, _) => format!("Offer {index}"),
+        CopyMessage::NoOffer(index) => format!("NoOffer {index}"),
+        CopyMessage::Question { number, question, .. } => {
+            let subject = match question {
+                CopyQuestion::Records(_) => "hashes or records",
+                CopyQuestion::Outlines(..) => "outlines",
+                CopyQuestion::State(_) => "the rest of the state",
+            };
+            format!("Question {number} for {subject}")
+        }
+        CopyMessage::Answer { number, .. } => format!("Answer {number}"),
+        CopyMessage::End { index, is_equal } => format!("End {index} is_equal={is_equal}"),
+        CopyMessage::Found(difference) => format!("Found {:?}", difference.kind),
     }
 }

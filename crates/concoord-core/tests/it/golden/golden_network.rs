@@ -26,9 +26,12 @@ impl Cluster {
             None if self.cut.contains(&(from, to)) => " (lost)",
             None => " (not connected)",
         };
-        let is_hidden =
-            matches!(message, PeerMessage::Divergence(..) | PeerMessage::StoreDigest(..))
-                && !self.shows_digests;
+        let is_hidden = matches!(
+            message,
+            PeerMessage::Divergence(..)
+                | PeerMessage::StoreDigest(..)
+                | PeerMessage::MachineDigest(..)
+        ) && !self.shows_digests;
         if let Some(text) = describe(&message).filter(|_| !is_hidden)
             && (!self.printed.entry((from, to)).or_default().is_noise(&text, fate)
                 || self.shows_all)

@@ -42,6 +42,7 @@ impl Cluster {
                 Event::Stored((index, checkpoint.term), store.commit(&checkpoint).unwrap())
             }
             StoreAction::OpenView => Event::View(store.head().unwrap().unwrap().into()),
+            StoreAction::Run(job) => Event::JobFinished(job.run(&store)),
         };
         if has_more {
             self.schedule(node, Step::Store);

@@ -100,6 +100,27 @@ impl World {
                 self.record("divergence found");
                 assert!(self.has_diverged, "no object has diverged, but node {node} logs: {text}");
             }
+            Action::Note(_, text) if text.contains("a silent replica may have answered") => {
+                self.record("skip during a silence");
+            }
+            Action::Note(_, text) if text.starts_with("difference at") => {
+                self.record(match text {
+                    _ if text.contains("repeated it") => "repeated answer differs",
+                    _ if text.contains("have skipped it") => "skipped call had run",
+                    _ => "contents differ",
+                });
+                assert!(self.may_stores_differ(), "no copy differs, but node {node} logs: {text}");
+            }
+            Action::Note(_, text) if text.starts_with("this replica has taken the leader") => {
+                self.record(match text {
+                    _ if text.contains("was different") => "different copy repaired",
+                    _ if text.contains("far behind") => "lagging worker replaced",
+                    _ => "stuck worker replaced",
+                });
+            }
+            Action::Note(_, text) if text.contains("no other voter has a better copy") => {
+                self.record("diverged leader kept");
+            }
             Action::Note(_, text) if text.starts_with("upgrade") => self.record(match text {
                 _ if text.starts_with("upgraded") => "upgrade committed",
                 _ if text.contains("failed on") => "upgrade aborted after a failure",

@@ -22,6 +22,9 @@ const PAGE_ITEMS: usize = 16;
 const PAGE: u8 = b'p';
 const NAME: u8 = b'n';
 
+/// The record of an object that no client reads, and whose method may not be deterministic.
+pub(super) const NOISE: &[u8] = b"onoisy";
+
 /// The class and the name of each object.
 pub(super) type Names = BTreeSet<(String, String)>;
 
@@ -70,7 +73,7 @@ impl HostedObjects {
         for (key, record) in keys.iter().zip(self.records.get(TABLE, &keys).map_err(failed)?) {
             if key[0] == PAGE {
                 list.extend(postcard::from_bytes::<Vec<i64>>(&record.unwrap().value).unwrap());
-            } else {
+            } else if key[0] == NAME {
                 names.insert(postcard::from_bytes(&key[1..]).unwrap());
             }
         }
@@ -83,6 +86,11 @@ impl HostedObjects {
         let key = [&[PAGE][..], &page.to_be_bytes()].concat();
         let value = postcard::to_stdvec(&list[page * PAGE_ITEMS..]).unwrap().into();
         self.records.set(TABLE, key.into(), Some(Versioned { version, value }));
+    }
+
+    pub(super) fn set_noise(&mut self, noise: u64, version: u64) {
+        let value = noise.to_le_bytes().to_vec().into();
+        self.records.set(TABLE, NOISE.into(), Some(Versioned { version, value }));
     }
 
     /// Creates an object or deletes it. Returns whether it existed.

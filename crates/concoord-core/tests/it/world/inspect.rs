@@ -3,6 +3,7 @@
 use concoord_core::error::FatalError;
 use concoord_core::replica::{Replica, StopReason};
 use concoord_protocol::address::Address;
+use concoord_protocol::difference::Difference;
 use concoord_protocol::message::Answer;
 use concoord_protocol::view::{ReplicaId, Role, View};
 
@@ -220,5 +221,17 @@ impl World {
             (!status.replica.witness).then_some(status.applied)
         };
         self.nodes.iter().max_by_key(applied).unwrap().list.lock().unwrap().clone()
+    }
+}
+
+impl World {
+    /// The differences that the replica on that node knows of, the latest first.
+    pub(crate) fn differences(&self, node: usize) -> Vec<Difference> {
+        self.nodes[node].replica.as_ref().unwrap().differences()
+    }
+
+    /// How often the present process on that node was repaired.
+    pub(crate) fn repairs(&self, node: usize) -> u64 {
+        self.nodes[node].replica.as_ref().unwrap().repair_count()
     }
 }

@@ -98,7 +98,7 @@ impl World {
             WorkerAction::Code(CodeAction::Load(..))
             | WorkerAction::Restore(_)
             | WorkerAction::Open(_) => self.cancel_requests(node, &action),
-            WorkerAction::Stored(_) | WorkerAction::Limit(_) => {}
+            WorkerAction::Stored(_) | WorkerAction::Limit(_) | WorkerAction::Abstain(..) => {}
             WorkerAction::Skip(number) | WorkerAction::SkipUnit(number, _)
                 if !is_waiting(*number) => {}
             _ => return worker.waiting.push_back(action),
@@ -132,8 +132,11 @@ impl World {
     fn replace_worker(&mut self, node: usize, table: Table) {
         let worker = &mut self.nodes[node].worker;
         let journal = &mut worker.journal;
-        for read in
-            std::mem::replace(journal, super::unit_times::new_journal(&worker.record)).reads()
+        for read in std::mem::replace(
+            journal,
+            super::unit_times::new_journal(&worker.record, &self.unit_times),
+        )
+        .reads()
         {
             journal.add(read);
         }

@@ -95,7 +95,8 @@ impl World {
             let list = Arc::clone(&slot.list);
             crate::list::embedded(move || List(Arc::clone(&list)))
         };
-        slot.worker = Worker::new(slot.disk.thread.store.clone(), slot.crash_file.open());
+        slot.worker =
+            Worker::new(slot.disk.thread.store.clone(), slot.crash_file.open(), &self.unit_times);
         let config = self.config(member, bootstrap, seed);
         let slot = &mut self.nodes[node];
         slot.replica = Some(match recovered {
@@ -140,6 +141,7 @@ impl World {
             snapshot_bytes: self.snapshot_bytes,
             disk_timeout: Duration::from_secs(1),
             worker_timeout: Duration::from_secs(5),
+            compare_interval: Duration::from_secs(2),
             refused_is_dead: self.refused_is_dead,
             session_secret: [1; 32],
             founders: if is_founder { self.founders.clone() } else { Vec::new() },

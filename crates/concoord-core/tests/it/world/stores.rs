@@ -9,6 +9,7 @@ use concoord_core::replica::{DiskSpace, Event, StoreAction};
 use concoord_store::backend::{Backend, BackendView, Record, TableId};
 use concoord_store::{Checkpoint, Store, StoreError};
 
+use super::hosted_objects::{NOISE, TABLE};
 use super::store_file::File;
 use super::{SimEvent, Time, World};
 
@@ -24,6 +25,8 @@ pub(crate) enum Damage {
     /// A bug has left a record of the state machine as before the last checkpoint. Only the
     /// summaries and the digests can tell.
     OutdatedRecord,
+    /// The same for the record of the noisy object.
+    OutdatedObject,
 }
 
 pub(super) struct StoreThread {
@@ -91,14 +94,16 @@ impl StoreThread {
                     (Damage::FlippedBit, _) => {
                         Some(Record { version: record.version ^ 1, ..record.clone() })
                     }
-                    (Damage::LostWrite | Damage::OutdatedRecord, Some(earlier)) => {
-                        earlier.get(table, key).unwrap()
-                    }
-                    (Damage::LostWrite | Damage::OutdatedRecord, None) => {
+                    (_, Some(earlier)) => earlier.get(table, key).unwrap(),
+                    (_, None) => {
                         return ControlFlow::Break(());
                     }
                 };
-                let is_suitable = damage != Damage::OutdatedRecord || is_of_machine(key, &record);
+                let is_suitable = match damage {
+                    Damage::FlippedBit | Damage::LostWrite => true,
+                    Damage::OutdatedRecord => is_of_machine(key, &record),
+                    Damage::OutdatedObject => key == NOISE,
+                };
                 if is_suitable && flawed != Some(record) {
                     flaws.push((table, Bytes::copy_from_slice(key), flawed));
                 }
@@ -146,7 +151,15 @@ impl World {
         }
         let (is_full, is_broken) = (disk.is_used() && disk.full, disk.is_used() && disk.broken);
         let request = disk.thread.requests.pop_front().unwrap();
+        if let StoreAction::Run(job) = request {
+            let finished = Event::JobFinished(job.run(&disk.thread.store));
+            if !disk.thread.requests.is_empty() {
+                self.await_store(node);
+            }
+            return self.step_replica(node, finished);
+        }
         let answer = match &request {
+            StoreAction::Run(_) => unreachable!("it has run"),
             StoreAction::Commit(_) if is_full => {
                 // A view is opened meanwhile.
                 disk.thread.requests.push_back(request);
@@ -245,5 +258,14 @@ impl World {
         self.trace(node, || format!("{damage:?} at {key:?} in {table:?}"));
         self.has_damaged_store = true;
         true
+    }
+}
+
+impl World {
+    /// Whether the stores of all running replicas have the same hosted records.
+    pub(crate) fn are_stores_equal(&self) -> bool {
+        let hosted = |node| Some(self.store(node).head().unwrap()?.view.summary(TABLE));
+        let all: Vec<_> = self.up().into_iter().map(hosted).collect();
+        all.windows(2).all(|pair| pair[0] == pair[1])
     }
 }

@@ -29,6 +29,12 @@ pub(crate) struct UnitTimes {
     pub(crate) factor: u64,
     /// Whether marks name their method, so that it gets penalties.
     pub(crate) names_method: bool,
+    /// The limit of a unit, if it is not [`APPLY_TIMEOUT`].
+    pub(crate) limit: Option<Time>,
+    /// The share of the appends that never end.
+    pub(crate) hanging_percent: u64,
+    /// How long a new process loads objects, in its first append.
+    pub(crate) loading: Time,
     of_items: BTreeMap<i64, Time>,
 }
 
@@ -53,8 +59,9 @@ impl CrashFile {
     }
 }
 
-pub(super) fn new_journal(record: &Rc<RefCell<CrashRecord>>) -> Journal {
-    let mut journal = Journal::new(Duration::from_micros(APPLY_TIMEOUT), Duration::MAX);
+pub(super) fn new_journal(record: &Rc<RefCell<CrashRecord>>, times: &UnitTimes) -> Journal {
+    let limit = Duration::from_micros(times.limit.unwrap_or(APPLY_TIMEOUT));
+    let mut journal = Journal::new(limit, Duration::MAX);
     journal.set_crash_record(Rc::clone(record));
     journal
 }
@@ -89,6 +96,17 @@ impl World {
             mark.unit.method.clear();
         }
         let (worker, time) = (&mut self.nodes[node].worker, OBSERVE_INTERVAL.min(total - taken));
+        if let Some(attempt) = &mut mark.attempt {
+            attempt.skips = worker.process.skips.get(&call.number).copied().unwrap_or(0);
+        }
+        if call.step.label().1 == "append" && worker.process.loaded < self.unit_times.loading {
+            worker.process.loaded += OBSERVE_INTERVAL;
+            worker.process.running = Some((total, taken));
+            mark.is_loading = true;
+            let passed = Duration::from_micros(OBSERVE_INTERVAL);
+            let has_timed_out = worker.journal.observe(Some(mark), passed);
+            return ControlFlow::Break(if has_timed_out { None } else { Some(OBSERVE_INTERVAL) });
+        }
         if worker.journal.observe(Some(mark), Duration::from_micros(time)) {
             self.record("unit timed out");
             return ControlFlow::Break(None);
@@ -105,14 +123,17 @@ impl World {
     }
 
     fn draw_time(&mut self, call: &HostedCall) -> Time {
-        let Self { unit_times: UnitTimes { percent, usual, factor, of_items, .. }, random, .. } =
-            self;
+        let Self { unit_times, random, .. } = self;
+        let UnitTimes { percent, usual, factor, hanging_percent, of_items, .. } = unit_times;
         let Some(call) = call.step.call().filter(|_| *percent > 0) else { return 0 };
         let [Value::Int(item), ..] = Arguments::decode(&call.arguments).unwrap().positional[..]
         else {
             return 0;
         };
         let usual = *of_items.entry(item).or_insert_with(|| {
+            if *hanging_percent > 0 && random.chance(*hanging_percent) {
+                return Time::MAX / 1000;
+            }
             u64::from(random.chance(*percent))
                 * (usual.start + random.below(usual.end - usual.start))
         });

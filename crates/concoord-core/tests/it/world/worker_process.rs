@@ -1,6 +1,6 @@
 //! The process of a worker, which runs the requests of the journal on the list.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use concoord_core::journal::SavedState;
 use concoord_core::object::{Context, Object, Reply, Step};
 use concoord_core::replica::SavedChanges;
-use concoord_protocol::call::{CallId, Outcome, Refusal};
+use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
 use concoord_protocol::message::{
     Emitted, FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker,
 };
@@ -34,10 +34,25 @@ pub(super) struct WorkerProcess {
     forked: VecDeque<WorkerAnswer>,
     /// The time that its next step takes, and how much of that has passed.
     pub(super) running: Option<(u64, u64)>,
+    /// For how long it has loaded its objects.
+    pub(super) loaded: u64,
+    /// The skipped units of the steps that it has got, by their numbers.
+    pub(super) skips: BTreeMap<u64, u32>,
     pub(super) objects: HostedObjects,
     /// Iteration order of the sets in the state. It depends on the last loaded state and on all
     /// calls since.
     iteration_order: u64,
+}
+
+/// What a second object does at each append. No client depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Noise {
+    /// It stores the same on all replicas.
+    Equal,
+    /// It stores a random number, and no answer shows that.
+    Stored,
+    /// It stores a random number, and ends a call with it.
+    Answered,
 }
 
 /// What comes through the socket, or through a pipe.
@@ -111,7 +126,8 @@ impl World {
                 }
                 let at = Step { index, time_ms, version, ..Step::default() };
                 let ended = StepProgress::Ended(call.number, self.run_step(node, &call.step, at)?);
-                let done = notes_of(&call).into_iter().chain([ended]).collect();
+                let noise = self.make_noise(node, &call, index);
+                let done = notes_of(&call).into_iter().chain(noise).chain([ended]).collect();
                 Some(FromWorker::Done { done, wake_at: None })
             }
             ToWorker::Read { calls, .. } => {
@@ -154,6 +170,17 @@ impl World {
             }
             other => unreachable!("the simulation has no request {other:?}"),
         })
+    }
+
+    fn make_noise(&mut self, node: usize, call: &HostedCall, index: u64) -> Option<StepProgress> {
+        let noise = *self.noise.get(&node).filter(|_| call.step.label().1 == "append")?;
+        let number = if noise == Noise::Equal { call.first_token } else { self.random.number() };
+        self.has_diverged |= noise != Noise::Equal;
+        self.nodes[node].worker.process.objects.set_noise(number, index);
+        let answer = if noise == Noise::Answered { number } else { 0 };
+        let outcome = Outcome::Returned(Value::Int(answer.cast_signed()).encode().unwrap());
+        let nobody = CallId { session: SessionId(u64::MAX), sequence: call.first_token };
+        Some(StepProgress::Woken(call.number, nobody, outcome))
     }
 
     fn run_step(&mut self, node: usize, step: &HostedStep, at: Step) -> ControlFlow<(), Outcome> {

@@ -17,7 +17,7 @@ use concoord_store::{Store, Table};
 
 use super::hosted_objects::HostedObjects;
 use super::migrations::Versions;
-use super::unit_times::new_journal;
+use super::unit_times::{UnitTimes, new_journal};
 use super::worker_process::{WorkerAnswer, WorkerProcess};
 use super::{SimEvent, Time, World};
 
@@ -49,9 +49,9 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(store: Store, record: Rc<RefCell<CrashRecord>>) -> Self {
+    pub(super) fn new(store: Store, record: Rc<RefCell<CrashRecord>>, times: &UnitTimes) -> Self {
         let process = WorkerProcess::new(HostedObjects::new(store, Table::default()));
-        Self { journal: new_journal(&record), record, process, ..Self::default() }
+        Self { journal: new_journal(&record, times), record, process, ..Self::default() }
     }
 
     /// Whether the process has run all requests of the journal.
@@ -91,6 +91,12 @@ impl World {
     pub(crate) fn set_hosting(&mut self, node: usize, result: Result<(), ExternalError>) {
         self.pause_worker(node, result.is_err());
         self.post(node, Event::WorkerAvailable(result));
+    }
+
+    /// Lets the worker crash once.
+    pub(crate) fn restart_worker(&mut self, node: usize) {
+        self.replace_process(node);
+        self.feed_worker(node);
     }
 
     /// Lets the worker crash, and each new one crash on the first call that it repeats.
@@ -136,10 +142,16 @@ impl World {
         while process.requests.len() < SOCKET_REQUESTS {
             let request = match journal.send(&mut frame) {
                 NextMessage::Nothing => break,
-                // The stand-in of a skipped step is enough for this process.
                 NextMessage::Frame => {
                     let frames = std::iter::from_fn(|| take_frame(&mut frame, usize::MAX).unwrap());
-                    read_message(&frames.last().unwrap()).unwrap()
+                    let mut requests: Vec<_> =
+                        frames.map(|it| read_message(&it).unwrap()).collect();
+                    let last = requests.pop().unwrap();
+                    for request in requests {
+                        let ToWorker::Skip(number, units) = request else { unreachable!() };
+                        process.skips.insert(number, units.len() as u32);
+                    }
+                    last
                 }
                 NextMessage::SaveState(request, _) => request,
                 NextMessage::RestoreState(dump) => {
@@ -165,7 +177,9 @@ impl World {
         if has_work && !worker.is_paused && !std::mem::replace(&mut worker.is_scheduled, true) {
             let slow = worker.crashes == 0 && self.random.chance(3);
             let time = 20 + self.random.below(if slow { 200_000 } else { 1_000 });
-            self.schedule(self.now + time, SimEvent::Work(node, incarnation));
+            // The rare pauses stay as they are.
+            let slowness = if slow { 1 } else { self.slowness.get(&node).copied().unwrap_or(1) };
+            self.schedule(self.now + time * slowness, SimEvent::Work(node, incarnation));
         }
     }
 
@@ -230,6 +244,8 @@ impl World {
                 WorkerAnswer::Dump(id, dump) => journal.receive_state(id, Ok(dump)),
                 WorkerAnswer::Changes(number, saved) => journal.receive_changes(number, saved),
             };
+            let changed = journal.take_changed_answer();
+            self.deliver_from_journal(node, changed);
             self.deliver_from_journal(node, event);
         }
     }

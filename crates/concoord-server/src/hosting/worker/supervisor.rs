@@ -246,6 +246,8 @@ impl Host {
                 monitor.statistics.borrow_mut().add(report);
             }
             let received = self.journal.borrow_mut().receive(answer);
+            let changed = self.journal.borrow_mut().take_changed_answer();
+            self.deliver(changed);
             match received {
                 Ok(event) => self.deliver(event),
                 Err(error) => return error.to_string(),

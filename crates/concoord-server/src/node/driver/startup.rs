@@ -229,6 +229,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         snapshot_bytes: config.snapshot_bytes,
         disk_timeout: DISK_TIMEOUT,
         worker_timeout: config.object.worker.diagnosis_timeout(),
+        compare_interval: config.compare_interval,
         refused_is_dead: config.refused_is_dead,
         greeting: GREETING,
         keeps_history: false,

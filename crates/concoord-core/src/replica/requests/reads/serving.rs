@@ -101,7 +101,7 @@ impl Requests {
     pub(crate) fn dispatch_reads(
         &mut self,
         applied: u64,
-        now: Duration,
+        (now, wall_ms): (Duration, u64),
         machine: &mut Machine,
         actions: &mut Actions,
     ) -> bool {
@@ -124,7 +124,8 @@ impl Requests {
             self.end_read(read, Outcome::Refused(Refusal::Cancelled), machine, actions);
         }
         if !to_run.is_empty() {
-            let time_ms = machine.state().time_ms;
+            // No read sees an earlier time than the writes before it.
+            let time_ms = machine.state().time_ms.max(wall_ms);
             let version = machine.state().view.version;
             actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls: to_run }));
         }

@@ -35,7 +35,7 @@ impl TestReplica {
 
 fn voters(numbers: &[u64]) -> Replicas {
     let voters = numbers.iter().copied().map(replica).collect();
-    Replicas { voters, learners: Vec::new() }
+    Replicas { voters, ..Replicas::default() }
 }
 
 /// Runs a round with the first replica as the leader. Returns each diverged replica with its

@@ -1,0 +1,70 @@
+//! Collects the checkpoint that gives a follower the state of the leader: first the records that
+//! differ, in all tables, and then the part of the state that is no record.
+
+use concoord_store::reconcile::{Patch, Patching, ReconcileError};
+use concoord_store::{Checkpoint, Store, Summaries, View};
+
+use super::{CopyAnswer, CopyQuestion, Walk, WalkStep};
+
+#[derive(Debug)]
+pub(crate) struct Repair {
+    patch: Patch,
+    /// It gets its tables and changes when the patch has ended, and its state last.
+    checkpoint: Checkpoint,
+    state: Vec<u8>,
+}
+
+impl Repair {
+    /// Starts with the tables of this replica, for the leader's checkpoint with that index and term.
+    pub(crate) fn new(own: View, index: u64, term: u64, leader: Summaries) -> Self {
+        Self {
+            patch: Patch::new(own, leader),
+            checkpoint: Checkpoint { index, term, ..Checkpoint::default() },
+            state: Vec::new(),
+        }
+    }
+
+    pub(super) fn advance(
+        mut self,
+        answer: Option<CopyAnswer>,
+        store: &Store,
+    ) -> Result<WalkStep, ReconcileError> {
+        match answer {
+            None => {}
+            Some(CopyAnswer::Records(answer)) => self.patch.take_answer(answer)?,
+            Some(CopyAnswer::State(_)) if self.checkpoint.tables.is_empty() => {
+                return Err(ReconcileError::InvalidAnswer);
+            }
+            Some(CopyAnswer::State(bytes)) if bytes.is_empty() => return self.end(),
+            Some(CopyAnswer::State(bytes)) => {
+                self.state.extend_from_slice(&bytes);
+                return Ok(self.ask_for_state());
+            }
+            Some(CopyAnswer::Outlines(_)) => return Err(ReconcileError::InvalidAnswer),
+        }
+        Ok(match self.patch.advance(store)? {
+            Patching::Busy => WalkStep::Busy(Walk::Repair(self)),
+            Patching::Ask(question) => {
+                WalkStep::Ask(Walk::Repair(self), CopyQuestion::Records(question))
+            }
+            Patching::Ended(tables, changes) => {
+                self.checkpoint.tables = tables;
+                self.checkpoint.changes = changes;
+                self.ask_for_state()
+            }
+        })
+    }
+
+    fn ask_for_state(self) -> WalkStep {
+        let question = CopyQuestion::State(self.state.len() as u64);
+        WalkStep::Ask(Walk::Repair(self), question)
+    }
+
+    fn end(self) -> Result<WalkStep, ReconcileError> {
+        if self.state.is_empty() {
+            return Err(ReconcileError::InvalidAnswer);
+        }
+        let checkpoint = Checkpoint { state: self.state.into(), ..self.checkpoint };
+        Ok(WalkStep::Patched(checkpoint))
+    }
+}

@@ -1,0 +1,387 @@
+//! Keeps the copies of the hosted objects equal, from cluster version 4 on.
+//!
+//! # Problem
+//!
+//! A method that is not deterministic makes the copies differ, and often no result shows that. A worker
+//! may also fall far behind, or be unable to run a call that another one has run. None of this says
+//! anything about the replica's log. So it must cost no vote.
+//!
+//! # Steps
+//!
+//! ```text
+//!  log ──── Compare ─────────▶ all: a checkpoint that no store merges with the next one
+//!  leader ─ Offer ───────────▶ follower     the summaries of its tables there
+//!  leader ◀─ Question, Answer ▶ follower    hashes, outlines, records: see `crate::reconcile`
+//!  leader ◀─ End ───────────── follower
+//! ```
+//!
+//! 1. The leader proposes [`Command::Compare`] at intervals, while there are new steps. It keeps a view
+//!    of its store at this checkpoint for a while (`offers`).
+//! 2. Each follower compares its own store at that checkpoint with the offer (`visit`). Between such
+//!    comparisons, `divergence` compares the answers four times a second.
+//! 3. A follower *needs a repair* if its copy has diverged, if its worker is far behind the leader's, or
+//!    if no worker can reach its state. It proposes a comparison itself, and applies no entry after
+//!    that one. It goes on storing and confirming the log.
+//! 4. It fetches the records that differ from those of its own last checkpoint. It ends its worker, and
+//!    writes these records with the leader's state as one checkpoint.
+//! 5. It loads this state as it would load a snapshot, and applies the entries that have waited.
+//!
+//! # Invariants
+//!
+//! - Nothing here changes the members or the log.
+//! - The leader's copy wins, since clients have its answers. A leader that knows that it has diverged
+//!   offers nothing. It hands over to a voter without a problem, and if there is none, its copy counts.
+//! - A follower that has diverged, or is being repaired, serves no client.
+//! - A repair replaces the state at an index by another state at the same index. So the follower keeps
+//!   knowing which steps it has run until the leader has run or skipped them, too.
+//! - A repair takes effect whole or not at all. Until its checkpoint is written, it can be given up.
+//!
+//! # Failures
+//!
+//! - The leader changes or falls silent: the follower gives up, and continues with its own copy.
+//! - A message is lost: the follower repeats its request or its question.
+//! - The leader's checkpoint fails: there is no offer. The follower tries again, at growing intervals.
+//! - The leader's store is damaged: it finds that before it has sent all of the table, and copies the
+//!   state of the others. The follower has written nothing.
+//! - The log grows by more than a follower may keep in memory before its repair ends: only then does it
+//!   stop taking entries.
+//!
+//! `docs/internals/divergence.md` has the limits.
+
+mod differences;
+mod follower;
+mod handover;
+mod offers;
+mod visit;
+
+use concoord_protocol::difference::{Difference, DifferenceKind};
+use concoord_protocol::view::{ReplicaId, View};
+use concoord_store::reconcile::ReconcileError;
+use concoord_store::{Checkpoint, StoreError};
+use tracing::Level;
+
+use self::differences::Differences;
+pub(crate) use self::differences::Sighting;
+use self::follower::Follower;
+pub(crate) use self::follower::Strain;
+use self::handover::Handover;
+pub(crate) use self::handover::PlannedChange;
+use self::offers::Offers;
+use self::visit::VisitEnd;
+use super::divergence::Divergence;
+use crate::format::durable::Snapshot;
+use crate::format::entry::Command;
+use crate::peer::{CopyMessage, HealthProblem};
+use crate::raft::Pace;
+use crate::reconcile::{FinishedJob, TaskResult, WrittenKeys};
+use crate::replica::base::{Actions, Facts, Phase};
+use crate::replica::readiness::{Problem, ReportedProblems};
+
+#[derive(Default)]
+pub(crate) struct Copies {
+    divergence: Divergence,
+    offers: Offers,
+    follower: Follower,
+    handover: Handover,
+    differences: Differences,
+    /// Whether the clients were disconnected for the present problem.
+    has_stopped_serving: bool,
+}
+
+/// What the replica must do for its copy.
+#[derive(Debug)]
+pub(crate) enum CopyAction {
+    /// Propose this, before all calls.
+    Propose(Command),
+    /// Disconnect all clients.
+    StopServing,
+    /// Transfer the leadership: another copy is more likely to be the one that clients have seen.
+    HandOver,
+    /// Do what has waited for the last comparison.
+    CarryOut(PlannedChange),
+    /// End the worker, and write this checkpoint in place of all that wait.
+    Write(Checkpoint),
+    /// Continue with this state, which the store has.
+    Load(Snapshot),
+    /// The store of this replica has failed.
+    Fail(StoreError),
+}
+
+/// What the other components know of the worker and the store.
+#[derive(Clone, Copy)]
+pub(crate) struct Circumstances<'a> {
+    pub(crate) reported: &'a ReportedProblems,
+    pub(crate) strain: Strain,
+    /// Whether no worker can reach the present state.
+    pub(crate) is_worker_stuck: bool,
+    /// The index of the checkpoint in the store.
+    pub(crate) stored_index: Option<u64>,
+    /// The index of the first checkpoint that is under way.
+    pub(crate) unstored_index: Option<u64>,
+    /// Whether the store is writing a checkpoint or a snapshot.
+    pub(crate) is_writing: bool,
+}
+
+/// What the rest of the replica asks.
+impl Copies {
+    pub(crate) const fn divergence(&self) -> &Divergence {
+        &self.divergence
+    }
+
+    pub(crate) const fn divergence_mut(&mut self) -> &mut Divergence {
+        &mut self.divergence
+    }
+
+    /// Returns why this replica must serve no client, if there is a reason.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        self.divergence.problem().or_else(|| self.is_repairing().then_some(Problem::Repairing))
+    }
+
+    /// Whether the entries wait for a repair.
+    pub(crate) fn is_repairing(&self) -> bool {
+        self.pace() == Pace::Paused
+    }
+
+    /// Whether this follower has proposed a comparison that it has not applied yet.
+    pub(crate) const fn awaits_comparison(&self) -> bool {
+        self.follower.awaits_comparison()
+    }
+
+    /// Whether a repair can no longer be given up.
+    pub(crate) fn is_replacing_state(&self) -> bool {
+        self.follower.is_replacing_state()
+    }
+
+    /// Returns how the committed entries must be applied.
+    pub(crate) fn pace(&self) -> Pace {
+        self.follower.pace()
+    }
+
+    /// Whether the store must get no checkpoint, since a repair relies on what it has.
+    pub(crate) fn holds_store(&self) -> bool {
+        self.follower.holds_store()
+    }
+
+    /// Returns the differences of the last day, the latest first.
+    pub(crate) fn differences(&self) -> Vec<Difference> {
+        self.differences.list()
+    }
+
+    pub(crate) const fn repair_count(&self) -> u64 {
+        self.follower.repair_count()
+    }
+}
+
+/// Events.
+impl Copies {
+    /// The entry with that index and term has asked for a comparison.
+    pub(crate) fn begin(
+        &mut self,
+        (index, term): (u64, u64),
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        self.handover.comparison_applied(index, facts);
+        self.offers.comparison_applied(index, facts);
+        self.follower.comparison_applied((index, term), facts, actions);
+    }
+
+    /// The store has the checkpoint at that index. `written` returns the keys since the last comparison.
+    pub(crate) fn handle_stored(
+        &mut self,
+        index: u64,
+        written: impl FnOnce() -> WrittenKeys,
+        actions: &mut Actions,
+    ) {
+        self.offers.handle_stored(index, actions);
+        self.follower.handle_stored(index, written, actions);
+    }
+
+    /// A snapshot or a repair has replaced the state.
+    pub(crate) fn state_replaced(&mut self, index: u64, facts: Facts<'_>) {
+        self.divergence.begin_after(index, facts);
+        self.follower.state_replaced();
+    }
+
+    pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
+        self.divergence.set_members(view, me, actions);
+        self.offers.set_members(view);
+    }
+
+    /// A stream to or from that peer broke. It may have restarted.
+    pub(crate) fn peer_lost(&mut self, id: ReplicaId) {
+        self.offers.peer_lost(id);
+        self.handover.peer_lost(id);
+    }
+
+    /// Compares the copies before a planned stop or change of the leader, if there are new steps.
+    /// Returns false if the plan need not wait.
+    pub(crate) fn compare_before(&mut self, plan: PlannedChange, facts: Facts<'_>) -> bool {
+        self.problem().is_none() && self.handover.plan(plan, facts)
+    }
+
+    /// Records a difference that shows that the copy of this replica is not what clients have seen.
+    pub(crate) fn diverge(&mut self, sighting: Sighting, facts: Facts<'_>, actions: &mut Actions) {
+        if facts.has_repairs() {
+            self.divergence.set_diverged(sighting.index, &sighting.class);
+        }
+        self.report(sighting, facts, actions);
+    }
+
+    /// Logs a difference, and tells the other members.
+    pub(crate) fn report(&mut self, sighting: Sighting, facts: Facts<'_>, actions: &mut Actions) {
+        self.differences.report(sighting, facts, actions);
+    }
+
+    pub(crate) fn handle(
+        &mut self,
+        from: ReplicaId,
+        message: CopyMessage,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        if facts.view().member(from).is_none() {
+            return;
+        }
+        let Self { offers, follower, differences, .. } = self;
+        match message {
+            CopyMessage::Request(index) => offers.handle_request(from, index, actions),
+            CopyMessage::Question { index, number, question } => {
+                offers.handle_question(from, (index, number), question, facts.now(), actions);
+            }
+            CopyMessage::End { index, is_equal } => offers.handle_end(from, index, is_equal),
+            CopyMessage::Offer(index, summaries) => {
+                follower.handle_offer(from, index, summaries, facts.now());
+            }
+            CopyMessage::NoOffer(index) => follower.handle_refusal(from, index, facts, actions),
+            CopyMessage::Answer { index, number, answer } => {
+                follower.handle_answer(from, (index, number), answer, actions);
+            }
+            CopyMessage::Found(difference) => differences.add(*difference, facts),
+        }
+    }
+
+    /// The thread of the store has finished a job.
+    pub(crate) fn handle_job(
+        &mut self,
+        FinishedJob { index, result }: FinishedJob,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<CopyAction> {
+        let end = match result.map(|result| *result) {
+            Ok(TaskResult::Offered(snapshot)) => {
+                self.offers.handle_view(index, snapshot, facts, actions);
+                return None;
+            }
+            Ok(TaskResult::Answered(follower, reference, answer)) => {
+                self.offers.handle_answer(follower, index, reference, answer, actions);
+                return None;
+            }
+            Ok(TaskResult::Opened(view)) => self.follower.handle_view(index, view, actions)?,
+            Ok(TaskResult::Advanced(step)) => {
+                self.follower.handle_step(index, step, facts, actions)?
+            }
+            Err(error) => return self.handle_failed_job(index, error, facts, actions),
+        };
+        match end {
+            VisitEnd::Compared(different) => {
+                for record in different {
+                    self.diverge(Sighting::of_contents(index, record, facts), facts, actions);
+                }
+                None
+            }
+            VisitEnd::Patched(checkpoint) => Some(CopyAction::Write(checkpoint)),
+            VisitEnd::Written(snapshot) => {
+                self.follower.end_repair(facts, actions);
+                Some(CopyAction::Load(snapshot))
+            }
+        }
+    }
+
+    fn handle_failed_job(
+        &mut self,
+        index: u64,
+        error: ReconcileError,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<CopyAction> {
+        self.follower.handle_failure(index, &error, facts, actions);
+        match error {
+            ReconcileError::InvalidAnswer => None,
+            ReconcileError::Store(error) => Some(CopyAction::Fail(error)),
+        }
+    }
+}
+
+/// Each turn.
+impl Copies {
+    /// Returns the next thing to do. Call it in each turn until it returns `None`.
+    pub(crate) fn next(
+        &mut self,
+        circumstances: Circumstances<'_>,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<CopyAction> {
+        if let Some(first) = self.divergence.take_first_call() {
+            self.differences.share(
+                Sighting::of_call(DifferenceKind::Answer, first),
+                facts,
+                actions,
+            );
+        }
+        self.differences.forget_old(facts);
+        if let Some(action) = self.settle_leadership(circumstances.reported, facts, actions) {
+            return Some(action);
+        }
+        let must_stop = self.divergence.has_diverged() || self.is_repairing();
+        let had_stopped = std::mem::replace(&mut self.has_stopped_serving, must_stop);
+        if must_stop && !had_stopped {
+            return Some(CopyAction::StopServing);
+        }
+        let is_sound = !must_stop && !matches!(facts.phase, Phase::Leaving { rejoin: Some(_) });
+        let is_offer_due = self.offers.turn(is_sound, circumstances.unstored_index, facts, actions);
+        let is_visit_due = self.follower.turn(&self.divergence, circumstances, facts, actions);
+        if is_offer_due || is_visit_due || self.handover.take_proposal_due() {
+            return Some(CopyAction::Propose(Command::Compare));
+        }
+        let is_visiting = self.follower.is_visiting();
+        let plan = self.handover.take_due(&self.offers, is_visiting, circumstances, facts)?;
+        Some(CopyAction::CarryOut(plan))
+    }
+
+    /// Decides whose copy wins if this replica leads although it has diverged.
+    fn settle_leadership(
+        &mut self,
+        reported: &ReportedProblems,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<CopyAction> {
+        let is_doubtful = facts.has_repairs()
+            && self.divergence.has_diverged()
+            && facts.is_established_serving_leader();
+        if !is_doubtful {
+            self.handover.end_doubt();
+            return None;
+        }
+        let has_no_problem = |id: &ReplicaId| reported.of(*id, facts.now()).is_none();
+        let others = facts.other_voters_with_objects().filter(has_no_problem);
+        match self.handover.doubt(others, facts) {
+            handover::Doubt::Wait => None,
+            handover::Doubt::HandOver => Some(CopyAction::HandOver),
+            handover::Doubt::Keep => {
+                let problem = self.divergence.forget()?;
+                let text = format!(
+                    "{problem}, but no other voter has a better copy: this one counts from now on, \
+                     and may replace what those calls have answered"
+                );
+                actions.note(Level::WARN, text);
+                None
+            }
+        }
+    }
+}
+
+/// Whether a member with that problem can't be compared, or can't be a reference.
+const fn has_no_usable_copy(problem: Option<HealthProblem>) -> bool {
+    matches!(problem, Some(HealthProblem::NoWorker | HealthProblem::NoSpace))
+}

@@ -1,0 +1,180 @@
+//! The differences that the members have found within the last day. Each member tells all others, so
+//! the list outlasts the restart of any one of them.
+
+use concoord_protocol::call::ObjectName;
+use concoord_protocol::difference::{Difference, DifferenceKind};
+use concoord_protocol::unit::MethodName;
+use tracing::Level;
+
+use crate::format::entry::{Command, unpack};
+use crate::peer::{CopyMessage, PeerMessage};
+use crate::reconcile::DifferentRecord;
+use crate::replica::base::{Actions, Facts};
+use crate::replica::events::NamedStep;
+
+const KEEP_MS: u64 = 24 * 60 * 60 * 1000;
+const DIFFERENCES_MAX: usize = 50;
+
+/// So many of an object's recent methods are named. They are sought in so many bytes of the log.
+const METHODS_MAX: usize = 3;
+const SEARCHED_LOG_BYTES: usize = 2 << 20;
+
+/// A difference that this replica has just found. See [`Difference`] for the fields.
+pub(crate) struct Sighting {
+    kind: DifferenceKind,
+    pub(super) index: u64,
+    pub(super) class: String,
+    pub name: Option<String>,
+    attributes: Vec<String>,
+    methods: Vec<String>,
+}
+
+impl Sighting {
+    /// Returns a difference that has shown in one step.
+    pub(crate) fn of_call(
+        kind: DifferenceKind,
+        NamedStep { index, object, method }: NamedStep,
+    ) -> Self {
+        let (class, name) = object.map(|object| (object.class, object.name)).unzip();
+        let methods = if method.is_empty() { Vec::new() } else { vec![method] };
+        Self {
+            kind,
+            index,
+            class: class.unwrap_or_default(),
+            name,
+            attributes: Vec::new(),
+            methods,
+        }
+    }
+
+    /// The same if only the method is known, or not even that.
+    pub(crate) fn of_method(kind: DifferenceKind, index: u64, method: Option<MethodName>) -> Self {
+        let (class, method) = method.map(|it| (it.class, it.method)).unzip();
+        let class = class.unwrap_or_default();
+        Self {
+            kind,
+            index,
+            class,
+            name: None,
+            attributes: Vec::new(),
+            methods: Vec::from_iter(method),
+        }
+    }
+
+    /// Returns a difference that the comparison at that index has found.
+    pub(super) fn of_contents(
+        index: u64,
+        DifferentRecord { class, name, attributes }: DifferentRecord,
+        facts: Facts<'_>,
+    ) -> Self {
+        let object = name.clone().map(|name| ObjectName { class: class.clone(), name });
+        let methods =
+            object.map(|object| recent_methods(&object, index, facts)).unwrap_or_default();
+        Self { kind: DifferenceKind::Contents, index, class, name, attributes, methods }
+    }
+}
+
+/// Returns the methods that clients have called last at an object, up to the entry at that index.
+fn recent_methods(object: &ObjectName, index: u64, facts: Facts<'_>) -> Vec<String> {
+    let mut methods = Vec::new();
+    let mut searched = 0;
+    for data in (1..=index).rev().map_while(|index| facts.consensus.entry(index)) {
+        let commands = unpack(data).map(|(_, commands)| commands).unwrap_or_default();
+        for command in commands.into_iter().rev() {
+            let Command::Call(call) = command else { continue };
+            let class = facts.machine.interface_of(&call.object.class).map(|it| &it.class);
+            let is_at_object = call.object.name == object.name && class == Some(&object.class);
+            if is_at_object && methods.len() < METHODS_MAX && !methods.contains(&call.method) {
+                methods.push(call.method);
+            }
+        }
+        searched += data.len();
+        if methods.len() == METHODS_MAX || searched > SEARCHED_LOG_BYTES {
+            break;
+        }
+    }
+    methods
+}
+
+#[derive(Default)]
+pub(super) struct Differences {
+    /// The latest is last.
+    all: Vec<Difference>,
+    /// The number of erased objects when these were last checked.
+    erasures: u64,
+}
+
+impl Differences {
+    pub(super) fn list(&self) -> Vec<Difference> {
+        self.all.iter().rev().cloned().collect()
+    }
+
+    /// Like [`Differences::share`], and logs it.
+    pub(super) fn report(&mut self, sighting: Sighting, facts: Facts<'_>, actions: &mut Actions) {
+        if let Some(difference) = self.share(sighting, facts, actions) {
+            actions.note(
+                Level::ERROR,
+                format!("difference at entry {}: {difference}", difference.index),
+            );
+        }
+    }
+
+    /// Adds a difference of this replica, and tells the other members. Returns it if it is new.
+    pub(super) fn share(
+        &mut self,
+        Sighting { kind, index, class, name, attributes, methods }: Sighting,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<Difference> {
+        let replica = facts.config.member.address.clone();
+        let found_ms = now_ms(facts);
+        let mut new = Difference {
+            replica,
+            kind,
+            class,
+            name,
+            attributes,
+            methods,
+            index,
+            found_ms,
+            count: 1,
+        };
+        if let Some(earlier) = self.all.iter().find(|earlier| earlier.is_like(&new)) {
+            if earlier.index == new.index && earlier.name == new.name {
+                return None;
+            }
+            new.count += earlier.count;
+        }
+        if facts.has_repairs() {
+            let message = PeerMessage::Copies(CopyMessage::Found(Box::new(new.clone())));
+            actions.send_to_each(facts.other_members_with_objects(), &message);
+        }
+        self.add(new.clone(), facts);
+        Some(new)
+    }
+
+    /// Adds the difference of any member. It replaces an earlier one that is like it.
+    pub(super) fn add(&mut self, difference: Difference, facts: Facts<'_>) {
+        self.forget_old(facts);
+        self.all.retain(|earlier| !earlier.is_like(&difference));
+        // The clock of the other member may be wrong.
+        self.all.push(Difference { found_ms: now_ms(facts), ..difference });
+        if self.all.len() > DIFFERENCES_MAX {
+            self.all.remove(0);
+        }
+    }
+
+    /// Forgets the differences of earlier days, and all names once any object is erased.
+    pub(super) fn forget_old(&mut self, facts: Facts<'_>) {
+        let erasures = facts.machine.state().erasures;
+        if std::mem::replace(&mut self.erasures, erasures) != erasures {
+            self.all.iter_mut().for_each(|difference| difference.name = None);
+        }
+        self.all.retain(|difference| facts.clock.wall_ms() < difference.found_ms + KEEP_MS);
+    }
+}
+
+/// Returns the time since 1970. A replica that replays its log has not read its clock yet.
+fn now_ms(facts: Facts<'_>) -> u64 {
+    facts.clock.wall_ms().max(facts.machine.state().time_ms)
+}

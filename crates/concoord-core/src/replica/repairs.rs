@@ -1,0 +1,111 @@
+//! How a replica acts on what `Copies` decides. `health::copies` describes the protocol.
+
+use std::sync::Arc;
+
+use concoord_protocol::difference::DifferenceKind;
+use concoord_store::{Checkpoint, StoreError};
+
+use super::Replica;
+use super::health::{Circumstances, CopyAction, PlannedChange, Sighting, strain};
+use crate::machine::SkippedStep;
+use crate::raft::Committed;
+use crate::reconcile::FinishedJob;
+use crate::replica::base::{Phase, RejoinReason};
+use crate::replica::events::{CodeAction, NamedStep};
+
+impl Replica {
+    /// Does what is due for the copies, before the next entries are applied.
+    pub(super) fn advance_copies(&mut self) {
+        while self.base.phase().has_joined() {
+            let Self { base, actions, snapshots, health, copies, .. } = self;
+            let circumstances = Circumstances {
+                reported: health.reported(),
+                strain: strain(snapshots.disks().is_own_log_growing(), base.facts()),
+                is_worker_stuck: health.is_worker_stuck(),
+                stored_index: snapshots.stored_index(),
+                unstored_index: snapshots.unstored_index(),
+                is_writing: snapshots.is_writing(),
+            };
+            let Some(action) = copies.next(circumstances, base.facts(), actions) else { break };
+            self.perform_for_copies(action);
+        }
+        self.base.consensus.set_pace(self.copies.pace());
+    }
+
+    pub(super) fn handle_job(&mut self, job: FinishedJob) {
+        if let Some(action) = self.copies.handle_job(job, self.base.facts(), &mut self.actions) {
+            self.perform_for_copies(action);
+        }
+    }
+
+    fn perform_for_copies(&mut self, action: CopyAction) {
+        match action {
+            CopyAction::Propose(command) => self.requests.enqueue_before_calls(command),
+            CopyAction::StopServing => self.requests.disconnect_all(&mut self.actions),
+            CopyAction::HandOver => self.transfer_leadership("the objects have diverged"),
+            CopyAction::CarryOut(plan) => self.carry_out(plan),
+            CopyAction::Write(checkpoint) => self.write_repair(checkpoint),
+            CopyAction::Load(snapshot) => {
+                if let Err(reason) = self.apply(Committed::Snapshot(snapshot)) {
+                    self.stop(Err(reason));
+                }
+            }
+            // The repair is tried again. A full disk is no reason to leave.
+            CopyAction::Fail(StoreError::Full(_)) => {}
+            CopyAction::Fail(error) => self.handle_store_failure(error),
+        }
+    }
+
+    /// The worker must not read the tables while they change. So a new one waits without objects.
+    fn write_repair(&mut self, checkpoint: Checkpoint) {
+        let machine = &self.base.machine;
+        let load = CodeAction::Load(Arc::clone(machine.code()), machine.default_class().into());
+        self.actions.push(load.into());
+        self.snapshots.write_repair(checkpoint, &mut self.actions);
+    }
+
+    /// Does what an operator has asked for, after a last comparison if that has a use.
+    pub(super) fn plan(&mut self, plan: PlannedChange) {
+        if !self.copies.compare_before(plan, self.base.facts()) {
+            self.carry_out(plan);
+        }
+    }
+
+    fn carry_out(&mut self, plan: PlannedChange) {
+        let leads = self.base.facts().is_serving_leader();
+        match plan {
+            PlannedChange::Stop => self.leave(),
+            PlannedChange::Lead(chosen) if leads => self.base.consensus.transfer(chosen),
+            PlannedChange::Resign if leads => {
+                self.transfer_leadership("an operator removes this replica")
+            }
+            PlannedChange::Lead(_) | PlannedChange::Resign => {}
+        }
+    }
+
+    pub(super) fn handle_changed_answer(&mut self, step: NamedStep) {
+        let sighting = Sighting::of_call(DifferenceKind::RepeatedAnswer, step);
+        // The answer of a worker that a repair has replaced says nothing about the new state.
+        if self.copies.is_replacing_state() || self.base.phase() != Phase::Joined {
+            return;
+        }
+        self.copies.diverge(sighting, self.base.facts(), &mut self.actions);
+    }
+
+    pub(super) fn report_skip_during_silence(&mut self, step: NamedStep) {
+        let sighting = Sighting::of_call(DifferenceKind::SkipDuringSilence, step);
+        self.copies.report(sighting, self.base.facts(), &mut self.actions);
+    }
+
+    /// Acts if a step has run here that the log makes all replicas skip. The others have the right state.
+    pub(super) fn check_overruled_skip(&mut self) {
+        let Some(SkippedStep { index, method }) = self.base.machine.take_overruled_skip() else {
+            return;
+        };
+        if !self.base.facts().has_repairs() {
+            return self.rejoin(RejoinReason::RanSkippedCall);
+        }
+        let sighting = Sighting::of_method(DifferenceKind::RanSkippedCall, index, method);
+        self.copies.diverge(sighting, self.base.facts(), &mut self.actions);
+    }
+}

@@ -1,0 +1,299 @@
+//! Followers whose copies differ, or whose workers are slow or stuck. They stay members, and are repaired.
+
+use concoord_protocol::difference::DifferenceKind;
+use concoord_protocol::view::ReplicaId;
+
+use crate::sim::{
+    SECOND, any_end, cluster, for_seeds, recover_and_check, restart_all, seeds, shuffled,
+};
+use crate::world::disk::End;
+use crate::world::stores::Damage;
+use crate::world::{Noise, World};
+
+/// Starts durable replicas on separate hosts, which only an operator removes.
+fn noisy_cluster(seed: u64, replicas: usize) -> World {
+    let mut world = World::new(seed ^ 0x4E9A_0000);
+    (world.hosted, world.durable, world.same_host) = (true, true, false);
+    world.removes_durable = false;
+    cluster(&mut world, replicas);
+    set_noise(&mut world, Noise::Equal);
+    world
+}
+
+fn set_noise(world: &mut World, noise: Noise) {
+    world.noise = (0..world.nodes()).map(|node| (node, noise)).collect();
+}
+
+fn ids(world: &World) -> Vec<ReplicaId> {
+    (0..world.nodes()).map(|node| world.id(node)).collect()
+}
+
+fn count(world: &World, event: &str) -> u64 {
+    world.counts().get(event).copied().unwrap_or(0)
+}
+
+fn run_calls(world: &mut World, calls: usize) {
+    world.add_client(calls);
+    world.wait_for(60 * SECOND, World::are_clients_done);
+}
+
+/// Checks that all replicas come to serve the same copy, and that clients have seen one history.
+fn check_equal(world: &mut World) {
+    world.heal();
+    world.slowness.clear();
+    (world.failed_checkpoints_percent, world.workers_crash) = (0, false);
+    world.wait_for(120 * SECOND, World::are_clients_done);
+    // A restart or a repair repeats noisy calls, so the copies may differ again for a moment.
+    for _ in 0..2 {
+        world.run_for(3 * SECOND);
+        world.wait_for(90 * SECOND, |world| {
+            let serves = |node: &usize| world.reason(*node).is_empty();
+            world.has_converged() && world.up().iter().all(serves) && world.are_stores_equal()
+        });
+    }
+    recover_and_check(world);
+}
+
+fn check_members(world: &World, before: &[ReplicaId]) {
+    assert_eq!(ids(world), before, "{}", world.dump());
+    assert_eq!(count(world, "removed"), 0, "{}", world.dump());
+}
+
+#[test]
+fn no_difference_and_no_slowness_costs_a_member() {
+    let expected = [
+        "contents differ",
+        "different copy repaired",
+        "divergence found",
+        "diverged leader kept",
+        "failover",
+        "lagging worker replaced",
+        "recovered",
+        "repeated answer differs",
+        "stuck worker replaced",
+    ];
+    for_seeds("no_difference_and_no_slowness_costs_a_member", &expected, differences_under_faults);
+}
+
+pub(crate) fn differences_under_faults(seed: u64) -> World {
+    let replicas = [2, 3, 3, 3, 4, 5][seed as usize % 6];
+    let mut world = noisy_cluster(seed, replicas);
+    let members = ids(&world);
+    world.workers_crash = world.random.chance(50);
+    world.failed_checkpoints_percent = [0, 0, 10][world.random.below(3) as usize];
+    world.sends_upgrades = world.random.chance(20);
+    for _ in 0..world.random.within(&(6..16)) {
+        world.add_client(60);
+        let time = [SECOND / 50, SECOND, 4 * SECOND][world.random.below(3) as usize];
+        let time = world.random.below(time);
+        world.run_for(time);
+        fault(&mut world);
+    }
+    set_noise(&mut world, Noise::Equal);
+    restart_all(&mut world);
+    check_equal(&mut world);
+    check_members(&world, &members);
+    world
+}
+
+fn fault(world: &mut World) {
+    let replicas = world.nodes();
+    let [node, other, ..] = shuffled(world, replicas)[..] else { unreachable!() };
+    let noise = *world.random.choose(&[Noise::Equal, Noise::Stored, Noise::Answered]);
+    match world.random.below(12) {
+        0 | 1 => set_noise(world, noise),
+        2 | 3 => drop(world.noise.insert(node, noise)),
+        4 => {
+            world.slowness.insert(node, 100);
+            (0..3).for_each(|_| world.add_client(200));
+            world.run_for(14 * SECOND);
+            world.slowness.clear();
+        }
+        5 if world.is_up(node) && is_healthy(world) && !world.leads(node) => {
+            world.break_worker(node);
+            world.add_client(5);
+            world.run_for(3 * SECOND);
+        }
+        6 | 7 if world.is_up(node) => {
+            let end = any_end(world);
+            world.crash(node, end);
+            world.start(node, vec![]);
+        }
+        8 => world.pause(node, SECOND),
+        9 => world.sever(node, other),
+        10 => world.loss_percent = 20,
+        _ => world.heal(),
+    }
+}
+
+/// Whether the leader has run all calls. Otherwise a broken worker might be the only one that has.
+fn is_healthy(world: &World) -> bool {
+    world.is_fully_connected() && world.has_converged()
+}
+
+#[test]
+fn stored_difference_is_named_and_the_copy_of_the_leader_wins() {
+    for seed in seeds(20) {
+        let mut world = noisy_cluster(seed, 3);
+        let (members, leader) = (ids(&world), world.leader());
+        // The followers agree with each other.
+        world.noise.insert(leader, Noise::Stored);
+        run_calls(&mut world, 10);
+        let followers = || (0..3).filter(|node| *node != leader);
+        world.wait_for(10 * SECOND, |world| followers().all(|node| world.repairs(node) == 1));
+        check_equal(&mut world);
+        check_members(&world, &members);
+        assert!(world.leads(leader) && world.repairs(leader) == 0);
+        for node in 0..3 {
+            let differences = world.differences(node);
+            assert_eq!(differences.len(), 2, "each member knows what the others have found");
+            assert_eq!(differences[0].kind, DifferenceKind::Contents);
+            assert_eq!(differences[0].name.as_deref(), Some("noisy"));
+        }
+    }
+}
+
+#[test]
+fn repairs_of_a_class_that_always_differs_are_rare_and_stop_no_call() {
+    let mut world = noisy_cluster(1, 3);
+    let (members, leader) = (ids(&world), world.leader());
+    set_noise(&mut world, Noise::Answered);
+    world.add_client(50_000);
+    for _ in 0..30 {
+        let before = world.calls(leader);
+        world.run_for(2 * SECOND);
+        assert!(world.calls(leader) > before + 50, "{}", world.dump());
+    }
+    let repairs = world.repairs(world.follower());
+    assert!((6..16).contains(&repairs), "{repairs} repairs");
+    world.end_clients();
+    check_equal(&mut world);
+    check_members(&world, &members);
+}
+
+#[test]
+fn follower_that_differs_hands_over_to_one_that_does_not() {
+    let mut was_elected = false;
+    for seed in 0..12 {
+        let mut world = noisy_cluster(seed, 3);
+        let (leader, odd) = (world.leader(), world.follower());
+        let sound = 3 - leader - odd;
+        world.noise.insert(odd, Noise::Answered);
+        // No checkpoint succeeds, so no repair does.
+        world.failed_checkpoints_percent = 100;
+        run_calls(&mut world, 5);
+        world.wait_for(10 * SECOND, |world| world.reason(odd).contains("diverged"));
+        world.run_for(SECOND);
+        world.crash(leader, End::Killed);
+        world.wait_for(10 * SECOND, |world| world.leads(sound));
+        was_elected |= count(&world, "leadership transferred") > 0;
+        assert_eq!(count(&world, "diverged leader kept"), 0);
+    }
+    assert!(was_elected, "no diverged replica was elected");
+}
+
+#[test]
+fn leader_whose_worker_repeats_a_call_otherwise_hands_over_and_is_repaired() {
+    for seed in seeds(20) {
+        let mut world = noisy_cluster(seed, 3);
+        let leader = world.leader();
+        repeat_a_call_otherwise(&mut world, leader);
+        world.wait_for(10 * SECOND, |world| world.repairs(leader) == 1);
+        check_equal(&mut world);
+        assert_eq!(count(&world, "different copy repaired"), 1);
+    }
+}
+
+#[test]
+fn single_replica_names_a_call_that_its_worker_repeats_otherwise() {
+    let mut world = noisy_cluster(0, 1);
+    repeat_a_call_otherwise(&mut world, 0);
+    assert_eq!(world.differences(0)[0].methods, ["append"]);
+    run_calls(&mut world, 5);
+    assert_eq!(count(&world, "disconnected"), 0);
+}
+
+fn repeat_a_call_otherwise(world: &mut World, node: usize) {
+    while world.differences(node).is_empty() {
+        set_noise(world, Noise::Equal);
+        run_calls(world, 3);
+        world.noise.insert(node, Noise::Answered);
+        world.restart_worker(node);
+        world.run_for(SECOND / 2);
+    }
+    set_noise(world, Noise::Equal);
+    assert_eq!(world.differences(node).last().unwrap().kind, DifferenceKind::RepeatedAnswer);
+}
+
+#[test]
+fn follower_without_a_worker_keeps_its_vote() {
+    let mut world = noisy_cluster(3, 3);
+    let (members, leader, slow) = (ids(&world), world.leader(), world.follower());
+    world.crash(3 - leader - slow, End::Killed);
+    world.pause_worker(slow, true);
+    // More than a follower may keep in memory.
+    world.padding = 1 << 20;
+    run_calls(&mut world, 400);
+    assert!(world.repairs(slow) > 0);
+    world.pause_worker(slow, false);
+    restart_all(&mut world);
+    check_equal(&mut world);
+    check_members(&world, &members);
+}
+
+#[test]
+fn call_that_crashes_the_leader_is_skipped_if_the_only_follower_has_no_worker() {
+    for seed in seeds(20) {
+        let mut world = noisy_cluster(seed, 2);
+        let (members, follower) = (ids(&world), world.follower());
+        world.set_hosting(follower, Err("no Python".into()));
+        (world.sends_poison, world.crash_on_poison) = (true, [0, 1].into());
+        while count(&world, "call skipped") == 0 {
+            run_calls(&mut world, 20);
+        }
+        world.set_hosting(follower, Ok(()));
+        check_equal(&mut world);
+        check_members(&world, &members);
+    }
+}
+
+#[test]
+fn planned_stop_of_the_leader_first_repairs_the_followers() {
+    let mut repaired = 0;
+    for seed in 0..8 {
+        let mut world = noisy_cluster(seed, 3);
+        let leader = world.leader();
+        world.noise.insert(leader, Noise::Stored);
+        run_calls(&mut world, 4);
+        world.leave(leader);
+        world.wait_for(2 * SECOND, |world| !world.is_up(leader));
+        repaired += count(&world, "different copy repaired");
+    }
+    // A worker or a store of the simulation sometimes pauses.
+    assert!(repaired >= 12, "{repaired} of 16 followers were repaired");
+}
+
+#[test]
+fn damaged_leader_overwrites_no_sound_copy() {
+    let name = "damaged_leader_overwrites_no_sound_copy";
+    for_seeds(name, &["rejoined with a new id", "different copy repaired"], damaged_leader);
+}
+
+/// The leader has lost a write of the noisy object, while a follower needs a repair.
+pub(crate) fn damaged_leader(seed: u64) -> World {
+    let mut world = noisy_cluster(seed, 3);
+    let (members, leader, odd) = (ids(&world), world.leader(), world.follower());
+    world.noise.insert(odd, Noise::Stored);
+    run_calls(&mut world, 20);
+    world.wait_for(10 * SECOND, |world| {
+        world.reason(odd).contains("diverged") || world.repairs(odd) > 0
+    });
+    while !world.damage_store(leader, Damage::OutdatedObject) {
+        run_calls(&mut world, 20);
+        world.run_for(SECOND / 10);
+    }
+    world.wait_for(90 * SECOND, |world| world.id(leader) != members[leader]);
+    check_equal(&mut world);
+    assert_eq!(count(&world, "rejoined with a new id"), 1, "only the leader has dropped its store");
+    world
+}
