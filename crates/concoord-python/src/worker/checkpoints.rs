@@ -51,8 +51,8 @@ impl Checkpoints {
             connection.send(&FromWorker::Done { done: Vec::new(), wake_at: driver.wake_at(py)? });
         }
         let must_fork = saved.is_ok() && self.saver.has_large();
-        let pickle = || match saved.and_then(|()| self.saver.changes(py, objects)) {
-            Ok(changes) => Pickled::State(changes),
+        let pickle = || match saved.and_then(|()| self.saver.save_large(py, objects)) {
+            Ok(()) => Pickled::Changes(objects.records()),
             Err(unsaved) => Pickled::Unsaved(unsaved),
         };
         let mut ended = None;

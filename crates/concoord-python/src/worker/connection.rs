@@ -126,7 +126,7 @@ impl Connection {
         &mut self,
         py: Python<'_>,
         id: SnapshotId,
-        pickle: impl FnOnce() -> PyResult<Pickled>,
+        pickle: impl FnOnce() -> PyResult<Pickled<'static>>,
     ) -> PyResult<()> {
         match Writer::fork(py, id, self.pipe()?, || Pickled::or_unpicklable(py, pickle())) {
             Ok(writer) => self.add_writer(writer),

@@ -1,6 +1,6 @@
 //! Writes a state to the replica, in this process or in a forked one.
 
-use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::io::{self, BufWriter, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use bytes::Bytes;
@@ -8,10 +8,14 @@ use concoord_protocol::message::{FromWorker, SnapshotId, Written};
 use pyo3::prelude::*;
 
 use crate::driver::errors::describe;
+use crate::driver::objects::records::Records;
 use crate::driver::objects::saver::Unsaved;
 
 /// Limit for the status of a process, in bytes. It is one sentence at most.
 const STATUS_BYTES: usize = 4 << 10;
+
+/// Small records are written together, up to this size.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// A status with this first byte continues with `has_sets` and the size.
 const WRITTEN: u8 = 0;
@@ -21,14 +25,16 @@ const FAILED: u8 = 1;
 const NO_LONGER_LARGE: u8 = 2;
 
 /// What is to be written.
-pub(super) enum Pickled {
+pub(super) enum Pickled<'a> {
+    /// The changes of these records.
+    Changes(&'a Records),
     State(Bytes),
     /// A state of version 1 that contains sets.
     StateWithSets(Bytes),
     Unsaved(Unsaved),
 }
 
-impl Pickled {
+impl Pickled<'_> {
     pub(super) fn or_unpicklable(py: Python<'_>, result: PyResult<Self>) -> Self {
         result.unwrap_or_else(|error| {
             let reason = format!("the state can't be pickled: {}", describe(py, &error));
@@ -51,18 +57,25 @@ pub(super) fn answer(id: SnapshotId, ended: Ended) -> FromWorker {
     FromWorker::Snapshot(id, written)
 }
 
-pub(super) fn write(to: OwnedFd, pickled: Pickled) -> Ended {
+pub(super) fn write(to: OwnedFd, pickled: Pickled<'_>) -> Ended {
     let has_sets = matches!(pickled, Pickled::StateWithSets(_));
-    let state = match pickled {
-        Pickled::State(state) | Pickled::StateWithSets(state) => state,
+    let mut pipe = PipeWriter::from(to);
+    let sent = match pickled {
+        Pickled::Changes(records) => {
+            let mut buffered = BufWriter::with_capacity(BUFFER_BYTES, pipe);
+            records.write_changes(&mut buffered).and_then(|bytes| buffered.flush().map(|()| bytes))
+        }
+        Pickled::State(state) | Pickled::StateWithSets(state) => {
+            pipe.write_all(&state).map(|()| state.len())
+        }
         Pickled::Unsaved(Unsaved::NoLongerLarge) => return Err(Unsaved::NoLongerLarge),
         Pickled::Unsaved(Unsaved::Failed(mut reason)) => {
             reason.truncate(reason.floor_char_boundary(STATUS_BYTES - 1));
             return Err(Unsaved::Failed(reason));
         }
     };
-    match PipeWriter::from(to).write_all(&state) {
-        Ok(()) => Ok(Written { bytes: state.len() as u64, has_sets }),
+    match sent {
+        Ok(bytes) => Ok(Written { bytes: bytes as u64, has_sets }),
         Err(error) => Err(Unsaved::Failed(format!("the state can't be sent: {error}"))),
     }
 }
@@ -78,11 +91,11 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn fork(
+    pub(super) fn fork<'a>(
         py: Python<'_>,
         id: SnapshotId,
         to: OwnedFd,
-        pickle: impl FnOnce() -> Pickled,
+        pickle: impl FnOnce() -> Pickled<'a>,
     ) -> PyResult<Self> {
         let os = py.import("os")?;
         let (pipe, mut status) = io::pipe()?;

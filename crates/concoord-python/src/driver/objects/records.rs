@@ -1,6 +1,6 @@
 //! The records as a worker sees them: the store, under the changes that it lacks, with a cache.
 
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
 use concoord_store::{KeyRange, Overlay, Replaced, Source, Versioned};
 use foldhash::HashMap;
+use postcard::ser_flavors::Size;
 
 use super::record_cache::RecordCache;
 use crate::driver::cells::Exclusive;
@@ -213,9 +214,13 @@ impl Records {
         });
     }
 
-    /// Returns the changes that no checkpoint has taken.
-    pub(super) fn encode_changes(&self) -> Bytes {
-        self.0.with(|state| state.overlay.changes().encode().into())
+    /// Writes the changes that no checkpoint has taken, one record at a time. Returns their size.
+    pub(crate) fn write_changes(&self, to: impl Write + Send) -> io::Result<usize> {
+        self.0.with(|state| {
+            let changes = state.overlay.changes();
+            postcard::to_io(changes, to).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            postcard::serialize_with_flavor(changes, Size::default()).map_err(io::Error::other)
+        })
     }
 
     /// Gives the changes to the checkpoint with this number.

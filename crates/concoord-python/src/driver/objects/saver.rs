@@ -174,14 +174,14 @@ impl Saver {
         !self.large.is_empty()
     }
 
-    /// Saves the large objects, and returns all changes of the checkpoint.
-    pub(crate) fn changes(&self, py: Python<'_>, objects: &Objects) -> Result<Bytes, Unsaved> {
+    /// Saves the large objects. The records then have all changes of the checkpoint.
+    pub(crate) fn save_large(&self, py: Python<'_>, objects: &Objects) -> Result<(), Unsaved> {
         for object in &self.large {
             let record = large_record(py, object).map_err(|error| failure(py, object, &error))?;
             let Some(record) = record else { return Err(Unsaved::NoLongerLarge) };
             write(objects, object, Some(record));
         }
-        Ok(objects.records().encode_changes())
+        Ok(())
     }
 
     /// Ends the checkpoint. If it is incomplete, the next one takes over its changes.

@@ -5,7 +5,7 @@
 //! end over the socket, together with the request to save or restore the state.
 
 use std::collections::BTreeMap;
-use std::io::{self, IoSlice, PipeReader, PipeWriter, Read, Write};
+use std::io::{self, BufReader, IoSlice, PipeReader, PipeWriter, Read, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
@@ -16,9 +16,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use concoord_core::journal::SavedState;
 use concoord_protocol::message::{SnapshotId, Written};
 use concoord_store::NamedChanges;
+use postcard::de_flavors::Flavor;
 use rustix::cmsg_space;
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use serde::Deserialize;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
@@ -40,7 +42,7 @@ pub(super) struct StatePipes {
 
 /// A thread that reads a state.
 pub(super) struct StateReader {
-    state: JoinHandle<io::Result<Bytes>>,
+    state: JoinHandle<io::Result<Content>>,
     /// Number of bytes read so far.
     received: Arc<AtomicUsize>,
     /// That number at the last progress.
@@ -48,9 +50,29 @@ pub(super) struct StateReader {
     last_progress: Instant,
 }
 
+/// What has come through a pipe.
+enum Content {
+    Bytes(Bytes),
+    Changes(NamedChanges),
+}
+
 impl StatePipes {
     /// Starts to read a state. Returns the end of the pipe for the worker.
     pub(super) fn read(&mut self, id: SnapshotId) -> io::Result<OwnedFd> {
+        self.read_with(id, |from, received| read(from, received).map(Content::Bytes))
+    }
+
+    /// Starts to read the changes of a checkpoint. They are decoded as they arrive, and so are in
+    /// memory only once.
+    pub(super) fn read_changes(&mut self, id: SnapshotId) -> io::Result<OwnedFd> {
+        self.read_with(id, |from, received| read_changes(from, received).map(Content::Changes))
+    }
+
+    fn read_with(
+        &mut self,
+        id: SnapshotId,
+        read: fn(PipeReader, &AtomicUsize) -> io::Result<Content>,
+    ) -> io::Result<OwnedFd> {
         let (from, to) = pipe()?;
         let received = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&received);
@@ -100,17 +122,97 @@ impl StateReader {
         self,
         written: Result<Written, String>,
     ) -> Result<SavedState, String> {
-        let Written { bytes, has_sets } = written?;
-        let state = self
+        let written = written?;
+        let has_sets = written.has_sets;
+        let bytes = match self.content(written).await? {
+            Content::Bytes(bytes) => bytes,
+            Content::Changes(changes) => changes.encode().into(),
+        };
+        Ok(SavedState { bytes, has_sets })
+    }
+
+    /// As [`StateReader::finish`], for the changes of a checkpoint.
+    pub(super) async fn finish_changes(self, written: Written) -> Result<NamedChanges, String> {
+        match self.content(written).await? {
+            Content::Bytes(bytes) => decode_changes(bytes).await,
+            Content::Changes(changes) => Ok(changes),
+        }
+    }
+
+    async fn content(self, Written { bytes, .. }: Written) -> Result<Content, String> {
+        let content = self
             .state
             .await
             .expect("reading does not panic")
             .map_err(|error| format!("the state can't be read: {error}"))?;
         // The pipe also ends if the process that writes the state crashes.
-        if state.len() as u64 != bytes {
-            return Err(format!("{bytes} bytes of state were written, {} arrived", state.len()));
+        let received = self.received.load(Ordering::Relaxed);
+        if received as u64 != bytes {
+            return Err(format!("{bytes} bytes of state were written, {received} arrived"));
         }
-        Ok(SavedState { bytes: state, has_sets })
+        Ok(content)
+    }
+}
+
+fn read_changes(from: PipeReader, received: &AtomicUsize) -> io::Result<NamedChanges> {
+    let from = BufReader::new(Counted { from, received });
+    let mut decoder = postcard::Deserializer::from_flavor(Pieces { from, piece: Vec::new() });
+    let changes = NamedChanges::deserialize(&mut decoder);
+    // The worker waits until all that it writes is read.
+    let mut rest = decoder.finalize().map_err(io::Error::other)?;
+    io::copy(&mut rest, &mut io::sink())?;
+    changes.map_err(|_| io::Error::other("the records are invalid"))
+}
+
+/// Counts the bytes that are read from a pipe.
+struct Counted<'a> {
+    from: PipeReader,
+    received: &'a AtomicUsize,
+}
+
+impl Read for Counted<'_> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(to)?;
+        self.received.fetch_add(count, Ordering::Relaxed);
+        Ok(count)
+    }
+}
+
+/// Gives postcard one key or value at a time. Its own reader needs a buffer for all of them.
+struct Pieces<R> {
+    from: R,
+    piece: Vec<u8>,
+}
+
+impl<'de, R: Read + 'de> Flavor<'de> for Pieces<R> {
+    type Remainder = R;
+    type Source = R;
+
+    fn pop(&mut self) -> postcard::Result<u8> {
+        let mut byte = [0];
+        self.from.read_exact(&mut byte).map_err(|_| postcard::Error::DeserializeUnexpectedEnd)?;
+        Ok(u8::from_le_bytes(byte))
+    }
+
+    fn try_take_n(&mut self, _: usize) -> postcard::Result<&'de [u8]> {
+        // Changes borrow nothing from their encoding.
+        Err(postcard::Error::WontImplement)
+    }
+
+    fn try_take_n_temp<'a>(&'a mut self, count: usize) -> postcard::Result<&'a [u8]>
+    where
+        'de: 'a,
+    {
+        self.piece.clear();
+        // Memory is taken for the bytes that arrive, not for the announced length.
+        match self.from.by_ref().take(count as u64).read_to_end(&mut self.piece) {
+            Ok(arrived) if arrived == count => Ok(&self.piece),
+            Ok(_) | Err(_) => Err(postcard::Error::DeserializeUnexpectedEnd),
+        }
+    }
+
+    fn finalize(self) -> postcard::Result<R> {
+        Ok(self.from)
     }
 }
 

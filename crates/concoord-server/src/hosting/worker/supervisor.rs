@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::process::{Process, describe, next};
-use super::state_pipes::{self, StatePipes, decode_changes};
+use super::state_pipes::{self, StatePipes};
 use crate::fail_point::{before_worker_event, maybe_abort};
 use crate::hosting::monitor::Monitor;
 use crate::hosting::record_service::WorkerTables;
@@ -293,8 +293,8 @@ impl Host {
         let saved = match written {
             Err(reason) => SavedChanges::Failed(reason.into()),
             Ok(Written { has_sets: true, .. }) => SavedChanges::Incomplete,
-            Ok(_) => {
-                let changes = decode_changes(reader.finish(written).await?.bytes).await?;
+            Ok(written) => {
+                let changes = reader.finish_changes(written).await?;
                 SavedChanges::Complete(self.tables.keep(&self.code.classes()), changes)
             }
         };
@@ -372,7 +372,11 @@ async fn send(
         NextMessage::Frame | NextMessage::Nothing => writer.write_all_buf(out).await,
         NextMessage::SaveState(request, id) => {
             write_frame(&request, out);
-            let pipe = states.borrow_mut().read(id)?;
+            let pipe = if matches!(request, ToWorker::SaveChanges(..)) {
+                states.borrow_mut().read_changes(id)?
+            } else {
+                states.borrow_mut().read(id)?
+            };
             state_pipes::send(writer, out, pipe).await
         }
         NextMessage::RestoreState(state) => {
