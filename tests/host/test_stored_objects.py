@@ -387,9 +387,9 @@ def test_object_that_cannot_be_saved_is_named_and_loses_nothing(how: str) -> Non
 
 
 @pytest.mark.heavy
-def test_record_that_cannot_be_loaded_stops_the_replica(accounts: WorkerProcess) -> None:
+def test_record_that_cannot_be_loaded_stops_a_replica_of_version_3(accounts: WorkerProcess) -> None:
     accounts.store.write({ACCOUNT: {b"o5": (1, b"nonsense")}})
-    accounts.send(frames.apply(9, 0, [(9000, call(5, "swap"))]))
+    accounts.send(frames.apply(9, 0, [(9000, call(5, "swap"))], version=3))
     accounts.exit_code = 1
     assert accounts.socket.recv(1) == b"", "the call gets no answer"
     assert "'5' of stored.Account can't be loaded" in accounts.store.failure

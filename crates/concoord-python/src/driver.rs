@@ -156,6 +156,9 @@ impl Driver {
         step.add_woken()?;
         let key = called(work).and_then(|object| self.key(object));
         if let Some(key) = &key {
+            if matches!(work, HostedStep::Delete(_)) {
+                timer_calls::load_for_removal(py, &self.runner, key);
+            }
             self.catch_up(py, key, call_of(work))?;
         }
         step.begin_own_work()?;
@@ -243,7 +246,7 @@ impl Driver {
     }
 
     pub(crate) fn set_rules(&self, rules: Rules) {
-        self.runner.context().set_rules(rules);
+        self.objects().set_rules(rules);
     }
 
     /// Returns the log time of the last entry.

@@ -15,7 +15,15 @@ const DEPTH_MAX: usize = 16;
 /// `_values/sort_kinds.py` has all kinds.
 const NUMBER: u8 = 0x10;
 const TEXT: u8 = 0x20;
+const BYTES: u8 = 0x28;
+const MEMBER: u8 = 0x30;
+const UUID: u8 = 0x60;
 const TUPLE: u8 = 0x70;
+
+/// The first byte of a number. A negative one has all its bytes inverted.
+const ZERO: u8 = 0x80;
+const FINITE: u8 = 0x81;
+const INFINITE: u8 = 0x82;
 
 /// Ends a text, digits or a tuple.
 const END: u8 = 0;
@@ -32,6 +40,28 @@ pub(crate) fn joined<'py>(
 ) -> PyResult<Vec<u8>> {
     let mut key = Vec::with_capacity(32);
     values.into_iter().try_for_each(|value| write(&value, 0, &mut key)).map(|()| key)
+}
+
+/// Returns what follows the first sort key in these bytes.
+pub(crate) fn skip(bytes: &[u8]) -> Option<&[u8]> {
+    match bytes {
+        [TEXT | BYTES | MEMBER | UUID, rest @ ..] => after(END, rest),
+        [TUPLE, items @ ..] => {
+            let mut rest = items;
+            while *rest.first()? != END {
+                rest = skip(rest)?;
+            }
+            rest.get(1..)
+        }
+        [_, FINITE, _, _, digits @ ..] => after(END, digits),
+        [_, sign, _, _, digits @ ..] if *sign == !FINITE => after(!END, digits),
+        [_, _, rest @ ..] => Some(rest),
+        [] | [_] => None,
+    }
+}
+
+fn after(end: u8, bytes: &[u8]) -> Option<&[u8]> {
+    bytes.get(bytes.iter().position(|byte| *byte == end)? + 1..)
 }
 
 fn write(value: &Bound<'_, PyAny>, depth: usize, to: &mut Vec<u8>) -> PyResult<()> {
@@ -75,9 +105,6 @@ fn write_bytes(bytes: &[u8], to: &mut Vec<u8>) {
 
 /// Takes the text of an `int` or a `Decimal`. Writes its sign, its exponent, and two digits to a byte.
 fn write_number(text: &str, to: &mut Vec<u8>) -> Option<()> {
-    const ZERO: u8 = 0x80;
-    const FINITE: u8 = 0x81;
-    const INFINITE: u8 = 0x82;
     let (start, unsigned) = (to.len(), text.trim_start_matches('-'));
     let (mantissa, exponent) = unsigned.split_once(['E', 'e']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));

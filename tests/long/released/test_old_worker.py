@@ -70,7 +70,14 @@ def test_objects_move_from_version_2_to_3_as_in_release_2_2(old_jobs):
 
 
 def test_version_4_has_the_results_of_version_3_in_release_2_2(of_2_2):
-    with Workers(cached_objects=4, versions={3: 4}) as new:
+    # With this rule, a removal has one more unit that the log may skip. The other rules of
+    # version 4 change nothing in these scenarios, whose store has no secret.
+    prelude = (
+        "import dataclasses\n"
+        "from concoord._host import rules\n"
+        "rules.LATEST = dataclasses.replace(rules.LATEST, contains_load_failures=False)\n"
+    )
+    with Workers(cached_objects=4, versions={3: 4}, prelude=prelude) as new:
         assert first_difference(of_2_2, new, range(SEEDS, SEEDS + SEEDS // 10), 3) is None
 
 

@@ -107,7 +107,7 @@ fn change(
             client
                 .call_as(&options, operation.method(), &numbers, selection.timeout, &mut || false);
         // An object that still can't be loaded must not keep the others from their retry.
-        if matches!(ended, Err(Error::Refusal(Refusal::ObjectCrashed))) {
+        if ended.as_ref().is_err_and(is_unloadable) {
             crash = ended.map(drop);
             continue;
         }
@@ -118,6 +118,12 @@ fn change(
     let noun = if count == 1 { "timer" } else { "timers" };
     say_result(selection.json, &json!({ done: count }), &format!("{done} {count} {noun}"));
     Ok(crash?)
+}
+
+/// Whether loading an object has crashed the worker, or has raised an exception.
+fn is_unloadable(error: &Error) -> bool {
+    matches!(error, Error::Refusal(Refusal::ObjectCrashed))
+        || matches!(error, Error::Raised(raised) if raised.name == "ObjectCrashedError")
 }
 
 impl Selection {

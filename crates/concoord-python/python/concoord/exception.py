@@ -221,7 +221,8 @@ class CompactedError(KeyspaceError):
 class ObjectCrashedError(RefusedError):
     """The call was skipped: it crashed Python or never ended, or its method is blocked.
 
-    A method that calls a blocked one gets this error, too.
+    A method that calls a blocked one gets this error, too. So does each call of an object that
+    can't be loaded.
     """
 
 

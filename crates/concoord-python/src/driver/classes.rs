@@ -40,6 +40,7 @@ impl Method {
 pub(crate) struct Index {
     pub(crate) name: String,
     pub(crate) is_unique: bool,
+    pub(crate) attribute_count: usize,
     pub(crate) python: KeyReader,
 }
 
@@ -48,6 +49,7 @@ impl Index {
         Ok(Self {
             name: reader.getattr("name")?.extract()?,
             is_unique: reader.getattr("is_unique")?.extract()?,
+            attribute_count: reader.getattr("attribute_count")?.extract()?,
             python: KeyReader(reader.unbind()),
         })
     }

@@ -120,6 +120,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
     /// Runs an operation, or a method that may change its object.
     fn call_changing(&self, frame: &Frame, object: &Arc<Object>) -> Result<Returned<'py>, Failure> {
         let Self { py, runner, call, .. } = *self;
+        object.check_loaded()?;
         // Failed timers and the repair of an object came with this rule.
         let has_repairs = runner.rules().contains_failures;
         match Operation::of(&call.method) {

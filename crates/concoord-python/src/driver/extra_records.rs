@@ -88,6 +88,11 @@ impl Mapping {
         Self { id, ..Self::default() }
     }
 
+    /// Returns one of which only its head is known, to drop it.
+    pub(crate) fn of_head(id: u64) -> Self {
+        Self { id, length: 1, head: Some(String::new()), ..Self::default() }
+    }
+
     pub(crate) const fn id(&self) -> u64 {
         self.id
     }

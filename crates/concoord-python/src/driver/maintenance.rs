@@ -6,13 +6,13 @@ use pyo3::prelude::*;
 
 use super::codec::Codec;
 use super::errors::removed;
-use super::methods;
 use super::objects::keys::{self, SESSION, Split};
 use super::runner::Runner;
 use super::runner::steps::Step;
 use super::session_ends::SessionEnds;
 use super::timers::Timers;
 use super::version2::Version2;
+use super::{methods, timer_calls};
 
 pub(super) struct Maintenance<'a, 'py> {
     pub(super) py: Python<'py>,
@@ -75,6 +75,7 @@ impl Maintenance<'_, '_> {
         let Self { py, runner, .. } = *self;
         let Ok(key) = runner.objects().classes().key(object) else { return Ok(()) };
         if runner.objects().exists(&key) {
+            timer_calls::load_for_removal(py, runner, &key);
             let object = runner.change(py, &key)?;
             runner.upkeep(py, &object, |frame| methods::remove(py, runner, frame))?;
         }

@@ -32,6 +32,7 @@ pub(super) fn run<T>(
     }
     frame.begin_method(atomicity);
     let object = frame.changed().expect("the frame may change its object");
+    object.check_loaded()?;
     if frame.key.class.indexes.is_empty() {
         return save_items(py, runner, object, code());
     }
@@ -39,8 +40,8 @@ pub(super) fn run<T>(
     let with_indexes = || {
         // A wholly atomic method takes an image, which this savepoint then takes over.
         let needs_image = atomicity != Atomicity::Whole || !object.exists();
-        // An object that can't be pickled has no image. A method must still be able to repair it.
-        let image = if needs_image { undo::prepare(py, runner, object) } else { Ok(()) };
+        // A method must be able to repair an object that can't be pickled.
+        let image = if needs_image { undo::prepare_any(py, runner, object) } else { Ok(()) };
         let result = save_items(py, runner, object, code());
         if runner.removals().contains(&frame.key) {
             return result;
@@ -55,7 +56,15 @@ pub(super) fn run<T>(
         }
         Err(in_place_of(py, result, error))
     };
-    undo::with_savepoint(py, runner, Owner::Indexes, with_indexes, |_| is_refused.get())
+    let result =
+        undo::with_savepoint(py, runner, Owner::Indexes, with_indexes, |_| is_refused.get());
+    // The undo may have loaded the object from a pickle.
+    if is_refused.get()
+        && let Some(instance) = object.instance(py)
+    {
+        index_entries::follow_copy(runner.objects(), object, &instance)?;
+    }
+    result
 }
 
 /// Saves the open items at the end of the outermost method, while that can still be undone.

@@ -54,7 +54,7 @@ pub(super) fn instance_to_read<'py>(
     let key = &frame.key;
     check_runs(method)?;
     runner.collect_woken(py)?;
-    if let Some(instance) = runner.objects().find(py, key).instance(py) {
+    if let Some(instance) = runner.objects().find_loaded(py, key)?.instance(py) {
         return Ok(instance);
     }
     check_implicit(py, key)?;
@@ -167,7 +167,7 @@ fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> 
 /// Removes the object, unless its hook refuses. Returns whether it existed.
 pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<bool> {
     let key = &frame.key;
-    if key.class.has(py, REMOVING_HOOK) {
+    if key.class.has(py, REMOVING_HOOK) && !changed(frame).is_unloadable() {
         let earlier_events = runner.outbox().count();
         let hook = || call_removing_hook(py, runner, frame);
         if let Err(error) = method_ends::run(py, runner, frame, Atomicity::Plain, hook) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -10,6 +11,7 @@ use pyo3::types::PyList;
 use super::cells::{Exclusive, Slot};
 use super::classes::Key;
 use super::contents::Contents;
+use super::errors::ObjectCrashedError;
 use super::extra_records::ExtraRecords;
 use super::python::{Any, ObjectWaits};
 
@@ -20,6 +22,8 @@ pub(crate) struct Object {
     waits: Slot,
     /// See [`TimerArguments::list`].
     timer_arguments: Slot<PyList>,
+    /// Whether it has a record that can't be loaded. Its instance is then Python's `None`.
+    is_unloadable: AtomicBool,
     state: Exclusive<State>,
 }
 
@@ -41,6 +45,8 @@ struct State {
     timer_keys: BTreeSet<Vec<u8>>,
     /// The keys that point to it in the indexes of sessions.
     session_keys: BTreeSet<Vec<u8>>,
+    /// The message for its calls, if it can't be loaded.
+    load_failure: String,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -66,8 +72,35 @@ impl Object {
             instance: Slot::empty(),
             waits: Slot::empty(),
             timer_arguments: Slot::empty(),
+            is_unloadable: AtomicBool::new(false),
             state: Exclusive::default(),
         })
+    }
+
+    /// Returns what stands for an object whose record can't be loaded. It can only be removed.
+    pub(crate) fn unloadable(py: Python<'_>, key: &Key, reason: &str) -> Arc<Self> {
+        let object = Self::absent(key.clone());
+        let message = format!("{} can't be loaded: {reason}", key.described(py));
+        object.instance.replace(Some(py.None()));
+        object.is_unloadable.store(true, Ordering::Relaxed);
+        object.state.with(|state| {
+            state.load_failure = message;
+            // It has a record, of which nothing is in memory.
+            state.size.bytes = 1;
+        });
+        object
+    }
+
+    pub(crate) fn is_unloadable(&self) -> bool {
+        self.is_unloadable.load(Ordering::Relaxed)
+    }
+
+    /// Raises the reason if the object can't be loaded.
+    pub(crate) fn check_loaded(&self) -> PyResult<()> {
+        if !self.is_unloadable() {
+            return Ok(());
+        }
+        Err(ObjectCrashedError::new_err(self.state.with(|state| state.load_failure.clone())))
     }
 
     pub(crate) fn exists(&self) -> bool {
@@ -80,6 +113,7 @@ impl Object {
 
     /// Replaces the instance, for `Objects::replace`. That also counts the objects.
     pub(super) fn set_instance(&self, instance: Option<Py<PyAny>>) {
+        self.is_unloadable.store(false, Ordering::Relaxed);
         self.instance.replace(instance);
     }
 

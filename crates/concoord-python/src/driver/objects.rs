@@ -20,5 +20,6 @@ pub(crate) mod set_aside;
 pub(crate) mod sweep;
 pub(crate) mod table;
 mod type_list;
+pub(crate) mod unloadable;
 pub(crate) mod version2;
 pub(crate) mod wait_indexes;

@@ -75,6 +75,7 @@ python_class! {
         fn replace_parts(error: &Any<'py>, copies: &Py<PyAny>);
 
         fn layout(value: &Any<'py>) -> Any<'py>;
+        fn attributes_of(instance: &Any<'py>) -> Option<Py<PyAny>>;
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
         fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;
         fn load_opaque(pickled: &Py<PyAny>, kept: &Any<'py>, name: &str) -> Vec<Py<PyAny>>;
@@ -129,6 +130,7 @@ python_class! {
         fn round_trip(name: &str, contents: &Bound<'py, Contents>) -> RoundTrip<'py>;
         fn check_arguments(name: &str, instance: &Any<'py>, args: &Bound<'py, PyTuple>, kwargs: &Bound<'py, PyDict>);
         fn find_mappings(name: &str, contents: &Bound<'py, Contents>) -> BTreeMap<u64, String>;
+        fn unpicklable_attribute(name: &str, contents: &Bound<'py, Contents>) -> Option<String>;
         fn has_sets(contents: &Bound<'py, Contents>) -> bool;
         fn pickle_for_undo(instance: Option<&Py<PyAny>>, waits: Option<&Py<PyAny>>, arguments: Option<&Py<PyList>>) -> Py<PyAny>;
         fn undo(name: &str, instance: Option<&Py<PyAny>>, pickled: &Py<PyAny>) -> Undone<'py>;
@@ -329,6 +331,11 @@ pub(crate) struct Rules {
     pub(crate) lists_types: bool,
     pub(crate) contains_failures: bool,
     pub(crate) limits_encoding: bool,
+    pub(crate) has_secret: bool,
+    pub(crate) undoes_unpicklable: bool,
+    pub(crate) indexes_copies: bool,
+    pub(crate) survives_zone_changes: bool,
+    pub(crate) contains_load_failures: bool,
 }
 
 impl Rules {

@@ -25,6 +25,9 @@ use super::runner::duties::Kind;
 use super::runner::unit::{Access, Unit};
 
 const NOT_LOADED: &str = "loading the object has crashed the worker or exceeded the time limit";
+/// From cluster version 4 on.
+const NOT_LOADED_OR_RAISED: &str =
+    "loading the object has raised an exception, crashed the worker or exceeded the time limit";
 
 /// A page has at most this many objects with holders or failed timers.
 const PAGE_OBJECTS: usize = 50;
@@ -79,7 +82,9 @@ fn inspect<'py>(
     key: &Key,
     show: impl FnOnce(&Bound<'py, Contents>) -> PyResult<Any<'py>>,
 ) -> PyResult<Option<Any<'py>>> {
-    let Some(contents) = runner.objects().find(py, key).contents(py)? else { return Ok(None) };
+    let Some(contents) = runner.objects().find_loaded(py, key)?.contents(py)? else {
+        return Ok(None);
+    };
     let unit = Unit::new(py, Kind::Inspection, key, Access::Only(Mode::Inspect));
     Ok(Some(runner.run(py, unit, |_, _| show(&contents))?))
 }
@@ -164,7 +169,9 @@ fn failed_timers<'py>(
 fn failed_timers_of<'py>(py: Python<'py>, objects: &Objects, key: &Key) -> PyResult<Vec<Any<'py>>> {
     match objects.headers().sweep(&key.class, |sweep| sweep.set_aside().failed_load(&key.name)) {
         Some(FailedLoad { number, time_ms }) => {
-            Ok(vec![(number, LOAD, time_ms, NOT_LOADED).into_bound_py_any(py)?])
+            let may_have_raised = objects.rules().contains_load_failures;
+            let error = if may_have_raised { NOT_LOADED_OR_RAISED } else { NOT_LOADED };
+            Ok(vec![(number, LOAD, time_ms, error).into_bound_py_any(py)?])
         }
         None => objects.find(py, key).ask(py, |waits| waits.failed_timers(py)),
     }
@@ -208,7 +215,7 @@ fn describe_if_held<'py>(
     runner: &Runner,
     key: &Key,
 ) -> PyResult<Option<Any<'py>>> {
-    if runner.objects().is_set_aside(key) {
+    if runner.objects().is_set_aside(key) || runner.objects().find(py, key).is_unloadable() {
         return Ok(None);
     }
     let show = |contents: &_| runner.host().show_held(py, contents, &key.class.name, &key.name);

@@ -34,7 +34,7 @@ use self::outbox::Outbox;
 use self::removals::PendingRemovals;
 use self::savepoints::Savepoints;
 use self::unit::{Access, Cause, Done, Output, Unit};
-use self::woken::Woken;
+use self::woken::{Woken, WokenCall};
 use super::activity::Activity;
 use super::classes::Key;
 use super::codec::Failure;
@@ -43,7 +43,7 @@ use super::frames::{Entrance, Frame, Frames, Mode};
 use super::object::Object;
 use super::objects::records::Records;
 use super::objects::table::Objects;
-use super::objects::{index_entries, mappings};
+use super::objects::{index_entries, mappings, unloadable};
 use super::python::{Arguments, Host, ObjectWaits, Rules};
 
 pub(crate) struct Runner {
@@ -199,7 +199,7 @@ impl Runner {
     /// The hook may only read its own object. Others could have overdue timers that end the lease.
     fn check_guard(&self, py: Python<'_>, guard: &Guard) -> Result<(), Failure> {
         let key = self.objects.classes().key(&guard.object)?;
-        let instance = self.objects.find(py, &key).instance(py);
+        let instance = self.objects.find_loaded(py, &key)?.instance(py);
         let unit = Unit::new(py, Kind::Inspection, &key, Access::Only(Mode::Inspect));
         let Done(is_valid) = self.run(py, unit, |_, _| {
             key.class.python.guards(py, instance, &key.name, guard.token).map(Done)
@@ -349,6 +349,12 @@ impl Runner {
             return Ok(false);
         }
         let object = self.change(py, key)?;
+        if object.is_unloadable() {
+            for id in unloadable::prepare_removal(&self.objects, &object) {
+                let value = exception(py, &removed(py, &key.name)).unbind();
+                self.woken.add(WokenCall { id, key: key.clone(), method: String::new(), value });
+            }
+        }
         self.objects.replace(&object, None);
         self.frames().replace_open_items(key, None);
         index_entries::delete(&self.objects, &object);
@@ -423,7 +429,7 @@ impl Runner {
     }
 
     pub(crate) fn rules(&self) -> Rules {
-        self.context.rules()
+        self.objects.rules()
     }
 
     pub(crate) const fn savepoints(&self) -> &Savepoints {

@@ -148,6 +148,9 @@ impl SessionEnds {
             return Ok(());
         }
         let found = runner.objects().find(py, key);
+        if found.is_unloadable() {
+            return Ok(());
+        }
         let seen = found.sessions_seen();
         let unseen = self.sweep(&key.class, |sweep| sweep.unseen(seen));
         if unseen.is_empty() || !found.exists() {

@@ -30,7 +30,7 @@ const POSTPONED_MS: u64 = 30_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loaded {
     Ready,
-    /// Loading it has hung or crashed workers.
+    /// Loading it has failed, or has hung or crashed workers.
     SetAside,
 }
 
@@ -38,11 +38,13 @@ pub(super) enum Loaded {
 pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) -> PyResult<Loaded> {
     let objects = runner.objects();
     if runner.rules().contains_failures && !objects.is_set_aside(key) {
-        let access = Access::Only(Mode::Isolated);
-        let unit = Unit { method: LOAD, ..Unit::new(py, Kind::Loading, key, access) };
-        let is_skipped =
-            runner.run(py, unit, |_, _| PyResult::Ok(Done(objects.find(py, key)))).is_err();
-        if is_skipped {
+        let loaded = load_as_unit(py, runner, key).map(|object| object.check_loaded());
+        if let Some(Err(reason)) = &loaded {
+            runner
+                .host()
+                .warn(py, &format!("timers and hooks wait, since {}", reason.value(py)))?;
+        }
+        if !matches!(loaded, Some(Ok(()))) {
             let failure = FailedLoad {
                 number: objects.unique_number(&key.class, 0),
                 time_ms: runner.context().time_ms(),
@@ -55,6 +57,21 @@ pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) ->
     }
     objects.wait_indexes().set_aside(py, key, due)?;
     Ok(Loaded::SetAside)
+}
+
+/// Loads an object that is about to be removed. If the log skips that, the removal does without it.
+pub(super) fn load_for_removal(py: Python<'_>, runner: &Runner, key: &Key) {
+    if runner.rules().contains_load_failures && load_as_unit(py, runner, key).is_none() {
+        runner.objects().give_up_loading(py, key);
+    }
+}
+
+/// Returns `None` if the log skips the unit.
+fn load_as_unit(py: Python<'_>, runner: &Runner, key: &Key) -> Option<Arc<Object>> {
+    let access = Access::Only(Mode::Isolated);
+    let unit = Unit { method: LOAD, ..Unit::new(py, Kind::Loading, key, access) };
+    let found = runner.run(py, unit, |_, _| PyResult::Ok(Done(runner.objects().find(py, key))));
+    found.ok().map(|Done(object)| object)
 }
 
 /// Makes the call of a timer, or with a session that of `call_when_lost`.

@@ -79,6 +79,7 @@ class Host:
     copy_parts = staticmethod(copies.copy_parts)
     replace_parts = staticmethod(copies.replace_parts)
 
+    attributes_of = staticmethod(layouts.attributes_of)
     refill = staticmethod(layouts.refill)
     dump_opaque = staticmethod(undo.dump_opaque)
     load_opaque = staticmethod(undo.load_opaque)

@@ -60,10 +60,33 @@ class Rules:
     """An upgrade checks the arguments of timers."""
 
     # From version 4 on. Each field here is false in `VERSION_3`.
+    stores_functions: bool = True
+    """Pickles may have lambdas without free variables, and the functions that workers replace."""
+    undoes_unpicklable: bool = True
+    """An index can refuse the key of an object that can't be pickled."""
+    indexes_copies: bool = True
+    """An object that is replaced by its copy gets the index entries of that copy."""
+    survives_zone_changes: bool = True
+    """A stored key stays the same moment when the rules of its time zone change."""
+    has_secret: bool = True
+    """Random numbers are keyed by a secret of the cluster."""
+    limits_blas: bool = True
+    """BLAS computes in one thread, unless the operator has set a number."""
+    contains_load_failures: bool = True
+    """An object that can't be loaded raises the reason, and can be removed."""
 
 
 LATEST = Rules()
-VERSION_3 = dataclasses.replace(LATEST)
+VERSION_3 = dataclasses.replace(
+    LATEST,
+    stores_functions=False,
+    undoes_unpicklable=False,
+    indexes_copies=False,
+    survives_zone_changes=False,
+    has_secret=False,
+    limits_blas=False,
+    contains_load_failures=False,
+)
 VERSION_2 = dataclasses.replace(
     VERSION_3,
     undoes_in_place=False,

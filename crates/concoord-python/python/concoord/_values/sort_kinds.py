@@ -38,9 +38,9 @@ def simplify(value: Any) -> tuple[Kind, bytes | int | decimal.Decimal]:
     match value:
         case datetime.datetime():
             kinds = Kind.NAIVE_DATETIME, Kind.AWARE_DATETIME
-            return _moment(kinds, value, value.toordinal())
+            return _moment(kinds, value)
         case datetime.time():
-            return _moment((Kind.NAIVE_TIME, Kind.AWARE_TIME), value, 0)
+            return _moment((Kind.NAIVE_TIME, Kind.AWARE_TIME), value)
         case int() | float() | decimal.Decimal():
             return Kind.NUMBER, _exact(value)
         case datetime.date():
@@ -60,9 +60,15 @@ def simplify(value: Any) -> tuple[Kind, bytes | int | decimal.Decimal]:
     raise TypeError(message)
 
 
-def _moment(kinds: tuple[Kind, Kind], value: Any, days: int) -> tuple[Kind, int]:
+def local_microseconds(value: datetime.datetime | datetime.time) -> int:
+    """Return the date and the time of day as one number, without regard to the zone."""
+    days = value.toordinal() if isinstance(value, datetime.datetime) else 0
     seconds = ((days * 24 + value.hour) * 60 + value.minute) * 60 + value.second
-    local, offset = seconds * 1_000_000 + value.microsecond, value.utcoffset()
+    return seconds * 1_000_000 + value.microsecond
+
+
+def _moment(kinds: tuple[Kind, Kind], value: Any) -> tuple[Kind, int]:
+    local, offset = local_microseconds(value), value.utcoffset()
     return (kinds[0], local) if offset is None else (kinds[1], local - offset // MICROSECOND)
 
 

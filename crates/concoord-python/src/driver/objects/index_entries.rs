@@ -9,11 +9,12 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use super::keys;
-use super::pairs::Pair;
+use super::pairs::{self, Pair};
 use super::table::Objects;
 use crate::driver::classes::{Class, Index, Key};
-use crate::driver::errors::exception;
+use crate::driver::errors::{exception, exit_if_out_of_memory};
 use crate::driver::object::Object;
+use crate::driver::python::Any;
 use crate::sort_key;
 
 /// Gives an object the entries that its attributes call for. If another object has the same key in a
@@ -25,25 +26,53 @@ pub(crate) fn update(
     mut on_duplicate: impl FnMut(&Index, Bytes) -> PyResult<()>,
 ) -> PyResult<()> {
     let Some(instance) = object.instance(py) else { return Ok(()) };
-    let Key { class, name } = &object.key;
+    let class = &object.key.class;
     for index in &class.indexes {
-        let values = index.python.read(py, &instance)?;
-        let new = values.as_ref().map(|values| sort_key_in(index, values)).transpose()?;
-        if object.with_extra_records(|extra| extra.index_key(&index.name) == new.as_deref()) {
+        let new = Entry::of(index, &instance)?;
+        if is_listed(object, index, new.as_ref()) {
             continue;
         }
-        if let Some(old) = object.with_extra_records(|extra| extra.take_index_key(&index.name)) {
-            objects.delete_record(class, keys::index_entry(&index.name, &old, name));
-        }
-        let Some(new) = new else { continue };
-        let common = keys::index_entry(&index.name, &new, "");
-        if index.is_unique && !names(objects, class, &common, 1).is_empty() {
+        if let Some(new) = &new
+            && let Some(common) = taken_key(objects, class, index, new)
+            && !has_only_moved(objects, object, index, new)
+        {
             on_duplicate(index, common)?;
         }
-        let pair = (&**name, values).into_bound_py_any(py)?;
-        let record = Pair::new(objects, &pair)?.dump(&object.key)?;
-        objects.add_record(class, keys::index_entry(&index.name, &new, name), 0, record);
-        object.with_extra_records(|extra| extra.add_index_key(&index.name, new));
+        replace(objects, object, index, new)?;
+    }
+    Ok(())
+}
+
+/// Whether the entries of an object are those of this copy of it, or need not be.
+pub(crate) fn agree(objects: &Objects, object: &Object, copy: &Any<'_>) -> bool {
+    let mut indexes = object.key.class.indexes.iter();
+    !objects.rules().indexes_copies
+        || indexes.all(|index| is_listed(object, index, Entry::valid(index, copy).as_ref()))
+}
+
+/// Gives an object the entries of the copy that takes its place. Its class has made that copy while it
+/// was loaded, so no call could be refused: an invalid key is left out, and a taken one is shared.
+pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) -> PyResult<()> {
+    let py = copy.py();
+    let key = &object.key;
+    if !objects.rules().indexes_copies {
+        return Ok(());
+    }
+    for index in &key.class.indexes {
+        let new = Entry::valid(index, copy);
+        if is_listed(object, index, new.as_ref()) {
+            continue;
+        }
+        if new.as_ref().is_some_and(|new| taken_key(objects, &key.class, index, new).is_some()) {
+            let text = format!(
+                "{} is loaded with a key that another object has in the unique index {}: store \
+                 the attributes of that index unchanged",
+                key.described(py),
+                index.python.0
+            );
+            objects.host().warn(py, &text)?;
+        }
+        replace(objects, object, index, new)?;
     }
     Ok(())
 }
@@ -60,6 +89,72 @@ pub(crate) fn delete(objects: &Objects, object: &Object) {
 pub(crate) fn names(objects: &Objects, class: &Class, common: &[u8], count: usize) -> Vec<String> {
     let found = objects.records().keys(&class.name, common, b"", count);
     found.iter().map(|key| String::from_utf8_lossy(&key.slice(common.len()..)).into()).collect()
+}
+
+/// What an index says about an object.
+struct Entry<'py> {
+    values: Bound<'py, PyTuple>,
+    sort_key: Vec<u8>,
+}
+
+impl<'py> Entry<'py> {
+    /// Returns `None` if the index leaves the instance out.
+    fn of(index: &Index, instance: &Any<'py>) -> PyResult<Option<Self>> {
+        let Some(values) = index.python.read(instance.py(), instance)? else { return Ok(None) };
+        Ok(Some(Self { sort_key: sort_key_in(index, &values)?, values }))
+    }
+
+    /// Returns `None` for an invalid key, too.
+    fn valid(index: &Index, instance: &Any<'py>) -> Option<Self> {
+        let entry = Self::of(index, instance);
+        entry.inspect_err(|error| exit_if_out_of_memory(instance.py(), error)).ok()?
+    }
+}
+
+fn is_listed(object: &Object, index: &Index, entry: Option<&Entry<'_>>) -> bool {
+    let sort_key = entry.map(|entry| &*entry.sort_key);
+    object.with_extra_records(|extra| extra.index_key(&index.name) == sort_key)
+}
+
+/// Returns the common beginning of the entries, if a unique index has this key already.
+fn taken_key(objects: &Objects, class: &Class, index: &Index, entry: &Entry<'_>) -> Option<Bytes> {
+    if !index.is_unique {
+        return None;
+    }
+    let common = keys::index_entry(&index.name, &entry.sort_key, "");
+    if names(objects, class, &common, 1).is_empty() { None } else { Some(common) }
+}
+
+/// Whether the stored entry has the same values as the new one. Then no method has changed them: the
+/// host has new rules for the zone of a `datetime`.
+fn has_only_moved(objects: &Objects, object: &Object, index: &Index, new: &Entry<'_>) -> bool {
+    let key = &object.key;
+    let stored_values_now = || {
+        let old = object.with_extra_records(|it| it.index_key(&index.name).map(<[u8]>::to_vec))?;
+        let record =
+            objects.records().get(&key.class, keys::index_entry(&index.name, &old, &key.name))?;
+        let pair = pairs::load(new.values.py(), objects, key, &record.value).ok()?;
+        sort_key::joined(pair.get_item(1).ok()?.cast::<PyTuple>().ok()?).ok()
+    };
+    objects.rules().survives_zone_changes && stored_values_now().as_ref() == Some(&new.sort_key)
+}
+
+fn replace(
+    objects: &Objects,
+    object: &Object,
+    index: &Index,
+    new: Option<Entry<'_>>,
+) -> PyResult<()> {
+    let Key { class, name } = &object.key;
+    if let Some(old) = object.with_extra_records(|extra| extra.take_index_key(&index.name)) {
+        objects.delete_record(class, keys::index_entry(&index.name, &old, name));
+    }
+    let Some(Entry { values, sort_key }) = new else { return Ok(()) };
+    let pair = (&**name, &values).into_bound_py_any(values.py())?;
+    let record = Pair::new(objects, &pair)?.dump(&object.key)?;
+    objects.add_record(class, keys::index_entry(&index.name, &sort_key, name), 0, record);
+    object.with_extra_records(|extra| extra.add_index_key(&index.name, sort_key));
+    Ok(())
 }
 
 /// Returns the sort key for the values of an object. An error names the index.

@@ -12,9 +12,12 @@ use concoord_store::{KeyRange, Overlay, Replaced, Source, Versioned};
 use foldhash::HashMap;
 use postcard::ser_flavors::Size;
 
+use super::keys;
 use super::record_cache::RecordCache;
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::Class;
+
+const PAGE_KEYS: usize = 4096;
 
 /// The store of the replica. `LocalObjects` has none, so all its records are changes.
 struct Store(Option<Remote<PolledSocket>>);
@@ -150,6 +153,23 @@ impl Records {
         count: usize,
     ) -> Vec<Bytes> {
         self.keys_in(table, &KeyRange::with_prefix(prefix, start), count)
+    }
+
+    /// Returns all keys with a prefix that are wanted. It reads them a page at a time.
+    pub(super) fn select_keys(
+        &self,
+        table: &str,
+        prefix: &[u8],
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Bytes> {
+        let mut selected = Vec::new();
+        let mut start = Vec::new();
+        loop {
+            let page = self.keys(table, prefix, &start, PAGE_KEYS);
+            let Some(last) = page.last() else { return selected };
+            start = keys::after(last);
+            selected.extend(page.into_iter().filter(|key| is_wanted(key)));
+        }
     }
 
     pub(crate) fn keys_in(&self, table: &str, range: &KeyRange, count: usize) -> Vec<Bytes> {

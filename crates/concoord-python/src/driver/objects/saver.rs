@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use concoord_protocol::unit::UnitKind;
 use foldhash::HashSet;
-use pyo3::exceptions::PyMemoryError;
+use pyo3::exceptions::{PyMemoryError, PyRecursionError};
 use pyo3::prelude::*;
 
 use super::backlog::Surroundings;
 use super::instance_cache::RESIDENT_BYTES;
 use super::table::{LARGE, Objects};
-use super::{keys, mappings};
+use super::{index_entries, keys, mappings};
 use crate::driver::activity::Activity;
 use crate::driver::classes::Key;
 use crate::driver::errors::describe;
@@ -51,7 +51,8 @@ const HUNG_MS: u64 = 300_000;
 pub(crate) enum Unsaved {
     /// The text names the object and the reason.
     Failed(String),
-    /// A large object has shrunk or has got a set. The next checkpoint saves it like the others.
+    /// A large object has shrunk, has got a set, or loads with other keys for its indexes. The next
+    /// checkpoint saves it like the others.
     NoLongerLarge,
 }
 
@@ -177,7 +178,8 @@ impl Saver {
     /// Saves the large objects. The records then have all changes of the checkpoint.
     pub(crate) fn save_large(&self, py: Python<'_>, objects: &Objects) -> Result<(), Unsaved> {
         for object in &self.large {
-            let record = large_record(py, object).map_err(|error| failure(py, object, &error))?;
+            let record = large_record(py, objects, object);
+            let record = record.map_err(|error| failure(py, objects, object, &error))?;
             let Some(record) = record else { return Err(Unsaved::NoLongerLarge) };
             write(objects, object, Some(record));
         }
@@ -213,12 +215,10 @@ impl Saver {
             return Ok(Err(Unsaved::Failed(reason)));
         } else {
             mappings::prepare_save(py, objects, object)?;
-            let contents = object.contents(py)?.expect("an absent object counts as data-only");
-            let saved = key.class.format.round_trip(py, &key.name, &contents);
-            drop(contents);
+            let saved = round_trip_with_indexes(py, objects, object);
             match fatal_if_out_of_memory(py, object, saved)? {
                 Ok(saved) => self.replace_by_copy(py, objects, object, saved)?,
-                Err(error) => return Ok(Err(failure(py, object, &error))),
+                Err(error) => return Ok(Err(failure(py, objects, object, &error))),
             }
         }
         objects.types().add_unknown(&key.class);
@@ -257,6 +257,29 @@ impl Saver {
     }
 }
 
+/// Pickles an object and loads it again. Its entries in indexes are then those of the copy.
+fn round_trip_with_indexes<'py>(
+    py: Python<'py>,
+    objects: &Objects,
+    object: &Object,
+) -> PyResult<RoundTrip<'py>> {
+    let saved = round_trip(py, object)?;
+    let copy = saved.copy.get().instance.bind(py);
+    if index_entries::agree(objects, object, copy) {
+        return Ok(saved);
+    }
+    index_entries::follow_copy(objects, object, copy)?;
+    drop(saved);
+    // The record lists the entries.
+    round_trip(py, object)
+}
+
+fn round_trip<'py>(py: Python<'py>, object: &Object) -> PyResult<RoundTrip<'py>> {
+    let Key { class, name } = &object.key;
+    let contents = object.contents(py)?.expect("an absent object counts as data-only");
+    class.format.round_trip(py, name, &contents)
+}
+
 /// Saves an object if it is absent, or data-only with few enough values. Returns the size of its record.
 fn save_data_only(
     py: Python<'_>,
@@ -264,6 +287,10 @@ fn save_data_only(
     object: &Object,
     values_max: usize,
 ) -> PyResult<Option<usize>> {
+    if object.is_unloadable() {
+        // Nothing has changed it, so it keeps its record.
+        return Ok(Some(0));
+    }
     let old_bytes = object.size().bytes;
     let mut record = None;
     if let Some(instance) = object.instance(py) {
@@ -314,11 +341,12 @@ fn data_only_record(
 }
 
 /// Pickles an object that was large. Returns `None` if it no longer is.
-fn large_record(py: Python<'_>, object: &Object) -> PyResult<Option<Bytes>> {
-    let Key { class, name } = &object.key;
-    let contents = object.contents(py)?.expect("a large object exists");
-    let RoundTrip { pickled, copy } = class.format.round_trip(py, name, &contents)?;
-    if pickled.len() <= STILL_LARGE_BYTES || class.format.has_sets(py, &copy)? {
+fn large_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Option<Bytes>> {
+    let RoundTrip { pickled, copy } = round_trip(py, object)?;
+    if pickled.len() <= STILL_LARGE_BYTES
+        || object.key.class.format.has_sets(py, &copy)?
+        || !index_entries::agree(objects, object, copy.get().instance.bind(py))
+    {
         return Ok(None);
     }
     drop(copy);
@@ -391,7 +419,17 @@ fn fatal_if_out_of_memory<T>(
     Ok(result)
 }
 
-fn failure(py: Python<'_>, object: &Object, error: &PyErr) -> Unsaved {
-    let object = object.key.described(py);
-    Unsaved::Failed(format!("{object} can't be pickled: {}", describe(py, error)))
+fn failure(py: Python<'_>, objects: &Objects, object: &Object, error: &PyErr) -> Unsaved {
+    let key = &object.key;
+    let attribute = objects.frames().isolate(key, || {
+        // Each further attempt would take as long as the failed one.
+        if error.is_instance_of::<PyRecursionError>(py) {
+            return None;
+        }
+        let contents = object.contents(py).ok()??;
+        key.class.format.unpicklable_attribute(py, &key.name, &contents).ok()?
+    });
+    let place = attribute.map(|it| format!(" (in {it})")).unwrap_or_default();
+    let reason = describe(py, error);
+    Unsaved::Failed(format!("{} can't be pickled: {reason}{place}", key.described(py)))
 }

@@ -1,7 +1,7 @@
 //! Finds and loads objects, and owns the parts that keep them.
 //!
-//! If a record can't be loaded, the replica stops: another one may have the object in memory, so an
-//! exception would make them diverge.
+//! If a record can't be loaded, the object is [unloadable](super::unloadable). Before cluster version 4,
+//! the replica stops instead: another one may have the object in memory, and nothing would repair them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,13 +17,14 @@ use super::keys;
 use super::records::Records;
 use super::type_list::TypeLists;
 use super::wait_indexes::WaitIndexes;
+use crate::driver::cells::Exclusive;
 use crate::driver::classes::{Class, Classes, Key};
 use crate::driver::contents::Contents;
 use crate::driver::errors::{describe, exit_if_out_of_memory};
 use crate::driver::frames::Frames;
 use crate::driver::object::{Object, RecordSize};
 use crate::driver::parts::{Layouts, Parts, Wanted};
-use crate::driver::python::Host;
+use crate::driver::python::{Host, Rules};
 
 /// Follows the pickle of a large object. A pickle itself ends with a dot.
 pub(super) const LARGE: &[u8] = b"L";
@@ -47,6 +48,7 @@ pub(crate) struct Objects {
     cache: InstanceCache,
     backlog: Backlog,
     types: TypeLists,
+    rules: Exclusive<Rules>,
 }
 
 impl Objects {
@@ -67,6 +69,7 @@ impl Objects {
             cache: InstanceCache::new(records.cache_limit()),
             backlog: Backlog::default(),
             types: TypeLists::load(&classes.as_loaded, &headers, &records),
+            rules: Exclusive::default(),
             host,
             classes,
             frames,
@@ -77,6 +80,14 @@ impl Objects {
 
     pub(crate) const fn host(&self) -> &Host {
         &self.host
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        self.rules.with(|rules| *rules)
+    }
+
+    pub(crate) fn set_rules(&self, new: Rules) {
+        self.rules.with(|rules| *rules = new);
     }
 
     pub(crate) const fn classes(&self) -> &Classes {
@@ -176,17 +187,24 @@ impl Objects {
             return object;
         }
         let object = self.load(py, key);
-        if object.exists() {
+        if object.exists() && !object.is_unloadable() {
             self.keep(py, &object);
         }
         object
     }
 
+    /// As [`Objects::find`], but raises the reason if the object can't be loaded.
+    pub(crate) fn find_loaded(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
+        let object = self.find(py, key);
+        object.check_loaded()?;
+        Ok(object)
+    }
+
     /// Returns an object or its absence, for a step that may change it.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         let object = self.keep_changed(py, key);
-        if self.headers.sweep(&key.class, |sweep| sweep.take_back(&key.name)) {
-            self.wait_indexes.take_back(&object);
+        if !object.is_unloadable() {
+            self.take_back(&object);
         }
         if self.changed.note_change(&object) {
             object.set_last_old_timer(object.ask(py, |waits| waits.latest_number(py))?);
@@ -195,6 +213,25 @@ impl Objects {
             self.wait_indexes.invalidate(&object);
         }
         Ok(object)
+    }
+
+    /// Lets the timers and the sweep reach an object again, if it is set aside.
+    pub(super) fn take_back(&self, object: &Object) {
+        let key = &object.key;
+        if self.headers.sweep(&key.class, |sweep| sweep.take_back(&key.name)) {
+            self.wait_indexes.take_back(object);
+        }
+    }
+
+    /// Treats an object as unloadable until the next save, since loading it has ended workers. A
+    /// changed object is in the memory of all workers, and stays as it is.
+    pub(crate) fn give_up_loading(&self, py: Python<'_>, key: &Key) {
+        if self.changed.get(key).is_none() && self.exists(key) {
+            drop(self.cache.take(key));
+            self.cache.drop_changed(key, 0);
+            let reason = "that crashes the worker or exceeds its time limit";
+            self.keep_changed_with(key, || Object::unloadable(py, key, reason));
+        }
     }
 
     /// Returns an object or its absence, and keeps it until it is saved.
@@ -341,6 +378,9 @@ impl Objects {
         });
         if let Err(error) = loaded {
             exit_if_out_of_memory(py, &error);
+            if self.rules().contains_load_failures {
+                return Object::unloadable(py, key, &describe(py, &error));
+            }
             // Other replicas may have the object in memory, so this must not end the call.
             let reason = format!("{} can't be loaded: {}", key.described(py), describe(py, &error));
             self.records.stop_replica(reason);

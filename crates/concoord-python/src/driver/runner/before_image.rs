@@ -79,6 +79,38 @@ impl BeforeImage {
                 Form::Pickled(pickle()?)
             }
         };
+        Self::with_form(py, objects, object, waits, form, arguments)
+    }
+
+    /// Takes the image of an object that can't be pickled. It does not look into opaque values.
+    pub(super) fn take_without_pickle(
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Arc<Object>,
+    ) -> PyResult<Self> {
+        let waits = object.waits(py).map(|waits| waits.copy_state(py)).transpose()?;
+        let mut roots = Vec::from_iter(waits.as_ref().map(|copy| copy.state.clone_ref(py)));
+        if let Some(instance) = object.instance(py) {
+            // The instance may be opaque itself.
+            roots.extend(objects.host().attributes_of(py, &instance)?);
+            roots.push(instance.unbind());
+        }
+        let parts = objects.take_apart(py, roots, Wanted::Any)?.expect("any state is wanted");
+        Self::with_form(py, objects, object, waits, Form::InPlace(parts), None)
+    }
+
+    pub(super) fn object(&self) -> &Object {
+        &self.object
+    }
+
+    fn with_form(
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Arc<Object>,
+        waits: Option<StateCopy>,
+        form: Form,
+        arguments: Option<Py<PyList>>,
+    ) -> PyResult<Self> {
         let mut open_items = None;
         if let Some(pairs) = objects.frames().open_items(py, &object.key) {
             let form = Form::of(py, objects, [pairs.clone().into_any().unbind()])?;
@@ -86,7 +118,7 @@ impl BeforeImage {
         }
         Ok(Self {
             object: Arc::clone(object),
-            instance,
+            instance: object.instance(py).map(Bound::unbind),
             sessions_seen: object.sessions_seen(),
             waits: waits.map(|copy| copy.state),
             form,

@@ -1,14 +1,12 @@
 //! What is known about the running step.
 
 use crate::driver::cells::Exclusive;
-use crate::driver::python::Rules;
 
 #[derive(Default)]
 pub(crate) struct Context(Exclusive<State>);
 
 #[derive(Default)]
 struct State {
-    rules: Rules,
     clock_ms: u64,
     time_ms: u64,
     first_token: u64,
@@ -16,14 +14,6 @@ struct State {
 }
 
 impl Context {
-    pub(crate) fn rules(&self) -> Rules {
-        self.0.with(|state| state.rules)
-    }
-
-    pub(crate) fn set_rules(&self, rules: Rules) {
-        self.0.with(|state| state.rules = rules);
-    }
-
     /// Returns the log time.
     pub(crate) fn clock_ms(&self) -> u64 {
         self.0.with(|state| state.clock_ms)

@@ -23,6 +23,7 @@ use super::savepoints::{Images, Owner};
 use crate::driver::classes::Key;
 use crate::driver::errors::{Signal, describe, exception, exit_if_out_of_memory};
 use crate::driver::object::Object;
+use crate::driver::objects::index_entries;
 
 /// The effects that a step had when a savepoint was opened, apart from those on objects and records.
 struct Effects {
@@ -95,9 +96,21 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
     if !runner.savepoints.needs(&object.key) {
         return Ok(());
     }
+    object.check_loaded()?;
     let start = Instant::now();
     let image = take_image(py, runner, object).map_err(|it| no_image(py, runner, object, it))?;
     runner.activity.add_undo(&object.key, start.elapsed());
+    runner.savepoints.add(object.key.clone(), image);
+    Ok(())
+}
+
+/// As [`prepare`], also for an object that can't be pickled. Its opaque parts are then not restored.
+pub(crate) fn prepare_any(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
+    let prepared = prepare(py, runner, object);
+    if prepared.is_ok() || !runner.rules().undoes_unpicklable {
+        return prepared;
+    }
+    let image = BeforeImage::take_without_pickle(py, &runner.objects, object)?;
     runner.savepoints.add(object.key.clone(), image);
     Ok(())
 }
@@ -159,6 +172,14 @@ fn undo(
         host.replace_parts(py, cause.value(py), &copies)?;
     } else {
         restore_images()?;
+    }
+    // An object may have been loaded from a pickle. The end of a running method updates its indexes.
+    for (key, image) in images.iter().filter(|(key, _)| !key.class.indexes.is_empty()) {
+        if !runner.frames().is_changing(key)
+            && let Some(instance) = image.object().instance(py)
+        {
+            index_entries::follow_copy(&runner.objects, image.object(), &instance)?;
+        }
     }
     runner.woken.truncate(before.woken_calls);
     runner.outbox.truncate(before.events);

@@ -51,6 +51,11 @@ impl Woken {
         self.collect_from(py, host, self.0.with(|state| state.watched.take()))
     }
 
+    /// Adds a call that no waits list.
+    pub(super) fn add(&self, call: WokenCall) {
+        self.0.with(|state| state.later.push(call));
+    }
+
     /// Replaces all results by copies. Returns their number.
     pub(super) fn detach(&self, py: Python<'_>, host: &Host) -> PyResult<usize> {
         self.collect(py, host)?;

@@ -36,6 +36,7 @@ class KeyReader:
         """Raise `LoadError` if the source of the class shows that it lacks an attribute."""
         self.name, self.is_unique, self._index = name, index.unique, index
         self._paths = [it.split(".") for it in index.attributes]
+        self.attribute_count = len(self._paths)
         with self._checking():
             if name != index.name or len(name) > NAME_CHARS_MAX:
                 raise ValueError("it needs one short name, in the body of its class")

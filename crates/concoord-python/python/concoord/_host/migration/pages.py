@@ -25,7 +25,7 @@ from concoord._host.migration.checks import (
 from concoord._host.migration.export import Export
 from concoord._host.migration.procedure import migrate_all, open_pipe, restore_error
 from concoord._host.migration.rollback import Direction
-from concoord._host.runtime import determinism, sorted_dict
+from concoord._host.runtime import determinism, sorted_dict, zoned_keys
 from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import mappings
 from concoord._host.state.records import Unstored
@@ -251,7 +251,8 @@ class _Migration:
                 by_name.set_defaults()
                 determinism.end()
                 by_name.check(lambda: (key, value))
-                if sort_key(key) != stored_key:
+                # The record keeps its zone: replicas may have different data for that.
+                if sort_key(zoned_keys.as_stored(key, stored_key)) != stored_key:
                     raise MigrationError(
                         f"the new code would sort its key {key!r:.200} elsewhere: first let a "
                         "method move the item to its new key"

@@ -11,6 +11,7 @@ from concoord._concoord import sort_key
 from concoord._host.runtime import key_texts
 from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.sorted_dict import END, after, check_bound
+from concoord._host.runtime.zoned_keys import AWARE, values_as_stored
 from concoord._index import COUNTED_MAX, PAGE_ROWS_MAX, Index, Row, Search, indexes_of
 from concoord._interface import READ_ONLY
 from concoord.exception import TooLargeError
@@ -78,10 +79,15 @@ def read_page(index: Index, search: Search) -> tuple[Any, str | None]:
     if search.counts:
         return len(page), cursor
     entries.read_ahead(page)
-    pairs = [entries.peek(it) for it in page]
+    pairs = [_as_stored(entries.peek(it), it) if AWARE in it else entries.peek(it) for it in page]
     results = _call(index.owner, [name for name, _ in pairs], search.call)
     rows = zip(pairs, results, page, strict=True)
     return [(*pair, result, _cursor(index, key)) for pair, result, key in rows], cursor
+
+
+def _as_stored(pair: Any, key: bytes) -> Any:
+    name, values = pair
+    return name, values_as_stored(values, key)
 
 
 def _scan(index: Index, search: Search, entries: RecordRange, count: int) -> list[bytes]:

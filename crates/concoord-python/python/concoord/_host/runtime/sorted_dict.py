@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, final, overload
 from concoord._concoord import sort_key
 from concoord._host.runtime import copies, scope
 from concoord._host.runtime.determinism import check_version_3
+from concoord._host.runtime.zoned_keys import AWARE, as_stored
 from concoord._index import check_limit
 
 if TYPE_CHECKING:
@@ -242,6 +243,8 @@ class _View:
             for key in page:
                 # The loop may have deleted it.
                 if pair := self._load(key):
+                    if AWARE in key:
+                        pair = as_stored(pair[0], key), pair[1]
                     yield self._part(pair)
 
     def __reversed__(self) -> Iterator[Any]:

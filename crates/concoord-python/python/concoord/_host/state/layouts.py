@@ -130,6 +130,11 @@ def stays_in_object(cls: type) -> bool:
     )
 
 
+def attributes_of(instance: Any) -> dict[str, Any] | None:
+    """Return the `__dict__` of an instance, if it has one. This runs no method of the class."""
+    return object.__getattribute__(instance, "__dict__") if type(instance).__dictoffset__ else None
+
+
 def refill(value: Any, cls: Any, parts: list[Any]) -> None:
     """Give a mutable value its earlier class and parts. This runs no method of the class."""
     if type(value) is not cls:

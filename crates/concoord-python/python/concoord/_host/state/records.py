@@ -12,9 +12,11 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import Contents
+from concoord._host import rules
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import mappings, model_state, pickling, undo
+from concoord._host.state.serializer import SNAPSHOT, can_pickle, unpicklable_attribute
 from concoord._host.waits import ObjectWaits
 
 if TYPE_CHECKING:
@@ -93,6 +95,20 @@ class RecordFormat:
         if len(pickled) >= RECORD_BYTES_MAX:
             raise OverflowError("it has more than 4 GiB")
         return RoundTrip(pickled, self.load(name, pickled))
+
+    def unpicklable_attribute(self, name: str, contents: Contents) -> str | None:
+        """Return the part of an object because of which `round_trip` has failed, if it is known."""
+        # The search runs hooks for pickling, which workers of release 2.2 don't run again.
+        if not rules.current.stores_functions:
+            return None
+        with Apart(), Separate(name):
+            value = self._serializer.to_value(contents.instance)
+            if can_pickle(value):
+                is_in_waits = contents.waits and not can_pickle(contents.waits.state())
+                return "the arguments of a timer" if is_in_waits else None
+            if not self._serializer.has_hooks:
+                return unpicklable_attribute(value)
+            return f"the result of {SNAPSHOT}"
 
     def check_arguments(self, name: str, instance: Any, args: Any, kwargs: Any) -> None:
         """Raise an error if the record of an instance could not contain these of a timer."""

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 SNAPSHOT, RESTORE = "__concoord_snapshot__", "__concoord_restore__"
 DEPTH_MAX = 32
+ATTRIBUTES_MAX = 3
+"""Calls wait while a failed checkpoint searches, and each level may pickle the whole object."""
 
 
 class ObjectSerializer:
@@ -64,13 +66,32 @@ class ObjectSerializer:
             raise LoadError(message) from error
 
 
+def unpicklable_attribute(instance: Any) -> str | None:
+    """Return the dotted attribute that can't be pickled. It omits keys, which are data of users."""
+    path, owners = "self", [instance]
+
+    def omit_owners(value: Any) -> Any:
+        # A part is not to blame if it only refers back.
+        return (object, ()) if any(value is it for it in owners) else NotImplemented
+
+    for _ in range(ATTRIBUTES_MAX):
+        for name, part in _attributes(owners[-1]).items():
+            if not can_pickle(part, reducer_override=omit_owners):
+                path += f".{name}"
+                owners.append(part)
+                break
+        else:
+            break
+    return None if path == "self" else path
+
+
 def _unpicklable_part(value: Any, path: str, seen: set[int]) -> str:
     """Return the path of the innermost part of a value that can't be pickled."""
     seen.add(id(value))
     if len(seen) > DEPTH_MAX:
         return path
     for step, part in _parts(value):
-        if id(part) not in seen and not _can_pickle(part):
+        if id(part) not in seen and not can_pickle(part):
             return _unpicklable_part(part, path + step, seen)
     return path
 
@@ -80,19 +101,23 @@ def _parts(value: Any) -> Iterator[tuple[str, Any]]:
         yield from ((f"[{key!r}]", part) for key, part in value.items())
     elif isinstance(value, (list, tuple)):
         yield from ((f"[{at}]", part) for at, part in enumerate(value))
+    yield from ((f".{name}", part) for name, part in _attributes(value).items())
+
+
+def _attributes(value: Any) -> dict[str, Any]:
     slots = {
         name: getattr(value, name)
         for cls in type(value).__mro__
         for name in vars(cls).get("__slots__", ())
         if hasattr(value, name)
     }
-    attributes = {**getattr(value, "__dict__", {}), **slots}
-    yield from ((f".{name}", part) for name, part in attributes.items())
+    return {**getattr(value, "__dict__", {}), **slots}
 
 
-def _can_pickle(value: Any) -> bool:
+def can_pickle(value: Any, **hooks: Any) -> bool:
+    """Return whether a value can be pickled and loaded."""
     try:
-        pickle.loads(pickling.dumps(value))  # noqa: S301 - pickled here
+        pickle.loads(pickling.dumps(value, **hooks))  # noqa: S301 - pickled here
     except Exception:
         return False
     return True

@@ -1,0 +1,128 @@
+"""Indexes and mappings agree with their objects, whatever these are loaded as."""
+
+import struct
+
+import pytest
+import version4
+from support import frames
+from support.frames import CallInfo, Raised, WorkerProcess
+
+from concoord.exception import DuplicateError
+from concoord.testing import LocalObjects
+
+VISITOR, DIARY = "version4.Visitor", "version4.Diary"
+
+
+def call(name, method, *arguments):
+    return method, arguments, CallInfo(name=name)
+
+
+@pytest.fixture
+def visitors():
+    with WorkerProcess(VISITOR) as worker:
+        assert worker.apply(call("ann", "arrive", 1), call("bob", "arrive", 2)) == [None, None]
+        yield worker
+
+
+@pytest.fixture
+def diary(tmp_path, monkeypatch):
+    """Return a function that starts a worker on a host where `Test/Town` has this offset."""
+
+    def start(hours, tables=None):
+        folder = tmp_path / str(hours)
+        (folder / "Test").mkdir(parents=True, exist_ok=True)
+        # A file of RFC 8536, version 1, with one offset and no transitions.
+        header = b"TZif" + bytes(16) + struct.pack(">6I", 0, 0, 0, 0, 1, 4)
+        (folder / "Test/Town").write_bytes(
+            header + struct.pack(">iBB", hours * 3600, 0, 0) + b"TST\0"
+        )
+        monkeypatch.setenv("PYTHONTZPATH", str(folder))
+        worker = WorkerProcess(DIARY)
+        if tables:
+            assert worker.ask(frames.restore(tables)) == ("restored", None)
+        return worker
+
+    return start
+
+
+@pytest.mark.parametrize("cls", [version4.Member, version4.OpaqueMember])
+def test_taken_key_of_an_object_that_cannot_be_pickled_is_undone(cls):
+    objects = LocalObjects(cls)
+    objects.get(cls, "ann").rename("a@")
+    bob = objects.get(cls, "bob")
+    bob.rename("b@")
+    bob.spoil()
+    with pytest.raises(DuplicateError):
+        bob.rename("a@")
+    assert bob.show() == ("b@", ["b@"])
+    assert [row.key for row in objects.find(cls.by_email)] == [("a@",), ("b@",)]
+
+
+def test_index_follows_the_copy_that_a_checkpoint_loads(visitors):
+    assert visitors.read("listed") == [("ann", True, True), ("bob", True, True)]
+    tables = visitors.snapshot()
+    offline = [("ann", False, False), ("bob", False, False)]
+    assert visitors.read("listed") == offline
+    # The record must list the new entry, or the next call would leave it behind.
+    assert visitors.ask(frames.restore(tables)) == ("restored", None)
+    visitors.apply(call("ann", "arrive", 1))
+    assert visitors.read("listed") == [("bob", False, False), ("ann", True, True)]
+
+
+def test_index_of_version_3_keeps_its_entry(visitors):
+    visitors.version = 3
+    visitors.snapshot()
+    assert visitors.read("listed") == [("ann", True, False), ("bob", True, False)]
+
+
+def test_index_follows_the_copy_of_a_large_object(visitors):
+    visitors.apply(call("ann", "arrive", 1, 2 << 20))
+    visitors.snapshot()
+    visitors.apply(call("ann", "arrive", 1))
+    assert visitors.checkpoint() is None, "the replica must ask again"
+    assert visitors.ask(frames.restore(visitors.snapshot())) == ("restored", None)
+    assert visitors.read("listed") == [("ann", False, False), ("bob", False, False)]
+
+
+@pytest.mark.parametrize(
+    "undone",
+    [call("ann", "arrive", 2), ("transaction", [("fail", CallInfo(of=VISITOR, name="ann"))])],
+    ids=["taken key", "transaction"],
+)
+def test_index_follows_the_copy_that_an_undo_loads(visitors, undone):
+    (outcome,) = visitors.apply(undone)
+    assert isinstance(outcome, Raised)
+    assert visitors.read("listed") == [("ann", False, False), ("bob", True, True)]
+
+
+@pytest.mark.parametrize(("hours", "zone"), [(-8, "ZoneInfo"), (-7, "timezone")])
+def test_keys_of_a_mapping_stay_the_same_moments_with_other_zone_data(diary, hours, zone):
+    with diary(-8) as old:
+        old.call("book", 10)
+        tables = old.snapshot()
+    with diary(hours, tables) as new:
+        plain, nested = new.call("drain")
+    assert plain == "2027-01-15 10:00:00-08:00"
+    assert nested.count(f".{zone}(") == 2
+
+
+def test_upgrade_accepts_keys_whose_zone_has_changed(diary):
+    with diary(-8) as first:
+        first.call("book", 10)
+        tables = first.snapshot()
+    items = [key for key in tables[DIARY] if key.startswith(b"m")]
+    with diary(-7, tables) as old, diary(-7, tables) as new:
+        page = old.snapshot(lambda number: frames.export_page(number, DIARY, items))
+        assert new.ask(frames.migrate_page(page)) == ("restored", None)
+
+
+def test_keys_of_an_index_are_found_with_other_zone_data(diary):
+    with diary(-8) as old:
+        old.apply(call("ann", "begin", 10))
+        tables = old.snapshot()
+    with diary(-7, tables) as new:
+        assert new.read("found_again") == [["ann"]]
+        # The entry of ann is an hour later, so this key is free.
+        assert new.apply(call("bob", "begin", 10), call("ann", "annotate", "x")) == [None, None]
+        (taken,) = new.apply(call("cem", "begin", 10))
+        assert isinstance(taken.error, DuplicateError)
