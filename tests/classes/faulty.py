@@ -52,7 +52,7 @@ class Unsavable:
         self.function: object = None
 
     def store_lambda(self) -> None:
-        self.function = lambda: None  # concoord: ignore
+        self.function = lambda: self  # concoord: ignore
 
     def repair(self) -> None:
         self.function = None

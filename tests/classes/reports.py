@@ -158,7 +158,7 @@ class Till:
         act(None if concoord.exists(concoord.get(Report, "paper")) else "raise")
 
     def order_with(self, what, method):
-        part = {"error": JamError(1, 2), "chart": Chart("crash"), "function": lambda: 0}[what]
+        part = {"error": JamError(1, 2), "chart": Chart("crash"), "function": lambda: what}[what]
         concoord.call_later(0, method, [part, "more"])
 
     def order_receipt(self):

@@ -74,7 +74,7 @@ class Account:
         self.notes.append(Slow())
 
     def spoil(self, how):
-        self.value = (lambda: 0) if how == "dump" else Unloadable(1, 2)
+        self.value = (lambda: how) if how == "dump" else Unloadable(1, 2)
 
     @concoord.readonly
     def look(self):

@@ -81,7 +81,7 @@ class Account:
         concoord.get(Account, name).acquire()
 
     def _do_spoil(self):
-        self.notes.append(lambda: 0)
+        self.notes.append(lambda: self)
 
     def acquire(self, _concoord_command):
         return self.lock.acquire(_concoord_command)
@@ -186,7 +186,7 @@ class WithSlots(Failing):
 
 class WithHooks(Failing):
     def __init__(self):
-        self.value, self.function = [], lambda: 0
+        self.value, self.function = [], lambda: self
 
     def __concoord_snapshot__(self):
         return self.value

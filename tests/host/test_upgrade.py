@@ -97,7 +97,7 @@ def test_failed_upgrades_leave_the_old_class_running(site: Site) -> None:
         assert "would change ledger.py" in site.upgrade(FIXED, "--dry-run")
         for source, reason in [
             (with_migration("os._exit(1)"), "crashed during the migration"),
-            (with_migration("self.items = lambda: 0"), "can't be saved"),
+            (with_migration("self.items = lambda: self"), "can't be saved"),
             (with_migration("open('file', 'w')"), "NonDeterministicError"),
             (FIXED.replace("DLock()", "DLock(); self.new = 1"), "lack the attribute 'new'"),
         ]:

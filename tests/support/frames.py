@@ -482,6 +482,9 @@ def _write(pipe: int, state: bytes) -> None:
         file.write(state)
 
 
+SECRET_TABLE = "secret of the cluster"
+
+
 class Store:
     """Answers the reads of a worker."""
 
@@ -490,6 +493,8 @@ class Store:
         self.read: list[bytes] = []
         """The keys of all records that the worker has read."""
         self.failure: str | None = None
+        self.secret = b""
+        """The secret of the cluster. With none, random numbers are those of version 3."""
 
     def write(self, changes) -> None:
         for name, records in changes.items():
@@ -505,8 +510,11 @@ class Store:
                 connection.sendall(len(answer).to_bytes(8, "little") + answer)
 
     def _answer(self, request: Reader) -> bytes | None:
-        table, kind = self.tables.get(request.text(), {}), request.varint()
-        if kind == 0:
+        name, kind = request.text(), request.varint()
+        table = self.tables.get(name, {})
+        if name == SECRET_TABLE:
+            parts = [b"\1" + varint(0) + text(self.secret)]
+        elif kind == 0:
             keys = request.list(request.bytes)
             self.read += keys
             found = [table.get(key) for key in keys]

@@ -27,7 +27,7 @@ impl Definitions {
         if is_scalar(value) {
             return Ok(None);
         }
-        if value.is_instance_of::<PyType>() || value.is_exact_instance_of::<PyFunction>() {
+        if value.is_instance_of::<PyType>() || is_named_function(value)? {
             return Ok(Some(
                 self.found.insert_full(value.as_ptr().addr(), value.clone().unbind()).0,
             ));
@@ -44,4 +44,10 @@ impl Definitions {
     fn found(&self) -> Vec<&Py<PyAny>> {
         self.found.values().collect()
     }
+}
+
+/// A lambda is a value: its defaults may refer to other parts of the object.
+fn is_named_function(value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let name = pyo3::intern!(value.py(), "__name__");
+    Ok(value.is_exact_instance_of::<PyFunction>() && value.getattr(name)?.ne("<lambda>")?)
 }

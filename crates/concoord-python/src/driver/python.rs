@@ -51,6 +51,7 @@ python_class! {
         fn activate(running: impl IntoPyObject<'py>);
         fn classes() -> Vec<Any<'py>>;
 
+        fn follow_rules(secret: &[u8]);
         fn begin_entry(index: u64, time_ms: u64);
         fn begin_reads(time_ms: u64);
         fn end_request();

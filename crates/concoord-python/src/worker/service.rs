@@ -9,6 +9,7 @@ use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{FromWorker, HostedCall, StepProgress, ToWorker};
 use concoord_protocol::version::Version;
+use concoord_server::hosting::worker_secret::{SECRET_KEY, SECRET_TABLE};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -245,8 +246,18 @@ impl<'py> Service<'py> {
         if self.version != version {
             self.version = version;
             self.rules = Rules::follow(self.py, version)?;
+            self.host.follow_rules(self.py, &self.secret())?;
         }
         Ok(())
+    }
+
+    /// Returns the key for the random numbers of methods. It is empty if the rules have none.
+    fn secret(&self) -> Vec<u8> {
+        if !self.rules.has_secret {
+            return Vec::new();
+        }
+        let mut found = self.records.get_stored(SECRET_TABLE, &[SECRET_KEY.into()]);
+        found.pop().flatten().map(|record| record.value.into()).unwrap_or_default()
     }
 
     fn is_version_1(&self, version: Version) -> bool {

@@ -11,6 +11,7 @@ use concoord_os::PolledSocket;
 use concoord_store::remote::Request;
 use concoord_store::{Table, Tables};
 
+use crate::hosting::worker_secret::SECRET_TABLE;
 use crate::storage::SharedStore;
 
 /// A read that takes longer waits for the disk. Shorter ones count towards the limit of their unit, or a
@@ -113,8 +114,14 @@ impl WorkerTables {
         loop {
             let request = Request::receive(&mut requests)?;
             self.reads().open_since = Some(Instant::now());
-            let (shared, table) = (self.store(), self.of(&request.table));
-            let sent = match shared.store.reader().and_then(|it| request.answer(&it, &table)) {
+            let shared = self.store();
+            let answer = if request.table == SECRET_TABLE {
+                shared.secret.answer(&request)
+            } else {
+                let table = self.of(&request.table);
+                shared.store.reader().and_then(|it| request.answer(&it, &table))
+            };
+            let sent = match answer {
                 Ok(answer) => requests.get_mut().write_all(&answer),
                 // The process waits until the replica ends it.
                 Err(error) => {

@@ -312,6 +312,9 @@ impl Driver {
         let now = self.started.elapsed();
         replica.turn(now, wall_ms().saturating_add_signed(self.test_clock.offset_ms()), actions);
         self.metrics.record_turn(start, actions, replica.leader_term());
+        if let Some(secret) = replica.session_secret() {
+            self.store.shared.secret.follow(secret);
+        }
         if let Some(front_end) = &self.front_end {
             front_end.set_applied(replica.applied());
         }

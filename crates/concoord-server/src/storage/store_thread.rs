@@ -19,6 +19,7 @@ use super::file_io::{Kind, is_full, maybe_fail, size_and_free};
 use super::reserve::Reserve;
 use super::segment_allocator::RETRY;
 use crate::fail_point::maybe_abort;
+use crate::hosting::worker_secret::WorkerSecret;
 use crate::node::inbox::Inbox;
 use crate::task::Task;
 
@@ -41,6 +42,7 @@ const USUAL_WAL_BYTES: u64 = 32 << 20;
 #[derive(Clone)]
 pub(crate) struct SharedStore {
     pub(crate) store: Store,
+    pub(crate) secret: WorkerSecret,
     events: UnboundedSender<Event>,
     wal_fills_disk: Arc<AtomicBool>,
     /// `None` without a data folder.
@@ -52,6 +54,7 @@ impl SharedStore {
     pub(crate) fn detached() -> Self {
         Self {
             store: Store::in_memory(),
+            secret: WorkerSecret::default(),
             events: unbounded_channel().0,
             wal_fills_disk: Arc::default(),
             reserve: None,
@@ -108,7 +111,13 @@ impl StoreThread {
     ) -> io::Result<Self> {
         let (events, mut received) = unbounded_channel();
         let (requests, requested) = channel();
-        let shared = SharedStore { store, events, wal_fills_disk: Arc::default(), reserve };
+        let shared = SharedStore {
+            store,
+            secret: WorkerSecret::default(),
+            events,
+            wal_fills_disk: Arc::default(),
+            reserve,
+        };
         let writer = Writer {
             shared: shared.clone(),
             margin,

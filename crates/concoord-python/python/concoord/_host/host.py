@@ -13,7 +13,7 @@ from concoord._concoord import Contents
 from concoord._host import rules
 from concoord._host.migration import pages, stored_types
 from concoord._host.migration.rollback import Direction
-from concoord._host.runtime import copies, determinism, scope, searches, sorted_dict
+from concoord._host.runtime import blas, copies, determinism, scope, searches, sorted_dict
 from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import headers, inspection, layouts, mappings, undo
 from concoord._host.state.records import Adopted, Unstored
@@ -135,6 +135,11 @@ class Host:
     def activate(self, running: Running) -> None:
         """Make the functions of `concoord` use this driver."""
         scope.current = scope.running = running
+
+    def follow_rules(self, secret: bytes) -> None:
+        """Adapt the process to new rules. `secret` is empty if they have none."""
+        determinism.follow_rules(secret)
+        blas.follow_rules()
 
     # Random numbers are derived from the `repr` of a seed, so its form never changes.
 

@@ -10,7 +10,7 @@ such a class, the values would land in other fields. So an upgrade has these ste
 4. `set_defaults` fills the new fields that still have no value. A model first tries its aliases and
    validators.
 5. `check` refuses the upgrade if the state contains a stand-in, the value of a removed field, or
-   an object that lacks a new field.
+   an object that lacks a new field. It also refuses a lambda that uses a name which has gone.
 
 Defaults come after the migration, so that it sees which attributes an object has stored. Named
 tuples and objects that are hashed by their fields can't wait, and get them in step 2.
@@ -32,7 +32,7 @@ from concoord._host import rules
 from concoord._host.code.load import load_class
 from concoord._host.migration.checks import MIGRATE, MigrationError
 from concoord._host.runtime.determinism import draws
-from concoord._host.state import pickling
+from concoord._host.state import functions, pickling
 from concoord._host.state.model_state import FIELDS_SET, slots_of
 from concoord._values import changed_models, pydantic_models
 from concoord._values.kinds import fields_of, is_generated, is_hashed_by_fields, is_model
@@ -82,6 +82,7 @@ class _Findings:
         """For each class, a new field whose default has drawn random numbers."""
         self.unordered: set[type] = set()
         """The classes of objects that were loaded through a set without a fixed order."""
+        self.has_broken_lambda = False
 
 
 _findings = _Findings()
@@ -102,7 +103,8 @@ def set_defaults() -> None:
 def check(state: Callable[[], Any]) -> None:
     """Raise `MigrationError` if the value that `state` returns does not fit the new classes."""
     findings = _findings
-    if not findings.changes and not findings.stand_ins and not findings.random_defaults:
+    needs_search = findings.stand_ins or findings.has_broken_lambda
+    if not findings.changes and not needs_search and not findings.random_defaults:
         return
 
     for cls, field in findings.random_defaults.items():
@@ -119,9 +121,14 @@ def check(state: Callable[[], Any]) -> None:
             raise MigrationError(findings.stand_ins[value.__concoord_class__])
         if type(value) in findings.changes:
             _check(value, findings.changes[type(value)])
+        if findings.has_broken_lambda and (problem := functions.describe_missing_global(value)):
+            raise MigrationError(
+                f"{problem}, which the new code lacks: keep that name, or replace the lambda in "
+                f"{MIGRATE}"
+            )
         return NotImplemented
 
-    if findings.lists_all and not findings.stand_ins:
+    if findings.lists_all and not needs_search:
         with contextlib.suppress(MigrationError):
             for instance in findings.changed:
                 visit(instance)
@@ -133,6 +140,14 @@ def check(state: Callable[[], Any]) -> None:
 def load_definition(class_name: str, path: list[str]) -> Any:
     """Return a hosted class, or the class or function that has this path inside of it."""
     return functools.reduce(getattr, path, load_class(class_name, is_local=False))
+
+
+def load_lambda(module: str, text: str) -> Any:
+    """Return a stored lambda. It keeps its text, and uses the globals of the new module."""
+    function = functions.load_lambda(module, text)
+    if functions.describe_missing_global(function):
+        _findings.has_broken_lambda = True
+    return function
 
 
 def load_export(

@@ -15,13 +15,15 @@ from concoord._host.migration.by_name import (
     load_definition,
     load_export,
     load_flags,
+    load_lambda,
     load_member,
     load_object,
     load_state,
     load_tuple,
 )
 from concoord._host.migration.rollback import Direction, with_defaults
-from concoord._host.state import pickling, sentinels
+from concoord._host.runtime.determinism import stores_functions
+from concoord._host.state import functions, pickling, sentinels
 from concoord._values.kinds import (
     fields_of,
     is_generated,
@@ -90,6 +92,9 @@ class Export:
 
     def _reduce_definition(self, value: Any) -> Any:
         """Refer to a renamed class, and to what is defined inside of it, by the new name."""
+        reduced = functions.reduce(value) if stores_functions() else NotImplemented
+        if reduced is not NotImplemented:
+            return (load_lambda, *reduced[1:]) if reduced[0] is functions.load_lambda else reduced
         for cls, name in self._renamed.items():
             inner = f"{value.__qualname__}.".removeprefix(f"{cls.__qualname__}.")
             if value.__module__ == cls.__module__ and len(inner) <= len(value.__qualname__):

@@ -1,19 +1,21 @@
 """Makes Python deterministic for replicated objects.
 
 - Time is that of the current log entry, and does not advance during a call.
-- Random numbers and UUIDs are derived from the entry and the step.
+- Random numbers and UUIDs are derived from the entry, the step, and a secret of the cluster.
 - Files to write, sockets, processes, threads and proxies raise `NonDeterministicError`.
 - A module that a step imports has random numbers of its own, and sees the time 0: after a restart,
   another step is the first to import it.
 
-`install` patches the standard library before the modules of hosted classes are imported. The random
-numbers are not secret: anyone who can read the log can compute them.
+`install` patches the standard library before the modules of hosted classes are imported. Code that
+runs outside of steps has no secret, since it may run before the cluster exists. Nor do steps before
+cluster version 4.
 """
 
 from __future__ import annotations
 
 import _thread
 import contextlib
+import copyreg
 import datetime
 import enum
 import gc
@@ -24,10 +26,12 @@ import sys
 import threading
 import time as time_module
 import uuid as uuid_module
-from typing import TYPE_CHECKING, Any, NoReturn
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._concoord import Worker
 from concoord._host import rules
+from concoord._host.runtime import blas
 from concoord._old_names import keep_old_name
 from concoord.exception import NonDeterministicError
 
@@ -52,26 +56,34 @@ class Draws:
     it and the current entry at the next draw, since most steps draw nothing.
     """
 
-    __slots__ = ("_buffer", "_count", "_key", "_seed", "step", "taken")
+    __slots__ = ("_buffer", "_count", "_key", "_seed", "_seeded", "secret", "step", "taken")
 
     def __init__(self) -> None:
         """Start before any entry."""
         self.taken = 0
         """How many draws there have been."""
+        self.secret = b""
         self.reset(b"")
 
     def reset(self, seed: bytes) -> None:
         """Restart from a seed. It is hashed at the next draw."""
         self.step: tuple[Any, ...] | None = None
+        self._seeded: Draws | None = None
         self._seed, self._key, self._count, self._buffer = seed, b"", 0, b""
 
     def state(self) -> tuple[Any, ...]:
         """Return what `restore` needs to continue from here."""
-        return self.taken, self.step, self._seed, self._key, self._count, self._buffer
+        return (
+            self.taken, self.step, self.secret, self._seeded,
+            self._seed, self._key, self._count, self._buffer,
+        )  # fmt: skip
 
     def restore(self, state: tuple[Any, ...]) -> None:
         """Undo all draws since `state`."""
-        self.taken, self.step, self._seed, self._key, self._count, self._buffer = state
+        (
+            self.taken, self.step, self.secret, self._seeded,
+            self._seed, self._key, self._count, self._buffer,
+        ) = state  # fmt: skip
 
     def take(self, size: int) -> bytes:
         """Return random bytes."""
@@ -79,7 +91,7 @@ class Draws:
         if self.step is not None:
             self.reset(f"entry {_index}: {self.step}".encode())
         while len(self._buffer) < size:
-            self._key = self._key or hashlib.blake2b(self._seed).digest()
+            self._key = self._key or hashlib.blake2b(self._seed, key=self.secret).digest()
             block = self._count.to_bytes(8, "little")
             self._buffer += hashlib.blake2b(block, key=self._key).digest()
             self._count += 1
@@ -90,6 +102,36 @@ class Draws:
         """Return a small number that is greater than the last one since the seed."""
         self.take(hashlib.blake2b.MAX_DIGEST_SIZE)
         return self._count
+
+    def seed_shared(self, seed: bytes) -> None:
+        """Follow `random.seed` for the rest of the step. Secret bytes must not depend on that."""
+        if not self.secret:
+            self.reset(seed)
+            return
+        self.take(0)
+        self._seeded = Draws()
+        self._seeded.reset(seed)
+
+    def take_shared(self, size: int) -> bytes:
+        """Return random bytes for `random.random` and similar functions."""
+        if self._seeded is None or self.step is not None:
+            return self.take(size)
+        self.taken += 1
+        return self._seeded.take(size)
+
+    def __reduce_ex__(self, _protocol: object) -> Any:
+        """Pickle gets here from a stored `os.urandom`. No record may contain the secret."""
+        if self is draws and stores_functions():
+            return "draws"
+        names = "_buffer", "_count", "_key", "_seed", "step", "taken"
+        slots = {name: getattr(self, name) for name in names}
+        return copyreg.__newobj__, (Draws,), (None, slots)  # type: ignore[attr-defined]
+
+    def __setstate__(self, state: tuple[None, dict[str, Any]]) -> None:
+        """Load the copy that a stored `os.urandom` was before cluster version 4."""
+        self.secret, self._seeded = b"", None
+        for name, value in state[1].items():
+            setattr(self, name, value)
 
 
 draws = Draws()
@@ -117,10 +159,12 @@ def loading(code: Code) -> Iterator[None]:
     """Import the hosted classes and create the first objects. The cluster version is unknown."""
     global _loading
     _loading = code
+    _name_today()
     try:
         yield
     finally:
         _loading = None
+        _name_today()
 
 
 def is_loading() -> bool:
@@ -137,6 +181,40 @@ def check_version_3(feature: str) -> None:
 def is_version_1() -> bool:
     """Return whether the running code of a hosted class can use only what release 2.0 has."""
     return not rules.current.has_records and not is_loading()
+
+
+def follow_rules(secret: bytes) -> None:
+    """Adapt to the rules of another cluster version."""
+    if secret != draws.secret:
+        draws.secret = secret
+        draws.reset(b"")
+    _name_today()
+
+
+def stores_functions() -> bool:
+    """Return whether pickles may contain lambdas, and the functions that are replaced here."""
+    return rules.current.stores_functions or is_loading()
+
+
+_datetime_today: Any = None
+
+
+def _name_today() -> None:
+    # A method is pickled by the name of its function. Release 2.2 has a lambda there.
+    if _datetime_today:
+        _datetime_today.__name__ = "today" if stores_functions() else "<lambda>"
+
+
+class Replacement(NamedTuple):
+    """A function that has taken the place of one of the standard library."""
+
+    module: str
+    name: str
+    function: object
+
+
+replacements: dict[int, Replacement] = {}
+"""By the addresses of their functions."""
 
 
 def begin(index: int, time_ms: int) -> None:
@@ -186,6 +264,8 @@ class Apart:
         global _index, _time_ns, _guarded
         self._before = _index, _time_ns, _guarded, _in_step, draws.state()
         _index, _time_ns, _guarded, draws.step = 0, 0, False, ("apart",)
+        # One replica may load an object before the version rises, and another one afterwards.
+        draws.secret = b""
 
     def __exit__(self, *_: object) -> None:
         """Continue the step."""
@@ -196,10 +276,16 @@ class Apart:
 
 def install() -> None:
     """Patch the standard library, permanently."""
+    modules = time_module, os, random_module, uuid_module
+    originals = {module: dict(vars(module)) for module in modules}
     _install_time()
     _install_datetime()
     _install_random()
     _install_uuid()
+    for module, before in originals.items():
+        for name, function in vars(module).items():
+            if function is not before.get(name) and not isinstance(function, type):
+                replacements[id(function)] = Replacement(module.__name__, name, function)
     _install_threads()
     _install_imports()
     Worker.guard_clients(_refuse_proxy)
@@ -244,8 +330,8 @@ def _install_time() -> None:
         return _time_ns
 
     for name in ("time", "monotonic", "perf_counter", "process_time", "thread_time"):
-        setattr(time_module, name, seconds)
-        setattr(time_module, f"{name}_ns", nanoseconds)
+        setattr(time_module, name, _twin(seconds))
+        setattr(time_module, f"{name}_ns", _twin(nanoseconds))
     patch: Any = time_module
     patch.clock_gettime, patch.clock_gettime_ns = seconds, nanoseconds
     real_times = os.times
@@ -275,7 +361,16 @@ def _install_time() -> None:
     patch.sleep = guarded_sleep
 
 
+def _twin(function: Any) -> Any:
+    """Return an equal function that can be stored under another name."""
+    twin = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
+    twin.__qualname__ = function.__qualname__
+    return twin
+
+
 def _install_datetime() -> None:
+    global _datetime_today
+
     def now(cls: Any, tz: datetime.tzinfo | None = None) -> Any:
         at = cls.fromtimestamp(_time_ns // 1_000_000_000, tz)
         return at.replace(microsecond=_time_ns // 1_000 % 1_000_000)
@@ -286,7 +381,8 @@ def _install_datetime() -> None:
     def today(cls: Any) -> Any:
         return cls.fromtimestamp(_time_ns // 1_000_000_000)
 
-    _set_class_methods(datetime.datetime, now=now, utcnow=utcnow, today=lambda cls: now(cls))
+    _datetime_today = lambda cls: now(cls)  # noqa: E731 - see `_name_today`
+    _set_class_methods(datetime.datetime, now=now, utcnow=utcnow, today=_datetime_today)
     _set_class_methods(datetime.date, today=today)
 
 
@@ -321,10 +417,13 @@ def _install_imports() -> None:
             return load(spec)
         time_ns, step_draws = _time_ns, draws.state()
         _time_ns = 0
+        draws.secret = b""
         draws.reset(f"import {spec.name}".encode())
         try:
             with unguarded():
-                return load(spec)
+                module = load(spec)
+                blas.limit_for(module)
+                return module
         finally:
             _time_ns = time_ns
             draws.restore(step_draws)
@@ -353,19 +452,19 @@ def _install_random() -> None:
         """The generator behind `random.random` and similar functions. It has no state."""
 
         def random(self) -> float:
-            return float((int.from_bytes(draws.take(7), "little") >> 3) * 2.0**-53)
+            return float((int.from_bytes(draws.take_shared(7), "little") >> 3) * 2.0**-53)
 
         def getrandbits(self, k: int) -> int:
             size = (k + 7) // 8
-            return int.from_bytes(draws.take(size), "little") >> (size * 8 - k)
+            return int.from_bytes(draws.take_shared(size), "little") >> (size * 8 - k)
 
         def randbytes(self, n: int) -> bytes:
-            return draws.take(n)
+            return draws.take_shared(n)
 
         def seed(self, a: Any = None, version: int = 2) -> None:
             self.gauss_next = None
             if a is not None:
-                draws.reset(f"seed {a!r}".encode())
+                draws.seed_shared(f"seed {a!r}".encode())
 
         def gauss(self, mu: float = 0.0, sigma: float = 1.0) -> float:
             # The base class would store a second number, which snapshots do not include.

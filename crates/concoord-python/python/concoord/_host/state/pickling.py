@@ -13,6 +13,10 @@ import sys
 import threading
 from typing import TYPE_CHECKING, Any
 
+from concoord._host.runtime.determinism import stores_functions
+from concoord._host.state import functions
+from concoord.exception import NonDeterministicError
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -30,6 +34,9 @@ DEPTH_ADVICE = "keep a long chain of objects in a list or a dict"
 
 HAS_FIXED_C_RECURSION_LIMIT = (3, 12) <= sys.version_info < (3, 14)
 
+_NO_NAME = pickle.PicklingError, AttributeError, NonDeterministicError
+"""Pickle raises these for a function without a name. The last is for `random.random`."""
+
 reducers: dict[type, Callable[[Any], Any]] = {}
 """Like those of `copyreg`, but the module `copy` and the pickles of users don't see these."""
 
@@ -39,9 +46,33 @@ def dumps(value: Any, **hooks: Hook) -> bytes:
     if reducers:
         hooks.setdefault("dispatch_table", {**copyreg.dispatch_table, **reducers})
     try:
-        return _dumps(_compiled_pickler, value, hooks) if hooks else pickle.dumps(value, PROTOCOL)
-    except RecursionError:
-        pass
+        try:
+            return (
+                _dumps(_compiled_pickler, value, hooks) if hooks else pickle.dumps(value, PROTOCOL)
+            )
+        except RecursionError:
+            pass
+        return _dumps_deep(value, hooks)
+    except _NO_NAME:
+        if not stores_functions() or type(hooks.get("reducer_override")) is _WithFunctions:
+            raise
+    # Only now, since this hook slows the pickling of each instance.
+    hooks["reducer_override"] = _WithFunctions(hooks.get("reducer_override"))
+    return dumps(value, **hooks)
+
+
+class _WithFunctions:
+    """A `reducer_override` for the functions that have no name. It comes after another one."""
+
+    def __init__(self, first: Any) -> None:
+        self._first = first
+
+    def __call__(self, value: Any) -> Any:
+        reduced = self._first(value) if self._first else NotImplemented
+        return functions.reduce(value) if reduced is NotImplemented else reduced
+
+
+def _dumps_deep(value: Any, hooks: dict[str, Hook]) -> bytes:
     create = _interpreted_pickler if HAS_FIXED_C_RECURSION_LIMIT else _compiled_pickler
     for size in STACK_BYTES:
         try:

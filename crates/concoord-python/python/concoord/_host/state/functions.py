@@ -1,0 +1,173 @@
+"""Pickles the functions that pickle can't find by their names.
+
+- A function that the worker has replaced, such as `time.monotonic`, is stored under the name of the
+  original.
+- A lambda without free variables is stored as its text, with the name of its module and its default
+  values. So it is a value like any other: no edit of the module can make it another lambda.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import copy
+import dis
+import functools
+import importlib
+import inspect
+import linecache
+import sys
+from types import CodeType, FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any
+
+from concoord._host.code.fingerprint import is_standard
+from concoord._host.runtime import determinism
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+STORED = "<stored> "
+"""The file name of a loaded lambda is this, and then its text."""
+
+_SIGNATURE_FLAGS = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS | inspect.CO_GENERATOR
+_CACHED_MAX = 4096
+
+
+def reduce(value: Any) -> Any:
+    """Return how to pickle such a function; `NotImplemented` for any other value."""
+    if replacement := determinism.replacements.get(id(value)):
+        return load_replaced, (replacement.module, replacement.name)
+    if type(value) is not FunctionType or (text := _text_of(value)) is None:
+        return NotImplemented
+    arguments = value.__globals__["__name__"], text
+    # In a second step, since a default may refer to the object that has the lambda.
+    state = value.__defaults__, value.__kwdefaults__, vars(value)
+    return (
+        (load_lambda, arguments, state, None, None, fill)
+        if any(state)
+        else (load_lambda, arguments)
+    )
+
+
+def load_replaced(module: str, name: str) -> Any:
+    """Return the function that has this name now. Pickles call this function."""
+    return getattr(importlib.import_module(module), name)
+
+
+def load_lambda(module: str, text: str) -> FunctionType:
+    """Return a lambda with the globals of that module. Pickles call this function."""
+    return FunctionType(_compile(text), vars(importlib.import_module(module)))
+
+
+def fill(function: FunctionType, state: tuple[Any, Any, dict[str, Any]]) -> None:
+    """Give a lambda its default values and its attributes. Pickles call this function."""
+    function.__defaults__, function.__kwdefaults__, attributes = state
+    vars(function).update(attributes)
+
+
+def describe_missing_global(value: Any) -> str | None:
+    """Return the problem of a loaded lambda that uses a name which its module lacks."""
+    if type(value) is not FunctionType or not value.__code__.co_filename.startswith(STORED):
+        return None
+    names = value.__globals__
+    for name in _globals_in(value.__code__):
+        if name not in names and not hasattr(builtins, name):
+            text = value.__code__.co_filename.removeprefix(STORED)
+            return f"the stored `{text:.200}` uses {names['__name__']}.{name}"
+    return None
+
+
+def _text_of(function: FunctionType) -> str | None:
+    """Return the text of a lambda that can be stored."""
+    code = function.__code__
+    if code.co_name != "<lambda>" or code.co_freevars:
+        return None
+    module = sys.modules.get(function.__globals__.get("__name__", ""))
+    if module is None or vars(module) is not function.__globals__:
+        return None
+    # The text of Python and of ConCoord may differ between replicas.
+    if module.__name__.partition(".")[0] == "concoord" or is_standard(code.co_filename):
+        return None
+    return _find_text(module, code.co_filename, code)
+
+
+@functools.lru_cache(_CACHED_MAX)
+def _find_text(module: ModuleType, file: str, code: CodeType) -> str | None:
+    """Compile each lambda of that line, and compare. Python 3.10 does not know the columns."""
+    tree = ast.parse(_source(module, file))
+    # Python compiles `name.method()` differently if the module has imported that name.
+    imports = list(_imports_in(tree))
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Lambda) and node.lineno == code.co_firstlineno:
+            candidate = _without_defaults(node)
+            alone = ast.Module([*imports, ast.copy_location(ast.Expr(candidate), node)], [])
+            if _meaning(_lambda_in(compile(alone, file, "exec", dont_inherit=True))) == _meaning(
+                code
+            ):
+                return ast.unparse(candidate)
+    return None
+
+
+def _source(module: ModuleType, file: str) -> str:
+    if file.startswith(STORED):
+        return file.removeprefix(STORED)
+    # The loader has the cluster's version of the file.
+    read = getattr(module.__loader__, "get_source", None)
+    if read and getattr(module.__loader__, "path", None) == file:
+        return read(module.__loader__.name) or ""  # type: ignore[union-attr]
+    return "".join(linecache.getlines(file))
+
+
+def _imports_in(scope: ast.AST) -> Iterator[ast.stmt]:
+    """Yield the statements that import global names."""
+    for node in ast.iter_child_nodes(scope):
+        if isinstance(node, (ast.Import, ast.ImportFrom)):
+            if getattr(node, "module", None) != "__future__":
+                yield node
+        elif not isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.expr)):
+            yield from _imports_in(node)
+
+
+def _without_defaults(node: ast.Lambda) -> ast.Lambda:
+    """Return a copy without the expressions of the defaults, since their values are stored."""
+    bare = copy.deepcopy(node)
+    bare.args.defaults = []
+    bare.args.kw_defaults = [None for _ in bare.args.kw_defaults]
+    return bare
+
+
+def _meaning(constant: object) -> object:
+    """Return what compiled code or one of its constants does, without its place in a file."""
+    if not isinstance(constant, CodeType):
+        return constant if type(constant) is frozenset else repr(constant)
+    return [
+        constant.co_code,
+        constant.co_names,
+        constant.co_varnames,
+        constant.co_argcount,
+        constant.co_posonlyargcount,
+        constant.co_kwonlyargcount,
+        constant.co_flags & _SIGNATURE_FLAGS,
+        # Python 3.10 has the qualified name of an inner function among the constants.
+        [_meaning(it) for it in constant.co_consts if not _is_inner_name(it)],
+    ]
+
+
+def _is_inner_name(constant: object) -> bool:
+    return type(constant) is str and "<lambda>.<locals>." in constant
+
+
+@functools.lru_cache(_CACHED_MAX)
+def _compile(text: str) -> CodeType:
+    return _lambda_in(compile(text, STORED + text, "eval", dont_inherit=True))
+
+
+def _lambda_in(code: CodeType) -> CodeType:
+    return next(it for it in code.co_consts if isinstance(it, CodeType))
+
+
+def _globals_in(code: CodeType) -> Iterator[str]:
+    yield from (it.argval for it in dis.get_instructions(code) if it.opname == "LOAD_GLOBAL")
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _globals_in(inner)
