@@ -442,6 +442,8 @@ class Reader:
             part = lambda: (self.text(), self.text())  # noqa: E731
             code = self.list(interface), dict(self.list(part)), dict(self.list(part))
             self.list(self.text)  # the warnings
+            if self.data:  # release 2.2 sends no platform
+                self.list(part)
             return ("loaded", *code)
         if kind == 1:
             return ("not loaded", self.text())

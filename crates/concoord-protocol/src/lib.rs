@@ -22,6 +22,7 @@ pub mod limits;
 pub mod message;
 pub mod operation;
 pub mod package_rule;
+pub mod platform;
 pub mod quota;
 pub mod retention;
 pub mod search;

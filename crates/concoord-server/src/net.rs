@@ -8,6 +8,7 @@ pub(crate) mod endpoint;
 pub(crate) mod listener;
 pub mod own_address;
 pub(crate) mod peers;
+mod platforms;
 mod snapshot_bytes;
 mod snapshot_receiver;
 mod snapshot_transfer;

@@ -25,6 +25,7 @@ use concoord_protocol::message::{
     FromWorker, HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, Written,
     read_message, take_frame, write_frame,
 };
+use concoord_protocol::platform::Platform;
 use concoord_protocol::unit::{Attempt, Mark, Unit, UnitKind};
 use concoord_protocol::value::Value;
 use concoord_store::remote::Remote;
@@ -171,7 +172,11 @@ impl Fake {
                 let parts = [("fake".to_owned(), version.to_owned())].into();
                 let fingerprint = Fingerprint::new(parts).expect("it is valid");
                 let interfaces = vec![interface(class)];
-                FromWorker::Loaded(Code { interfaces, fingerprint, ..Code::default() }, Vec::new())
+                FromWorker::Loaded(
+                    Code { interfaces, fingerprint, ..Code::default() },
+                    Vec::new(),
+                    Platform::default(),
+                )
             }
             ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => FromWorker::Done {
                 done: calls.iter().map(|call| self.step(call)).collect(),

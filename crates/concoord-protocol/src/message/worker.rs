@@ -12,6 +12,7 @@ use crate::classes::ClassList;
 use crate::code::{Code, Direction, Sources, UpgradeId};
 use crate::error::ExternalError;
 use crate::operation::Operation;
+use crate::platform::Platform;
 use crate::state_part::StatePart;
 use crate::unit::{Block, SkippedUnit};
 use crate::version::Version;
@@ -475,7 +476,7 @@ impl StepProgress {
 pub enum FromWorker {
     /// The classes are loaded. Their interfaces are in the requested order. The texts are warnings
     /// about methods, if the files are those of this host.
-    Loaded(Code, Vec<String>),
+    Loaded(Code, Vec<String>, Platform),
     /// The classes can't be loaded. The text is the reason, for operators.
     NotLoaded(String),
     /// The progress of these steps, in order. Calls that a step has ended come before its own end.

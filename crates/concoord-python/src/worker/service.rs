@@ -8,6 +8,7 @@ use concoord_os::SharedPage;
 use concoord_protocol::code::{Code, Sources};
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{FromWorker, HostedCall, StepProgress, ToWorker};
+use concoord_protocol::platform::Platform;
 use concoord_protocol::version::Version;
 use concoord_server::hosting::worker_secret::{SECRET_KEY, SECRET_TABLE};
 use pyo3::exceptions::PyValueError;
@@ -41,6 +42,7 @@ struct Loaded {
     fingerprint: BTreeMap<String, String>,
     sources: BTreeMap<String, Vec<u8>>,
     warnings: Vec<String>,
+    platform: BTreeMap<String, String>,
 }
 
 pub(super) struct Service<'py> {
@@ -239,7 +241,7 @@ impl<'py> Service<'py> {
             interfaces: interfaces.collect::<PyResult<_>>()?,
             sources: loaded.sources.into_iter().map(|(path, text)| (path, text.into())).collect(),
         };
-        Ok(FromWorker::Loaded(code, loaded.warnings))
+        Ok(FromWorker::Loaded(code, loaded.warnings, Platform(loaded.platform)))
     }
 
     fn follow(&mut self, version: Version) -> PyResult<()> {

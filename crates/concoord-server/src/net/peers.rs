@@ -1,6 +1,7 @@
 //! Connections to and from other replicas.
 //!
-//! Each replica connects to each other one. Such a stream carries messages in one direction only.
+//! Each replica connects to each other one. Such a stream carries messages in one direction only,
+//! apart from the [platform](super::platforms) of its receiver.
 //! Consensus requires that the messages of a peer arrive in order. So there is only one stream from
 //! each peer: a new one closes the one before, before it delivers anything. Snapshots have
 //! connections of their own.
@@ -19,12 +20,14 @@ use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Contact, Event};
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, PEERS_BEGUN_BYTES_MAX};
-use concoord_protocol::message::{FrameError, PeerHello, Purpose, Welcome, read_message};
+use concoord_protocol::message::{PeerHello, Purpose, Welcome, read_message};
 use concoord_protocol::view::ReplicaId;
+use tokio::sync::watch;
 
 use crate::fail_point::{maybe_abort, maybe_fail};
 use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
 use crate::net::dialer::{DialError, Dialer, REDIAL};
+use crate::net::platforms::Platforms;
 use crate::net::snapshot_receiver::SnapshotReceiver;
 use crate::net::snapshot_transfer;
 use crate::node::inbox::Inbox;
@@ -53,13 +56,16 @@ impl Peers {
         inbox: Inbox,
         store: SharedStore,
     ) -> Self {
+        let platforms = Rc::new(Platforms::new(store.platform.clone()));
         let outgoing = OutgoingPeers {
+            platforms: Rc::clone(&platforms),
             dialer,
             inbox: inbox.clone(),
             store: store.clone(),
             streams: RefCell::default(),
         };
         let incoming = IncomingPeers {
+            platforms,
             replica,
             snapshots: SnapshotReceiver::new(inbox.clone(), store),
             inbox,
@@ -164,6 +170,7 @@ fn remove<C>(
 /// The streams to peers. The tasks of the contacts open them.
 struct OutgoingPeers {
     store: SharedStore,
+    platforms: Rc<Platforms>,
     dialer: Dialer,
     inbox: Inbox,
     /// By the id that the peer sent in its welcome.
@@ -242,11 +249,14 @@ impl OutgoingPeers {
         connection.raise_unread_limit();
         self.streams.borrow_mut().insert(id, (address, Rc::clone(&connection)));
         self.inbox.post(Event::PeerReached(id));
-        let carrying = connection.carry(&mut reader, HELLO_BYTES_MAX, |_| {
-            Err(FrameError::Malformed("a stream carries one direction only".into()))
+        let platform = watch::Sender::default();
+        let carrying = connection.carry(&mut reader, HELLO_BYTES_MAX, |frame| {
+            platform.send_replace(read_message(frame)?);
+            Ok(())
         });
         let ended = tokio::select! {
             ended = carrying => ended,
+            never = self.platforms.compare(&member.address, &platform) => match never {},
             error = self.dialer.wait_until_unreachable(&connection) => Err(error.into()),
         };
         connection.close();
@@ -284,6 +294,7 @@ pub(crate) struct IncomingPeers {
     frame_budget: FrameBudget,
     streams: RefCell<BTreeMap<ReplicaId, Rc<Connection>>>,
     snapshots: SnapshotReceiver,
+    platforms: Rc<Platforms>,
 }
 
 impl IncomingPeers {
@@ -305,7 +316,10 @@ impl IncomingPeers {
         let id = hello.member.id;
         let ended = match hello.purpose {
             Purpose::Greet => Ok(()),
-            Purpose::Stream => self.receive(&connection, &mut reader, id).await,
+            Purpose::Stream => tokio::select! {
+                ended = self.receive(&connection, &mut reader, id) => ended,
+                never = self.platforms.tell(&hello.member, &connection) => match never {},
+            },
             Purpose::Snapshot => self.snapshots.receive(&connection, &mut reader, id).await,
         };
         if let Err(error) = ended {

@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 
 use concoord_core::reconcile::Job;
 use concoord_core::replica::{DiskSpace, Event, StoreAction};
+use concoord_protocol::platform::Platform;
 use concoord_store::{Checkpoint, Store, StoreError, Summaries};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
 
 use super::data_folder::{DISCARDED, own_and_wal_bytes};
 use super::discard::delete_discarded;
@@ -43,6 +45,8 @@ const USUAL_WAL_BYTES: u64 = 32 << 20;
 pub(crate) struct SharedStore {
     pub(crate) store: Store,
     pub(crate) secret: WorkerSecret,
+    /// The platform of the worker that reads this store. It is empty without a worker.
+    pub(crate) platform: watch::Sender<Platform>,
     events: UnboundedSender<Event>,
     wal_fills_disk: Arc<AtomicBool>,
     /// `None` without a data folder.
@@ -55,6 +59,7 @@ impl SharedStore {
         Self {
             store: Store::in_memory(),
             secret: WorkerSecret::default(),
+            platform: watch::Sender::default(),
             events: unbounded_channel().0,
             wal_fills_disk: Arc::default(),
             reserve: None,
@@ -114,6 +119,7 @@ impl StoreThread {
         let shared = SharedStore {
             store,
             secret: WorkerSecret::default(),
+            platform: watch::Sender::default(),
             events,
             wal_fills_disk: Arc::default(),
             reserve,

@@ -13,6 +13,7 @@ from concoord._concoord import Contents
 from concoord._host import rules
 from concoord._host.migration import pages, stored_types
 from concoord._host.migration.rollback import Direction
+from concoord._host.platform_parts import platform_parts
 from concoord._host.runtime import blas, copies, determinism, scope, searches, sorted_dict
 from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import headers, inspection, layouts, mappings, undo
@@ -53,6 +54,7 @@ class Loaded(NamedTuple):
     fingerprint: dict[str, str]
     sources: dict[str, bytes]
     warnings: list[str]
+    platform: dict[str, str]
 
 
 class JsonArguments(NamedTuple):
@@ -106,6 +108,8 @@ class Host:
 
     def load(self, names: list[str], sources: dict[str, bytes] | None, default: str) -> Loaded:
         """Load the classes as `Classes.load` does."""
+        # First, since the importer of the classes would add a local `tzdata` to the code.
+        platform = platform_parts()
         separate = scope.Separate()
         with separate:
             (first, created), code = self.hosted.load(names, sources)
@@ -113,7 +117,8 @@ class Host:
         has_default = names[:1] == [default] and not self.hosted[default].is_explicit
         self.default_class = default if has_default else None
         # Stored code got its warnings when it was deployed.
-        return Loaded(*code, warnings=self.hosted.warnings() if sources is None else [])
+        warnings = self.hosted.warnings() if sources is None else []
+        return Loaded(*code, warnings=warnings, platform=platform)
 
     def take_objects(self) -> list[Adopted]:
         """Return the default object, if it is here."""

@@ -17,6 +17,7 @@ use concoord_protocol::message::{
     FromWorker, SnapshotId, ToWorker, read_message, take_frame, write_frame,
 };
 use concoord_protocol::package_rule::PackageRule;
+use concoord_protocol::platform::Platform;
 use concoord_protocol::version::Version;
 use concoord_store::Tables;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -65,6 +66,7 @@ pub(super) struct Process {
     pub(super) tail: Rc<Tail>,
     /// What it has found wrong with the methods in the files of this host.
     pub(super) warnings: Vec<String>,
+    pub(super) platform: Platform,
     /// Tasks that copy standard output and standard error to the log.
     logs: [Task; 2],
     /// Ends the thread that answers its reads of the store.
@@ -328,7 +330,8 @@ async fn start(
         )));
     };
     let reason = match answer {
-        Ok(FromWorker::Loaded(code, warnings)) => {
+        Ok(FromWorker::Loaded(code, warnings, platform)) => {
+            process.platform = platform;
             process.warnings = warnings;
             return Ok((process, code));
         }
@@ -404,6 +407,7 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
         states: RefCell::default(),
         tail,
         warnings: Vec::new(),
+        platform: Platform::default(),
         logs,
         records: None,
     })

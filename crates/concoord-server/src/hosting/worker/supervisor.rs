@@ -80,6 +80,7 @@ pub(super) async fn start_and_supervise(host: Rc<Host>) {
 pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
     let (mut pause, monitor) = (RESTART_PAUSE, host.monitor.wait().await);
     loop {
+        host.tables.store().platform.send_replace(process.platform.clone());
         let started = Instant::now();
         let reason = host.serve(&mut process, monitor).await;
         process.kill().await;
