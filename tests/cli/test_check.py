@@ -22,6 +22,10 @@ from pathlib import Path
 from time import sleep as pause
 
 SEEN = {{}}
+DEFAULTS = {{"tags": [], "size": 1}}
+
+class Guest: pass
+class Seat(typing.NamedTuple): row: int
 
 class Shop(typing.Generic[typing.AnyStr]):
     everyone = []
@@ -53,7 +57,7 @@ FAULTS = [
     ("class attribute", "attribute of self", "def f(self, who):\n self.everyone.append(who)"),
     ("mutable default", "Use None", "def f(self, item, cart=[]):\n cart.append(item)"),
     ("readonly", "Remove @readonly", "@concoord.readonly\ndef f(self):\n return self.items.pop()"),
-    ("lambda", "plain data", "def f(self):\n self.stock = collections.defaultdict(lambda: 1)"),
+    ("lambda", "plain data", "def f(self, n):\n self.stock = collections.defaultdict(lambda: n)"),
     ("generator", "plain data", "def f(self):\n self.rest = (each for each in self.items)"),
     ("lock", "plain data", "def f(self):\n lock = threading.Lock()\n self.items.append(lock)"),
     ("local class", "plain data", "def f(self):\n class Item: pass\n self.items = [Item()]"),
@@ -94,7 +98,46 @@ VARIANTS = [
     ),
     ("helper", "@readonly", "def g(self): self.n = 1\n@concoord.readonly\ndef f(self): self.g()"),
 ]
+STOCK = "def __init__(self): self.stock = collections.defaultdict(int)\n"
+GUESTS = "def __init__(self): self.guests = set()\ndef add(self): self.guests.add(Guest())\n"
+CACHED = "import functools\n@functools.cached_property\ndef key(self): return uuid.uuid4()\n"
+TAG = "def tag(self, text): self.options['tags'].append(text)\n"
+READ = "@concoord.readonly\ndef f(self, key):\n "
+DIFFERENCES = [
+    ("pop of a set", "sort the items", GUESTS + "def f(self): return self.guests.pop()"),
+    ("loop over a set", "sort the items", GUESTS + "def f(self): return [1 for _ in self.guests]"),
+    (
+        "annotated set",
+        "sort the items",
+        "def __init__(self): self.guests: set[Guest] = set()\ndef f(self): list(self.guests)",
+    ),
+    ("hash", "counter", "def f(self, guest: Guest): return hash(guest)"),
+    ("str", "counter", "def f(self):\n guest = Guest()\n return str(guest)"),
+    ("formatted text", "counter", "def f(self): return f'{self}'"),
+    ("defaultdict", ".get(", STOCK + READ + "return self.stock[key]"),
+    (
+        "helper of a read",
+        ".get(",
+        STOCK + READ + "self._g(key)\ndef _g(self, key): self.stock[key]",
+    ),
+    ("cached value", "not read-only", CACHED + READ + "return self.key"),
+    ("shallow copy", "deepcopy", TAG + "def __init__(self): self.options = dict(DEFAULTS)"),
+    ("unpacked dict", "deepcopy", TAG + "def __init__(self): self.options = {**DEFAULTS}"),
+    ("no copy", "deepcopy", "def f(self): self.seen[1] = 1\ndef __init__(self): self.seen = SEEN"),
+    ("numpy", "default_rng", "def f(self):\n import numpy as np\n return np.random.rand()"),
+    ("salt", "default_rng", "def f(self):\n import bcrypt\n return bcrypt.gensalt()"),
+    ("uuid7", "default_rng", "def f(self):\n from uuid_utils import uuid7\n return uuid7()"),
+]
 HARMLESS = [
+    "def __init__(self): self.stock = collections.defaultdict(lambda: len(SEEN))",
+    "def f(self, n): self.key = lambda each, n=n: [n * it for it in each]",
+    GUESTS + "def f(self): return len(self.guests), sorted(1 for _ in self.guests)",
+    GUESTS.replace("Guest()", "Seat(1)") + "def f(self): return self.guests.pop(), hash(Seat(1))",
+    STOCK + READ + "return self.stock[key] if key in self.stock else self.stock.get(key)",
+    STOCK + "def f(self, key): return self.stock[key]",
+    CACHED + "def f(self): return self.key",
+    "def __init__(self): self.options = dict(DEFAULTS)\ndef f(self): self.options['size'] = 2",
+    "def f(self):\n import numpy\n return numpy.random.default_rng().random()",
     "def f(self): return time.time(), random.random(), uuid.uuid4(), hash('a'), list({'a', 'b'})",
     "def f(self):\n from concoord.proxy.schedule import Run\n return Run, concoord.Proxy",
     "def f(self, id, open, os): return id, open(), os.environ",
@@ -144,7 +187,7 @@ def write_shop(methods):
     return source.count("\n")
 
 
-@pytest.mark.parametrize("fault", FAULTS + VARIANTS, ids=lambda fault: fault[0])
+@pytest.mark.parametrize("fault", FAULTS + VARIANTS + DIFFERENCES, ids=lambda fault: fault[0])
 def test_fault_is_reported_with_file_line_and_remedy(fault, capsys):
     _, expected, methods = fault
     line = write_shop(methods)
@@ -203,6 +246,13 @@ def test_lasting_change_of_the_decimal_context_is_a_note(capsys, statement, is_n
     assert (
         notes.startswith(f"shop.py:{line}: note: the context of decimal") if is_noted else not notes
     )
+
+
+def test_secret_in_a_constructor_is_a_note(capsys):
+    line = write_shop("def f(self): os.urandom(8)\ndef __init__(self): self.key = os.urandom(8)")
+    assert main(["shop.Shop"]) == 0
+    problem, _ = capsys.readouterr().err.splitlines()
+    assert problem.startswith(f"shop.py:{line}: note: this value is the same in every cluster")
 
 
 def test_get_is_a_note_only_where_no_atomic_method_leads(capsys):

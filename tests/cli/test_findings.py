@@ -1,4 +1,4 @@
-"""`concoord dev` and test clusters show what `concoord check` finds."""
+"""A first start, an upgrade, `concoord dev` and test clusters show what `concoord check` finds."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from support.dev import Dev
+from support.ledger_site import Site, with_method
 from support.waiting import until
 
 if TYPE_CHECKING:
@@ -82,3 +83,14 @@ def test_dev_shows_findings_at_the_start_and_after_a_reload(tmp_path: Path) -> N
         (tmp_path / "shop.py").write_text(SHOP.replace("os.getpid()", "id(self)"))
         until(lambda: "shop.py:3: id returns a memory address" in dev.log())
         assert dev.log().count(FINDING) == 1
+
+
+def test_first_start_and_upgrade_warn_and_continue(site: Site) -> None:
+    warning = "os.getpid differs between replicas. Get the value in the client"
+    source = with_method("pid(self)", "return os.getpid()")
+    site.write(0, source)
+    site.start(0, "-o", "ledger.Ledger")
+    until(lambda: warning in site.log(0))
+    output = site.upgrade(source.replace("pid(self)", "process(self)"))
+    assert f"Warning: ledger.py:{len(source.splitlines())}: {warning}" in output
+    assert "upgraded ledger.Ledger" in output

@@ -400,8 +400,13 @@ async fn serve(
         drain.await;
     };
     let is_serving = Cell::new(false);
+    let is_first_start = may_create && boot.is_none() && config.restore.is_none();
+    let unchecked = Cell::new(is_first_start.then(|| config.object.worker.clone()));
     let on_serving = || {
         is_serving.set(true);
+        if let Some(worker) = unchecked.take() {
+            tokio::task::spawn_local(log_findings(worker));
+        }
         if is_restoring {
             started.notify_one();
         } else {
@@ -426,6 +431,14 @@ async fn serve(
             }
         }
         Err(error) => Err(failure(&error)),
+    }
+}
+
+/// Logs what `concoord check` finds in the classes of a new cluster.
+async fn log_findings(worker: WorkerSpec) {
+    let Some(python) = worker.commands.first().and_then(|command| command.first()) else { return };
+    for warning in super::check::warnings(python.as_ref(), &worker.classes).await {
+        tracing::warn!("{warning}");
     }
 }
 

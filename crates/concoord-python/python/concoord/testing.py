@@ -382,6 +382,8 @@ def _environment(clock: Path) -> dict[str, str]:
         **os.environ,
         "PYTHONPATH": path,
         CHECK_READONLY: "1",
+        # The cluster shows the findings of `concoord check` itself.
+        "CONCOORD_CHECKED": "1",
         "CONCOORD_TEST_CLOCK": str(clock),
         # The packet filter of `partition` would not affect Unix sockets.
         "CONCOORD_FORCE_TLS": "1",

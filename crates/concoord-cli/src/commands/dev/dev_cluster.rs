@@ -93,6 +93,7 @@ impl DevCluster {
         let mut command = Command::new(program);
         command.args(arguments).args([subcommand, "-b", &self.bootstrap()]);
         command.arg("--key").arg(self.key_file()).arg("--python").arg(&self.python);
+        command.env(check::CHECKED, "1");
         command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
         command
     }

@@ -9,6 +9,7 @@ use concoord_server::hosting::local_code;
 use concoord_server::node::config::WorkerSpec;
 
 use super::plan::Plan;
+use crate::commands::check;
 use crate::exit::{Exit, Failure};
 use crate::output::note;
 use crate::runtime::runtime;
@@ -43,7 +44,8 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
     }
     let load = |classes: &[String]| -> Result<Code, Failure> {
         let (code, warnings) = local_code(&WorkerSpec::python(&[python.into()], classes.into()))?;
-        for warning in warnings {
+        let findings = runtime()?.block_on(check::warnings(python, classes));
+        for warning in warnings.iter().chain(&findings) {
             note(format!("Warning: {warning}"));
         }
         // Another version of `Jobs` converts the stored queues, and no rollback undoes that.

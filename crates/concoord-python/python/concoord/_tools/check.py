@@ -28,12 +28,14 @@ from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
 from concoord._index import indexes_of
 from concoord._interface import is_explicit
+from concoord._tools import check_state
 from concoord._tools.check_get import Gets
 from concoord._tools.check_rules import (
     EFFECTS,
     REMEDIES,
     assignments,
     changes_decimal_context,
+    draws_known_secret,
     faults,
 )
 from concoord._tools.program import Program, file_of, is_local
@@ -58,6 +60,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command. Return 14 if there are findings, 4 if a class can't be loaded."""
     parser = argparse.ArgumentParser(prog="concoord check")
     parser.add_argument("--json", action="store_true", help="print the findings as a JSON list")
+    parser.add_argument("--warnings", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("classes", nargs="+", metavar="module.Class")
     options = parser.parse_args(arguments)
     compat = Compat.from_env()
@@ -65,10 +68,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         # Imports and constructors may print.
         with contextlib.redirect_stdout(sys.stderr):
             classes = [load_class(name) for name in options.classes]
-            found = sorted({each for cls in classes for each in check(cls, compat)})
+            find = _warnings if options.warnings else check
+            found = sorted({each for cls in classes for each in find(cls, compat)})
     except LoadError as error:
         complain(parser.prog, error)
         return 4
+    if options.warnings:
+        for each in found:
+            write(one_line(f"{each.file}:{each.line}: {each.problem}. {each.remedy}"))
+        return 14 if found else 0
     for note in sorted({each for cls in classes for each in _notes(cls, compat)}):
         write(_text(note), sys.stderr)
     if options.json:
@@ -91,6 +99,19 @@ def check(cls: type, compat: Compat = Compat.V2_1) -> list[Finding]:
     if not is_explicit(cls) and not any(each.rule in EFFECTS for each in found):
         with Separate():
             found += _try_snapshot(program, cls)
+    return _first_of_each_line(found)
+
+
+def _warnings(cls: type, compat: Compat) -> list[Finding]:
+    """Return the findings for a first start or an upgrade, without those that a worker reports."""
+    program = Program(cls, compat)
+    if not program.classes:
+        return []
+    found = [*_in_source(program, cls), *_known_secrets(program, cls)]
+    return _first_of_each_line([it for it in found if it.rule not in signatures.REMEDIES])
+
+
+def _first_of_each_line(found: list[Finding]) -> list[Finding]:
     return sorted({(each.file, each.line): each for each in reversed(found)}.values())
 
 
@@ -100,6 +121,9 @@ def _in_source(program: Program, cls: type) -> Iterator[Finding]:
             yield from _report(program, node, rule, problem)
     if program.compat is Compat.V2_0:
         return
+    for node in program.reached():
+        for rule, problem in check_state.faults(program, node):
+            yield from _report(program, node, rule, problem)
     for node, problem in Gets(program).failing():
         yield from _report(program, node, "atomic", problem)
     for method, rule, problem in signatures.faults(cls):
@@ -128,12 +152,23 @@ def _notes(cls: type, compat: Compat) -> Iterator[Finding]:
                 "note: the context of decimal changes for all objects, until a replica restarts"
             )
             yield from _report(program, node, "decimal", problem)
+    yield from _known_secrets(program, cls)
     if hasattr(cls, LOST_HOOK) and not lost_hook_replacement(cls):
         problem = (
             f"note: because of {LOST_HOOK}, every object of {cls.__name__} is loaded and written "
             "whenever any client ends"
         )
         yield from _report(program, _definition(program, LOST_HOOK), "lost", problem)
+
+
+def _known_secrets(program: Program, cls: type) -> Iterator[Finding]:
+    for node in program.reached():
+        if draws_known_secret(program, node, has_default=not is_explicit(cls)):
+            problem = (
+                "note: this value is the same in every cluster if it is drawn in an import, or for "
+                "the default object of the first class"
+            )
+            yield from _report(program, node, "secret", problem)
 
 
 def _text(finding: Finding) -> str:

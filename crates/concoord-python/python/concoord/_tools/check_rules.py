@@ -1,7 +1,7 @@
 """The rules of `concoord check`. `docs/reference/check.md` describes them.
 
-No rule covers Python's time, random numbers, UUIDs or the order of sets: workers make them
-deterministic.
+No rule covers Python's time, random numbers or UUIDs: workers make them deterministic. The rules
+that look at several places of a class are in `check_state`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from concoord._compat import Compat
 from concoord._host.code import signatures
 from concoord._host.code.classes import GUARDS_HOOK
 from concoord._host.state.serializer import RESTORE, SNAPSHOT
-from concoord._tools.program import FUNCTIONS
+from concoord._tools.program import FUNCTIONS, SCOPES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -30,6 +30,11 @@ REMEDIES = {
     "host": "Get the value in the client, and pass it as an argument.",
     "clock": "Use datetime.now(), which is the same on all replicas, and compare with it yourself.",
     "address": "Identify objects by a counter or by uuid.uuid4().",
+    "order": "Use a list or a dict, sort the items, or give their class __eq__ and __hash__.",
+    "random": "Use random, secrets, uuid or numpy.random.default_rng(), or get it in the client.",
+    "copy": "Store copy.deepcopy(...) of the value.",
+    "lookup": "Use .get(key, default), which adds no key.",
+    "cached": "Set the value in __init__, or in a method that is not read-only.",
     "file": "Use the file in the client, and pass its contents as an argument or a result.",
     "network": "Use the network and proxies in the client, and pass the outcome as an argument.",
     "process": "Do the work in the method itself, or in the client.",
@@ -42,6 +47,7 @@ REMEDIES = {
     "guard": "Make the change in another method, or in a timer.",
     "pickle": f"Store plain data, or omit the value with both {SNAPSHOT} and {RESTORE}.",
     "constructor": "Fix this error. The constructor must work without arguments.",
+    "secret": "Draw it in a method, such as the first one that needs it.",
     "lost": "Use concoord.call_when_lost, which costs other objects nothing.",
     "decimal": "Use `with decimal.localcontext()`, or set the context at the top of the module.",
     **signatures.REMEDIES,
@@ -74,6 +80,11 @@ NAMES_SINCE_2_1 = [
     ("host", "differs between replicas", r"pydantic_settings\.BaseSettings"),
     ("clock", "reads the clock of one host, so a repeated call may end differently",
         r"pydantic(\.types)?\.(Past|Future)Date(time)?"),
+    ("random", "uses a generator that is not replicated", r"""numpy\.random\.(?!default_rng$)[a-z_]+
+        | torch\.(rand\w*|normal|bernoulli|multinomial)"""),
+    ("random", "draws other random numbers on each replica", r"""bcrypt\.gensalt
+        | (uuid_utils(\.compat)?|fastuuid)\.uuid[14678] | ssl\.RAND_bytes
+        | cryptography\.hazmat\.primitives\.asymmetric\.[\w.]+\.generate(_private_key)?"""),
 ]  # fmt: skip
 PROXY_FUNCTIONS = r"concoord\.(connect|Session|(aio\.)?proxy_for)"
 PROXY_FUNCTIONS_2_0 = r"concoord\.(connect|proxy_for)"
@@ -88,6 +99,7 @@ CHANGING_METHODS = rf"""{STORING_METHODS} | extend(left)? | (\w+_)?update | pop(
 CHANGING_FUNCTIONS = r"next | (set|del)attr | heapq\.heap\w+ | bisect\.insort\w* | random\.shuffle"
 CHANGING_CALLS = r"""concoord\.(remove(_self)? | fencing_token | emit | call_later | call_when_lost
     | call_at | cancel_later)"""
+SECRETS = r"secrets\.(token_\w+|choice|randb\w+) | os\.urandom"
 PICKLE_HOOKS = (SNAPSHOT, "__getstate__", "__reduce__", "__reduce_ex__")
 
 Fault = tuple[str, str]
@@ -102,7 +114,7 @@ def faults(program: Program, node: ast.AST) -> Iterator[Fault]:
     # Code outside functions runs once, at the import, so it may change global values.
     if isinstance(node, ast.expr) and program.enclosing(node, FUNCTIONS):
         yield from _check_readonly(program, node)
-        if path := _changed(program, node):
+        if path := changed_path(program, node):
             yield from _check_shared(program, node, path)
             yield from _check_stored(program, node, path)
 
@@ -117,8 +129,18 @@ def changes_decimal_context(program: Program, node: ast.AST) -> bool:
     blocks = [it.context_expr for block in program.enclosing(node, ast.With) for it in block.items]
     if not program.enclosing(node, FUNCTIONS) or calls("localcontext", blocks):
         return False
-    owners = [_value(program, it) for it in _changed(program, node)[:-1]]
+    owners = [value_of(program, it) for it in changed_path(program, node)[:-1]]
     return calls("setcontext", [node]) or calls("getcontext", owners)
+
+
+def draws_known_secret(program: Program, node: ast.AST, *, has_default: bool) -> bool:
+    """Return whether a node draws a secret in code that runs before the cluster exists."""
+    if not isinstance(node, ast.Call) or not matches(SECRETS, program.resolve(node.func)):
+        return False
+    functions = program.enclosing(node, FUNCTIONS)
+    if not functions:
+        return True
+    return has_default and functions[0] in program.members(program.classes, "__init__")
 
 
 def assignments(classes: Sequence[ast.AST], name: str) -> Iterator[ast.AST]:
@@ -136,17 +158,17 @@ def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:
         return  # its uses are reported
     name = program.resolve(node)
     if not name and isinstance(node, ast.Attribute):
-        owner = _value(program, node.value)
+        owner = value_of(program, node.value)
         cls = program.resolve(owner.func) if isinstance(owner, ast.Call) else ""
         name = f"{cls}().{node.attr}" if cls else f".{node.attr}"
     is_2_0 = program.compat is Compat.V2_0
     for rule, problem, pattern in NAMES if is_2_0 else NAMES + NAMES_SINCE_2_1:
-        if name and _matches(pattern, name):
+        if name and matches(pattern, name):
             yield rule, f"{name} {problem}"
     if not is_2_0 and _reads_numpy_clock(program, node):
         yield "clock", f"{ast.unparse(node)} reads the clock of one host"
     functions = PROXY_FUNCTIONS_2_0 if is_2_0 else PROXY_FUNCTIONS
-    if _matches(functions, name) or (not is_2_0 and _is_proxy(name)):
+    if matches(functions, name) or (not is_2_0 and _is_proxy(name)):
         yield "network", f"{name} calls a cluster, which a method can't do"
 
 
@@ -161,7 +183,7 @@ def _is_proxy(name: str) -> bool:
     """Return whether a full name stands for a proxy or its class. It imports no user's module."""
     module, _, attribute = name.rpartition(".")
     value: Any = getattr(sys.modules.get(module), "__dict__", {}).get(attribute)
-    if _matches(PROXY_MODULES, name):
+    if matches(PROXY_MODULES, name):
         # A method may import the module itself, and classes are created at their first use.
         with contextlib.suppress(ImportError, AttributeError, ValueError):
             value = pkgutil.resolve_name(name)
@@ -182,14 +204,14 @@ def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:
 
 def _changes_self(program: Program, node: ast.AST, seen: set[ast.AST]) -> bool:
     match node:
-        case ast.Call(function) if _matches(CHANGING_CALLS, program.resolve(function)):
+        case ast.Call(function) if matches(CHANGING_CALLS, program.resolve(function)):
             return program.compat is not Compat.V2_0
         case ast.Call(ast.Attribute(ast.Name("self"), name)):
-            for method in program.members(_classes(program, node), name):
+            for method in program.members(classes_at(program, node), name):
                 nodes = [] if method in seen else ast.walk(method)
                 seen.add(method)
                 return any(_changes_self(program, each, seen) for each in nodes)
-    return any(ast.unparse(root) == "self" for root in _changed(program, node)[:1])
+    return any(ast.unparse(root) == "self" for root in changed_path(program, node)[:1])
 
 
 def _check_shared(program: Program, node: ast.expr, path: list[ast.expr]) -> Iterator[Fault]:
@@ -214,7 +236,7 @@ def _check_shared(program: Program, node: ast.expr, path: list[ast.expr]) -> Ite
 
 
 def _is_class_attribute(program: Program, node: ast.expr, name: str) -> bool:
-    classes = _classes(program, node)
+    classes = classes_at(program, node)
     statements = [program.parent[each] for each in program.members(classes, name)]
     is_declared = any(_is_mutable(program, getattr(each, "value", None)) for each in statements)
     return name == "__class__" or (is_declared and not any(assignments(classes, name)))
@@ -237,7 +259,7 @@ def _check_stored(program: Program, node: ast.expr, path: list[ast.expr]) -> Ite
         return
     values: list[ast.expr] = []
     match node, program.parent[node]:
-        case ast.Call(ast.Attribute(attr=name), arguments), _ if _matches(STORING_METHODS, name):
+        case ast.Call(ast.Attribute(attr=name), arguments), _ if matches(STORING_METHODS, name):
             values = arguments
         case _, ast.Assign(value=value) | ast.AnnAssign(value=ast.expr() as value):
             values = [value]
@@ -250,7 +272,7 @@ def _check_stored(program: Program, node: ast.expr, path: list[ast.expr]) -> Ite
 def _is_saved(program: Program, node: ast.expr, attribute: ast.expr) -> bool:
     """Return False if the class has its own format, which does not mention the attribute."""
     hooks = [
-        each for name in PICKLE_HOOKS for each in program.members(_classes(program, node), name)
+        each for name in PICKLE_HOOKS for each in program.members(classes_at(program, node), name)
     ]
     return not hooks or ast.unparse(attribute) in re.findall(r"self\.\w+", ast.unparse(hooks[0]))
 
@@ -258,18 +280,20 @@ def _is_saved(program: Program, node: ast.expr, attribute: ast.expr) -> bool:
 def _unpicklable(program: Program, value: ast.AST) -> Iterator[str]:
     """Describe the parts of a value that can't be pickled."""
     parts: Sequence[ast.AST] = []
-    match _value(program, value):
-        case ast.Lambda() | ast.FunctionDef() | ast.ClassDef():
-            yield "a lambda, or a local function or class"
+    match value_of(program, value):
+        case ast.Lambda() as function if name := _free_variable(program, function):
+            yield f"a lambda that uses the local variable {name}"
+        case ast.FunctionDef() | ast.ClassDef():
+            yield "a local function or class"
         case ast.GeneratorExp():
             yield "a generator"
-        case ast.Call(function) if _matches(UNPICKLABLE, program.resolve(function)):
+        case ast.Call(function) if matches(UNPICKLABLE, program.resolve(function)):
             yield f"a {program.resolve(function)} object"
-        case ast.Call(function) if isinstance(_value(program, function), ast.ClassDef):
+        case ast.Call(function) if isinstance(value_of(program, function), ast.ClassDef):
             yield "an object of a local class"
         case ast.Call(function) if _is_generator(program, function):
             yield "a generator"
-        case ast.Call(function, arguments) if _matches(CONTAINERS, program.resolve(function)):
+        case ast.Call(function, arguments) if matches(CONTAINERS, program.resolve(function)):
             parts = arguments
         case ast.List(items) | ast.Tuple(items) | ast.Set(items) | ast.Dict(values=items):
             parts = items
@@ -277,10 +301,21 @@ def _unpicklable(program: Program, value: ast.AST) -> Iterator[str]:
         yield from _unpicklable(program, part)
 
 
+def _free_variable(program: Program, function: ast.Lambda) -> str | None:
+    """Return a variable of an outer function that a lambda uses."""
+    outer = program.enclosing(function, FUNCTIONS)
+    for name in ast.walk(function.body):
+        if isinstance(name, ast.Name) and not program.resolve(name):
+            scopes = [program.enclosing(it, SCOPES)[0] for it in program.bindings(name)]
+            if any(scope in outer for scope in scopes):
+                return name.id
+    return None
+
+
 def _is_generator(program: Program, function: ast.expr) -> bool:
     found = program.find(program.resolve(function))
     if isinstance(function, ast.Attribute) and ast.unparse(function.value) == "self":
-        found = program.members(_classes(program, function), function.attr)
+        found = program.members(classes_at(program, function), function.attr)
     return any(
         isinstance(each, (ast.Yield, ast.YieldFrom)) and program.enclosing(each, FUNCTIONS) == [one]
         for one in found
@@ -288,16 +323,16 @@ def _is_generator(program: Program, function: ast.expr) -> bool:
     )
 
 
-def _changed(program: Program, node: ast.AST) -> list[ast.expr]:
+def changed_path(program: Program, node: ast.AST) -> list[ast.expr]:
     """Return the path of the value that a node changes, if any."""
     match node:
         case ast.Name(ctx=ast.Store()):
             return [node]
         case ast.Attribute() | ast.Subscript() if not isinstance(node.ctx, ast.Load):
             return _path(program, node)
-        case ast.Call(callee, [first, *_]) if _matches(CHANGING_FUNCTIONS, program.resolve(callee)):
+        case ast.Call(callee, [first, *_]) if matches(CHANGING_FUNCTIONS, program.resolve(callee)):
             return _path(program, first)
-        case ast.Call(ast.Attribute(owner, name)) if _matches(CHANGING_METHODS, name):
+        case ast.Call(ast.Attribute(owner, name)) if matches(CHANGING_METHODS, name):
             # `Base.update(self)` does not change `Base`.
             if ast.ClassDef not in map(type, program.find(program.resolve(owner))):
                 return _path(program, owner)
@@ -306,7 +341,7 @@ def _changed(program: Program, node: ast.AST) -> list[ast.expr]:
 
 def _path(program: Program, node: ast.expr) -> list[ast.expr]:
     """Return the path to a value. For `self.rows[0]`: `self`, `self.rows`, `self.rows[0]`."""
-    match value := _value(program, node):
+    match value := value_of(program, node):
         case ast.Attribute(owner) | ast.Call(ast.Attribute(owner, "get")):
             return [*_path(program, owner), value]
         case ast.Subscript(owner, index) if type(index) is not ast.Slice or value is node:
@@ -314,7 +349,7 @@ def _path(program: Program, node: ast.expr) -> list[ast.expr]:
     return [node]
 
 
-def _value(program: Program, node: ast.AST) -> ast.AST:
+def value_of(program: Program, node: ast.AST) -> ast.AST:
     """Return the value of a local variable that is bound once, or else the node itself."""
     if isinstance(node, ast.Name) and not program.resolve(node):
         match [(each, program.parent[each]) for each in program.bindings(node)]:
@@ -325,7 +360,7 @@ def _value(program: Program, node: ast.AST) -> ast.AST:
     return node
 
 
-def _classes(program: Program, node: ast.AST) -> list[ast.ClassDef]:
+def classes_at(program: Program, node: ast.AST) -> list[ast.ClassDef]:
     """Return the classes that define the attributes of `self` at a node."""
     inner = program.enclosing(node, ast.ClassDef)[:1]
     return program.classes if inner and inner[0] in program.classes else inner
@@ -333,9 +368,10 @@ def _classes(program: Program, node: ast.AST) -> list[ast.ClassDef]:
 
 def _is_mutable(program: Program, value: ast.AST | None) -> bool:
     if isinstance(value, ast.Call):
-        return _matches(MUTABLE, program.resolve(value.func))
+        return matches(MUTABLE, program.resolve(value.func))
     return isinstance(value, (ast.List, ast.Dict, ast.Set, ast.ListComp, ast.DictComp, ast.SetComp))
 
 
-def _matches(pattern: str, name: str) -> bool:
+def matches(pattern: str, name: str) -> bool:
+    """Return whether a whole name matches a verbose pattern."""
     return re.fullmatch(pattern, name, re.VERBOSE) is not None

@@ -1,0 +1,272 @@
+"""The rules of `concoord check` that need to know what an attribute holds.
+
+Each finds a use that is harmless for most values. So it reports the use only if another place of
+the class shows that the attribute has a value for which replicas would differ.
+"""
+
+from __future__ import annotations
+
+import ast
+import sys
+from typing import TYPE_CHECKING, Any
+
+from concoord._tools.check_rules import (
+    Fault,
+    assignments,
+    changed_path,
+    classes_at,
+    matches,
+    value_of,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from concoord._tools.program import Program
+
+KEEPS_ORDER = r"list | tuple | iter | enumerate | zip | map | filter | .*\.(join|extend|deque)"
+IGNORES_ORDER = r"sorted | set | frozenset | any | all | min | max | sum"
+SHALLOW_COPIES = r"dict | list | copy\.copy | collections\.(OrderedDict|deque)"
+VARYING = r"""(random|secrets)\.\w+ | uuid\.uuid[14678] | os\.urandom | concoord\.log_time
+    | time\.(time|monotonic|perf_counter)(_ns)? | datetime\.date(time)?\.(now|utcnow|today)"""
+METHODS_OF = {"hash": ["__hash__"], "repr": ["__repr__"], "str": ["__str__", "__repr__"]}
+"""The result of each function has an address, unless the class defines one of these methods."""
+MUTABLE = list, dict, set, bytearray
+
+
+def faults(program: Program, node: ast.AST) -> Iterator[Fault]:
+    """Yield the faults of a node, without those of its children."""
+    yield from _check_address(program, node)
+    if name := _attribute_of_self(node):
+        yield from _check_order(program, node, name)
+        yield from _check_copy(program, node, name)
+        yield from _check_lookup(program, node, name)
+        yield from _check_cached(program, node, name)
+
+
+def _check_address(program: Program, node: ast.AST) -> Iterator[Fault]:
+    match node:
+        case ast.Call(ast.Name() as called, [value]) if program.resolve(called) in METHODS_OF:
+            function = called.id
+        case ast.FormattedValue(value, conversion):
+            function = "repr" if conversion == ord("r") else "str"
+        case _:
+            return
+    cls = _class_of(program, value)
+    if cls and function in METHODS_OF and _inherits(cls, *METHODS_OF[function], "__format__"):
+        problem = (
+            f"{function}() of a {cls.__name__} has its address, which differs between replicas"
+        )
+        yield "address", problem
+
+
+def _check_order(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
+    if not _uses_order(program, node):
+        return
+    for cls in _classes_in_set(program, node, name):
+        if _inherits(cls, "__hash__"):
+            problem = (
+                f"self.{name} is a set of {cls.__name__} objects, in the order of their addresses"
+            )
+            yield "order", problem
+
+
+def _uses_order(program: Program, node: ast.AST) -> bool:
+    match parent := program.parent[node]:
+        case ast.For(iter=items):
+            return items is node
+        case ast.Attribute(attr="pop") | ast.Starred():
+            return True
+        case ast.Call(function):
+            is_ordered = matches(KEEPS_ORDER, program.resolve(function) or ast.unparse(function))
+            return is_ordered and not _ignores_order(program, parent)
+        case ast.comprehension(iter=items):
+            return items is node and not _ignores_order(program, program.parent[parent])
+    return False
+
+
+def _ignores_order(program: Program, items: ast.AST) -> bool:
+    user = program.parent[items]
+    is_argument = isinstance(user, ast.Call) and matches(IGNORES_ORDER, program.resolve(user.func))
+    return is_argument or isinstance(items, ast.SetComp)
+
+
+def _classes_in_set(program: Program, node: ast.AST, name: str) -> Iterator[type]:
+    """Yield the known classes of the items of an attribute, if that is a set."""
+    found: list[type | None] = []
+    for statement in assignments(classes_at(program, node), name):
+        match statement:
+            case ast.AnnAssign(annotation=ast.Subscript(ast.Name("set" | "frozenset"), item)):
+                found.append(_own_class(program, item))
+            case ast.Assign(value=ast.Set(items)):
+                found += [_class_of(program, it) for it in items]
+            case ast.Assign(value=ast.SetComp(item)):
+                found.append(_class_of(program, item))
+    if any(_is_set(program, it) for it in _assigned_values(program, node, name)):
+        for each in _nodes_of_class(program, node):
+            match each:
+                case ast.Call(ast.Attribute(owner, "add"), [item]):
+                    if _attribute_of_self(owner) == name:
+                        found.append(_class_of(program, item))
+    return filter(None, found)
+
+
+def _is_set(program: Program, value: ast.AST) -> bool:
+    is_call = isinstance(value, ast.Call) and program.resolve(value.func) == "set"
+    return is_call or isinstance(value, (ast.Set, ast.SetComp))
+
+
+def _check_copy(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
+    """Find a global value, or a part of one, that an object stores and then changes."""
+    statement = program.parent[node]
+    if not isinstance(statement, (ast.Assign, ast.AnnAssign)) or statement.value in {None, node}:
+        return
+    depth = _deepest_change(program, node, name)
+    value = value_of(program, statement.value or node)
+    if depth > 0 and isinstance(_global(program, value), MUTABLE):
+        yield "copy", f"self.{name} changes, but is {ast.unparse(value)}, which objects share"
+    for source in _copied_by(program, value) if depth > 1 else ():
+        copied = _global(program, source)
+        parts = copied.values() if isinstance(copied, dict) else copied
+        if isinstance(copied, MUTABLE) and any(isinstance(it, MUTABLE) for it in parts):
+            problem = (
+                f"parts of self.{name} change, but objects share those of {ast.unparse(source)}"
+            )
+            yield "copy", problem
+
+
+def _copied_by(program: Program, value: ast.AST) -> list[ast.expr]:
+    """Return the containers of which a value is a shallow copy."""
+    match value:
+        case ast.Call(ast.Attribute(source, "copy"), []):
+            return [source]
+        case ast.Call(function, [source]) if matches(SHALLOW_COPIES, program.resolve(function)):
+            return [source]
+        case ast.Dict(keys, values):
+            return [it for key, it in zip(keys, values, strict=True) if key is None]
+        case ast.BinOp(left, ast.BitOr() | ast.Add(), right):
+            return [left, right]
+        case ast.Subscript(source, ast.Slice()):
+            return [source]
+    return []
+
+
+def _deepest_change(program: Program, node: ast.AST, name: str) -> int:
+    """Return 1 if the class changes the value of an attribute, and more for a part of that."""
+    depths = [0]
+    for each in _nodes_of_class(program, node):
+        path = changed_path(program, each)
+        # An assignment changes the owner of its target.
+        changed = path[1:-1] if path and path[-1] is each else path[1:]
+        if changed and _attribute_of_self(changed[0]) == name:
+            depths.append(len(changed))
+    return max(depths)
+
+
+def _check_lookup(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
+    lookup = program.parent[node]
+    if not isinstance(lookup, ast.Subscript) or lookup.value is not node:
+        return
+    calls = [it for it in _assigned_values(program, node, name) if isinstance(it, ast.Call)]
+    if not any(program.resolve(it.func) == "collections.defaultdict" for it in calls):
+        return
+    reader = _reader_of(program, node)
+    if reader and isinstance(lookup.ctx, ast.Load) and not _knows_keys(program, node, name):
+        yield "lookup", f"{reader} is marked @readonly, but self.{name}[...] adds a missing key"
+
+
+def _knows_keys(program: Program, node: ast.AST, name: str) -> bool:
+    """Return whether the method of a look-up also tests or lists the keys of that attribute."""
+    method = program.enclosing(node, ast.FunctionDef)[-1]
+    users = [program.parent[it] for it in ast.walk(method) if _attribute_of_self(it) == name]
+    return not all(isinstance(it, ast.Subscript) for it in users)
+
+
+def _check_cached(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
+    for method in program.members(classes_at(program, node), name):
+        marks = map(program.resolve, getattr(method, "decorator_list", ()))
+        if "functools.cached_property" not in marks:
+            continue
+        calls = [program.resolve(it.func) for it in ast.walk(method) if isinstance(it, ast.Call)]
+        varying = [it for it in calls if matches(VARYING, it)]
+        if varying and (reader := _reader_of(program, node)):
+            yield "cached", f"{reader} is marked @readonly, but self.{name} stores {varying[0]}()"
+
+
+def _reader_of(program: Program, node: ast.AST) -> str | None:
+    """Return a read-only method that runs a node, also through other methods of its class."""
+    classes = classes_at(program, node)
+    methods = [it for cls in classes for it in cls.body if isinstance(it, ast.FunctionDef)]
+    pending = program.enclosing(node, ast.FunctionDef)[-1:]
+    for method in pending:
+        if "concoord.readonly" in map(program.resolve, method.decorator_list):
+            return method.name
+        callers = (it for it in methods if method.name in map(_attribute_of_self, ast.walk(it)))
+        pending += [it for it in callers if it not in pending]
+    return None
+
+
+def _class_of(program: Program, node: ast.AST) -> type | None:
+    """Return the class of a value, if the source shows it and it is the user's own."""
+    match value := value_of(program, node):
+        case ast.Call(function):
+            return _own_class(program, function)
+        case ast.Name("self") if classes := classes_at(program, value):
+            return _defined_by(program, classes[0])
+        case ast.Name():
+            hints = [getattr(it, "annotation", None) for it in program.bindings(value)]
+            return _own_class(program, hints[0]) if len(hints) == 1 and hints[0] else None
+        case ast.Attribute(ast.Name("self"), name):
+            calls = [
+                it for it in _assigned_values(program, value, name) if isinstance(it, ast.Call)
+            ]
+            return _own_class(program, calls[0].func) if calls else None
+    return None
+
+
+def _own_class(program: Program, name: ast.AST) -> type | None:
+    found = [it for it in program.find(program.resolve(name)) if isinstance(it, ast.ClassDef)]
+    return _defined_by(program, found[0]) if found else None
+
+
+def _defined_by(program: Program, definition: ast.ClassDef) -> type | None:
+    cls: Any = vars(sys.modules[program.module_of[definition]]).get(definition.name)
+    # An instance may belong to a subclass, which may have other methods.
+    return cls if issubclass(type(cls), type) and not type.__subclasses__(cls) else None
+
+
+def _inherits(cls: type, *methods: str) -> bool:
+    """Return whether a class has all these methods from `object`."""
+    return all(getattr(cls, it) is getattr(object, it) for it in methods)
+
+
+def _global(program: Program, node: ast.AST) -> Any:
+    """Return the value of a global variable of the user, if it is a built-in container."""
+    full_name = program.resolve(node)
+    module, _, name = full_name.rpartition(".")
+    value = vars(sys.modules[module]).get(name) if program.find(full_name) else None
+    return value if issubclass(type(value), MUTABLE) else None
+
+
+def _assigned_values(program: Program, node: ast.AST, name: str) -> Iterator[ast.AST]:
+    """Yield the expressions that the class of a node assigns to an attribute."""
+    for statement in assignments(classes_at(program, node), name):
+        targets = getattr(statement, "targets", None) or [getattr(statement, "target", None)]
+        value = getattr(statement, "value", None)
+        for target in targets:
+            if isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple):
+                pairs = zip(target.elts, value.elts, strict=False)
+                yield from (it for each, it in pairs if _attribute_of_self(each) == name)
+            elif value and _attribute_of_self(target) == name:
+                yield value_of(program, value)
+
+
+def _nodes_of_class(program: Program, node: ast.AST) -> Iterator[ast.AST]:
+    return (each for cls in classes_at(program, node) for each in ast.walk(cls))
+
+
+def _attribute_of_self(node: ast.AST | None) -> str | None:
+    match node:
+        case ast.Attribute(ast.Name("self"), name):
+            return name
+    return None
