@@ -132,6 +132,8 @@ pub(crate) struct Route {
     /// How many replicas in a row accepted the client, and closed the connection without any
     /// answer.
     closed_without_answer: u32,
+    /// The addresses of those replicas. The latest is last.
+    closing: Vec<Address>,
     /// Whether to use only the addresses of the bootstrap, and never to move to a leader.
     bootstrap_only: bool,
     /// The leader that the client is moving to.
@@ -380,6 +382,7 @@ impl Route {
     /// The connection to `address`, which had answered, broke. Tries all other addresses before it.
     pub(crate) fn connection_lost(&mut self, address: &Address, why: String) {
         self.closed_without_answer = 0;
+        self.closing.clear();
         self.silent.clear();
         self.leave(address, why);
     }
@@ -388,6 +391,9 @@ impl Route {
     /// addresses before it. If this happens repeatedly, pauses first.
     pub(crate) fn closed_without_answer(&mut self, now: Duration, address: &Address, why: String) {
         self.silent.clear();
+        let known = self.known();
+        self.closing.retain(|closing| closing != address && known.contains(closing));
+        self.closing.push(address.clone());
         self.leave(address, why);
         if self.closed_without_answer > 0 {
             let doublings = self.closed_without_answer.min(DOUBLINGS_MAX);
@@ -414,10 +420,12 @@ impl Route {
         self.add(address.clone());
         // The replicas that stopped answering come last, since each may cost the whole timeout. The
         // one that did so first comes first. Otherwise the client could alternate between two
-        // followers for ever, while only the leader can answer.
+        // followers for ever, while only the leader can answer. The same holds for replicas that close
+        // each connection.
         self.untried.make_contiguous().sort_by_key(|other| {
             let silence = self.silent.iter().position(|silent| silent == other);
-            (silence, other == address)
+            let closure = self.closing.iter().position(|closing| closing == other);
+            (silence, other == address, closure)
         });
     }
 
