@@ -45,12 +45,20 @@ def test_no_record_has_the_secret():
 
 
 def test_each_cluster_has_a_secret_of_its_own():
-    def draw_in_a_read():
-        # No write has run, so nothing but the secret can differ.
+    def draw():
         with Cluster(1, DICE) as cluster, concoord.connect(cluster.address) as dice:
-            return dice.peek()
+            return dice.draw()
 
-    assert draw_in_a_read() != draw_in_a_read()
+    assert not set(draw()) & set(draw())
+
+
+def test_reads_at_two_replicas_draw_different_values():
+    def peek():
+        with WorkerProcess(DICE) as worker:
+            worker.store.secret = b"one"
+            return worker.read("peek")
+
+    assert peek() != peek()
 
 
 def test_joined_restarted_and_migrating_workers_have_the_same_secret(site: Site):

@@ -156,3 +156,16 @@ def test_cluster_begins_with_a_lambda_and_upgrades_and_exports_it(site: Site):
     output, errors = export.communicate(timeout=60)
     assert export.returncode == 0, errors
     assert "lambda by: by" in output
+
+
+def test_lambda_follows_its_class_to_another_module(site: Site):
+    source = SHOP.format(top="STEP = 1", factory="lambda: STEP", rest="")
+    site.write(0, source, "shop.py")
+    site.start(0, "-o", "shop.Shop")
+    site.write("dev", source.replace("STEP = 1", "STEP = 2"), "store.py")
+    words = "upgrade", "--rename", "shop.Shop=store.Shop", "-b", site.address()
+    upgrade = site.command("dev", *words)
+    _, errors = upgrade.communicate(timeout=60)
+    assert upgrade.returncode == 0, errors
+    with concoord.connect(site.address()) as shop:
+        assert shop.count("a") == 2

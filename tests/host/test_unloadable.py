@@ -90,6 +90,18 @@ def test_its_timer_fires_once_it_can_be_loaded(worker, monkeypatch):
         assert repaired.apply(call("ann", "size"), clock_ms=8000) == [3]
 
 
+def test_call_that_is_cancelled_meanwhile_stays_cancelled(worker, monkeypatch):
+    cancel = "__concoordcancel__", CallInfo(name="ann", session=2, sequence=7)
+    worker.apply(cancel)
+    worker.apply(call("ann", "ring"))
+    monkeypatch.delenv(version4.BROKEN)
+    with WorkerProcess(FRAGILE) as repaired:
+        assert repaired.ask(frames.restore(worker.snapshot())) == ("restored", None)
+        repaired.apply(call("ann", "ring"), index=200)
+        outcomes = repaired.apply(call("ann", "delete object"))
+        assert not any(isinstance(outcome, Woken) for outcome in outcomes)
+
+
 def test_removal_does_without_a_load_that_the_log_skips(tables):
     with WorkerProcess(FRAGILE) as worker:
         assert worker.ask(frames.restore(tables)) == ("restored", None)

@@ -121,8 +121,9 @@ impl SessionEnds {
     /// Does the sweep of one object. Nothing may run on an object that still has calls or locks of an
     /// ended session.
     pub(super) fn release_ended(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
-        if self.runner.objects().is_set_aside(key) {
-            self.runner.change(py, key)?;
+        // What the object has missed waits until it can be loaded.
+        if self.runner.objects().is_set_aside(key) && self.runner.change(py, key)?.is_unloadable() {
+            return Ok(());
         }
         self.cancel_missed(py, key)?;
         for session in self.ending(&key.class) {

@@ -173,7 +173,7 @@ class Host:
         draws.step = "lost", (class_name, name), session
 
     def reset_budget(self) -> None:
-        """Begin the budget of a read, which continues the random numbers."""
+        """Begin the budget of a read. It continues the random numbers of its request."""
         call_budget.steps = 0
 
     def command(self, session: int, thread: int, sequence: int, method: str) -> Command:

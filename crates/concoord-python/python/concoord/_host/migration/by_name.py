@@ -142,9 +142,17 @@ def load_definition(class_name: str, path: list[str]) -> Any:
     return functools.reduce(getattr, path, load_class(class_name, is_local=False))
 
 
-def load_lambda(module: str, text: str) -> Any:
-    """Return a stored lambda. It keeps its text, and uses the globals of the new module."""
-    function = functions.load_lambda(module, text)
+def load_lambda(module: str, text: str, moved_class: str | None) -> Any:
+    """Return a stored lambda. It keeps its text, and uses the globals of the new module.
+
+    If its module is gone, it follows a hosted class that has moved from there.
+    """
+    try:
+        function = functions.load_lambda(module, text)
+    except ImportError:
+        if moved_class is None:
+            raise
+        function = functions.load_lambda(load_class(moved_class, is_local=False).__module__, text)
     if functions.describe_missing_global(function):
         _findings.has_broken_lambda = True
     return function

@@ -93,8 +93,12 @@ class Export:
     def _reduce_definition(self, value: Any) -> Any:
         """Refer to a renamed class, and to what is defined inside of it, by the new name."""
         reduced = functions.reduce(value) if stores_functions() else NotImplemented
+        if reduced is not NotImplemented and reduced[0] is functions.load_lambda:
+            module, text = reduced[1]
+            moved = [name for cls, name in self._renamed.items() if cls.__module__ == module]
+            return load_lambda, (module, text, min(moved, default=None)), *reduced[2:]
         if reduced is not NotImplemented:
-            return (load_lambda, *reduced[1:]) if reduced[0] is functions.load_lambda else reduced
+            return reduced
         for cls, name in self._renamed.items():
             inner = f"{value.__qualname__}.".removeprefix(f"{cls.__qualname__}.")
             if value.__module__ == cls.__module__ and len(inner) <= len(value.__qualname__):

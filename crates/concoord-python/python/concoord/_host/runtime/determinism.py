@@ -135,6 +135,7 @@ class Draws:
 
 
 draws = Draws()
+_system_bytes = os.urandom
 _index = -1
 _time_ns = 0
 _guarded = False
@@ -225,9 +226,12 @@ def begin(index: int, time_ms: int) -> None:
 
 
 def begin_read(time_ms: int) -> None:
-    """Begin calls that only read. `time_ms` is the time of the state that they read."""
+    """Begin calls that only read. They see `time_ms`, unless an earlier call saw a later time."""
     global _time_ns, _guarded, _in_step
     _time_ns, _guarded, _in_step = max(_time_ns, time_ms * 1_000_000), True, True
+    if draws.secret:
+        # Two replicas must not give their clients the same token. No read is repeated elsewhere.
+        draws.reset(_system_bytes(16))
 
 
 def time_ms() -> int:
