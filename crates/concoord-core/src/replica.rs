@@ -301,7 +301,7 @@ impl Replica {
         let reason = if self.base.is_witness() {
             "this replica is a witness and has no object; connect to another replica"
         } else {
-            "this replica's objects have diverged from the cluster; connect to another replica"
+            "this replica's objects have diverged or are being repaired; connect to another replica"
         };
         if *request == Request::Backup {
             self.actions.answer(connection, Answer::NoBackup(reason.into()));
@@ -619,10 +619,10 @@ impl Replica {
 
     fn perform(&mut self, recovery: Option<RecoveryAction>) {
         match recovery {
-            Some(RecoveryAction::Propose(verdict)) => self.requests.enqueue_verdict(*verdict),
+            Some(RecoveryAction::Propose(verdict)) => self.requests.enqueue_first(*verdict),
             Some(RecoveryAction::Rejoin(reason)) => self.rejoin(reason),
             Some(RecoveryAction::ProposeDuringSilence(verdict, step)) => {
-                self.requests.enqueue_verdict(*verdict);
+                self.requests.enqueue_first(*verdict);
                 self.report_skip_during_silence(step);
             }
             None => {}

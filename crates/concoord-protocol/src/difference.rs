@@ -71,6 +71,12 @@ impl Difference {
             && has_same_method
     }
 
+    /// Removes the name and the attributes. Those may be the keys of a dict.
+    pub fn remove_user_data(&mut self) {
+        self.name = None;
+        self.attributes.clear();
+    }
+
     fn write_object(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.name {
             Some(name) => write!(f, "the object {name:?}"),

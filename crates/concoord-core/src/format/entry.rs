@@ -114,9 +114,12 @@ impl fmt::Display for StepId {
 }
 
 impl Command {
-    /// Whether workers wait for this.
-    pub(crate) const fn is_verdict(&self) -> bool {
-        matches!(self, Self::Skip(_) | Self::SkipUnit(..) | Self::Keep(_) | Self::Retry(_))
+    /// Whether a worker may wait for this command: for a verdict on its step, or for its repair.
+    pub(crate) const fn may_free_a_worker(&self) -> bool {
+        matches!(
+            self,
+            Self::Skip(_) | Self::SkipUnit(..) | Self::Keep(_) | Self::Retry(_) | Self::Compare
+        )
     }
 
     /// Returns the approximate size in bytes.

@@ -45,6 +45,9 @@ const STORE_FACTOR: u32 = 10;
 /// The bytes of the steps and entries that may wait at a follower until it is repaired.
 const FOLLOWER_BACKLOG_BYTES_MAX: usize = 3 * UNFINISHED_BYTES_MAX;
 
+/// The same while it waits for the entry at which its repair begins.
+const BACKLOG_BEFORE_REPAIR_BYTES_MAX: usize = 8 * UNFINISHED_BYTES_MAX;
+
 #[derive(Default)]
 pub(crate) struct Health {
     /// The last problem that this replica has reported, and when.
@@ -449,23 +452,28 @@ impl Health {
 
 /// Whether the worker has so many calls to run that this replica accepts no more entries.
 ///
-/// A follower still accepts entries while it waits for the log to skip a call, to compare the copies or
-/// to remove it: that entry may come after all others. Its backlog stays bounded, since the leader proposes
+/// A follower still accepts entries while it waits for the log to skip a call or to remove it:
+/// that entry may come after all others. Its backlog stays bounded, since the leader proposes
 /// calls only while its own worker keeps up.
 ///
-/// A follower that can be repaired has more room, so that its repair comes first.
+/// A follower that can be repaired has more room, so that its repair comes first. The comparison for
+/// that may come after all other entries, too.
 pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<'_>) -> bool {
-    let waits_for_entry = verdicts.is_waiting()
-        || copies.awaits_comparison()
-        || matches!(facts.phase, Phase::Leaving { .. });
-    if waits_for_entry && !facts.is_serving_leader() {
+    let bytes = facts.machine.steps().bytes() + facts.consensus.unapplied_bytes();
+    if facts.is_serving_leader() {
+        return bytes > UNFINISHED_BYTES_MAX;
+    }
+    let waits_for_entry = verdicts.is_waiting() || matches!(facts.phase, Phase::Leaving { .. });
+    if waits_for_entry && !copies.is_repairing() {
         return false;
     }
-    let bytes = facts.machine.steps().bytes() + facts.consensus.unapplied_bytes();
-    if facts.has_repairs() && !facts.is_serving_leader() {
-        return bytes > FOLLOWER_BACKLOG_BYTES_MAX;
+    if copies.awaits_comparison() {
+        bytes > BACKLOG_BEFORE_REPAIR_BYTES_MAX
+    } else if facts.has_repairs() {
+        bytes > FOLLOWER_BACKLOG_BYTES_MAX
+    } else {
+        bytes > UNFINISHED_BYTES_MAX
     }
-    bytes > UNFINISHED_BYTES_MAX
 }
 
 /// Returns how much the steps weigh that wait for the worker. The log on disk may be `is_log_growing`.

@@ -24,6 +24,7 @@ impl Replica {
                 is_worker_stuck: health.is_worker_stuck(),
                 stored_index: snapshots.stored_index(),
                 unstored_index: snapshots.unstored_index(),
+                is_disk_nearly_full: snapshots.disks().is_own_nearly_full(),
                 is_writing: snapshots.is_writing(),
             };
             let Some(action) = copies.next(circumstances, base.facts(), actions) else { break };
@@ -40,7 +41,7 @@ impl Replica {
 
     fn perform_for_copies(&mut self, action: CopyAction) {
         match action {
-            CopyAction::Propose(command) => self.requests.enqueue_before_calls(command),
+            CopyAction::Propose(command) => self.requests.enqueue_first(command),
             CopyAction::StopServing => self.requests.disconnect_all(&mut self.actions),
             CopyAction::HandOver => self.transfer_leadership("the objects have diverged"),
             CopyAction::CarryOut(plan) => self.carry_out(plan),

@@ -9,12 +9,13 @@ use concoord_protocol::view::Role;
 
 use crate::event_faults::event_faults;
 use crate::regressions::{hidden_removal, lagging_quorum};
+use crate::repairs::differences_under_faults;
 use crate::sessions::cut_off_follower;
 use crate::sim::{
     SECOND, cluster, durable_faults, durable_lock_faults, hosted_faults, lock_faults,
     members_change, recover_and_check, survive_faults,
 };
-use crate::slow_units::{any_speeds, overload, silent_members};
+use crate::slow_units::{any_speeds, cold_workers, overload, silent_members};
 use crate::store_faults::{damaged_store, names};
 use crate::upgrade_faults::upgrades;
 use crate::world::disk::End;
@@ -37,6 +38,7 @@ const WAITER_STARVED: &str = "a lock client waits for ever";
 const PERSISTED: &str = "assertion `left == right` failed\n  left: ";
 const DISK_STATE_LOST: &str = "persisted records were lost or changed";
 const FALSE_DIVERGENCE: &str = "no object has diverged";
+const COPIES_STAY_DIFFERENT: &str = "the copies stay different";
 const STORES_DIFFER: &str = "the stores of nodes";
 
 fn faults(seed: u64) -> World {
@@ -395,4 +397,25 @@ fn wrong_skip_of_a_slow_step_is_found() {
 #[test]
 fn wrong_refusal_of_a_logged_call_is_found() {
     is_found("refusal-unchecked", &["a refused call has run"], overload);
+}
+
+#[test]
+fn skip_after_the_short_limit_is_found() {
+    is_found("no-retry", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], cold_workers);
+}
+
+#[test]
+fn loading_that_counts_as_running_is_found() {
+    is_found("loading-counted", &[LOST_WRITE, STALE_READ, REPLICAS_DIFFER], cold_workers);
+}
+
+#[test]
+fn difference_that_is_not_repaired_is_found() {
+    is_found("contents-ignored", &[COPIES_STAY_DIFFERENT], differences_under_faults);
+}
+
+#[test]
+fn repair_that_applies_later_entries_is_found() {
+    let by = [COPIES_STAY_DIFFERENT, REPLICAS_DIFFER, LOST_WRITE, STALE_READ, APPLIED_TWICE];
+    is_found("repair-not-paused", &by, differences_under_faults);
 }

@@ -46,12 +46,15 @@ fn check_equal(world: &mut World) {
     // A restart or a repair repeats noisy calls, so the copies may differ again for a moment.
     for _ in 0..2 {
         world.run_for(3 * SECOND);
-        world.wait_for(90 * SECOND, |world| {
-            let serves = |node: &usize| world.reason(*node).is_empty();
-            world.has_converged() && world.up().iter().all(serves) && world.are_stores_equal()
-        });
+        world.run_until(90 * SECOND, are_copies_equal);
+        assert!(are_copies_equal(world), "the copies stay different\n{}", world.dump());
     }
     recover_and_check(world);
+}
+
+fn are_copies_equal(world: &World) -> bool {
+    let serves = |node: &usize| world.reason(*node).is_empty();
+    world.has_converged() && world.up().iter().all(serves) && world.are_stores_equal()
 }
 
 fn check_members(world: &World, before: &[ReplicaId]) {
@@ -237,6 +240,35 @@ fn follower_without_a_worker_keeps_its_vote() {
     assert!(world.repairs(slow) > 0);
     world.pause_worker(slow, false);
     restart_all(&mut world);
+    check_equal(&mut world);
+    check_members(&world, &members);
+}
+
+#[test]
+fn leader_keeps_its_view_for_a_follower_whose_store_is_slow() {
+    let mut world = noisy_cluster(5, 3);
+    let slow = world.follower();
+    run_calls(&mut world, 20);
+    world.store_delays.insert(slow, 20 * SECOND);
+    world.break_worker(slow);
+    run_calls(&mut world, 20);
+    world.wait_for(1000 * SECOND, |world| world.repairs(slow) > 0);
+    world.store_delays.clear();
+    check_equal(&mut world);
+}
+
+/// The leader needs this follower, and so proposes no more calls.
+#[test]
+fn follower_whose_log_fills_its_disk_is_repaired() {
+    let mut world = noisy_cluster(5, 2);
+    let (members, slow) = (ids(&world), world.follower());
+    world.pause_worker(slow, true);
+    world.padding = 1 << 20;
+    run_calls(&mut world, 20);
+    world.measure_disk(slow, 1 << 20);
+    world.wait_for(30 * SECOND, |world| world.repairs(slow) > 0);
+    world.pause_worker(slow, false);
+    world.measure_disk(slow, 1 << 29);
     check_equal(&mut world);
     check_members(&world, &members);
 }

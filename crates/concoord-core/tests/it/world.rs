@@ -184,6 +184,8 @@ pub(crate) struct World {
     pub(crate) noise: BTreeMap<usize, Noise>,
     /// How many times as long as usual the worker of a node takes.
     pub(crate) slowness: BTreeMap<usize, u64>,
+    /// How much longer the store of a node takes for each request.
+    pub(crate) store_delays: BTreeMap<usize, Time>,
     /// Whether any object has diverged in this run.
     has_diverged: bool,
     /// Nodes that keep their log in memory although others are durable.
@@ -276,6 +278,7 @@ impl World {
             appends_to_skip: BTreeMap::new(),
             noise: BTreeMap::new(),
             slowness: BTreeMap::new(),
+            store_delays: BTreeMap::new(),
             has_diverged: false,
             in_memory: BTreeSet::new(),
             sends_poison: false,

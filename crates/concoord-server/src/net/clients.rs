@@ -14,7 +14,6 @@ use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
 use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Access, Call, ConnectionId, Outcome, Refusal};
-use concoord_protocol::difference::Difference;
 use concoord_protocol::events::{chosen_keep_ms, chosen_limit};
 use concoord_protocol::history_query::Query;
 use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
@@ -526,9 +525,11 @@ impl Clients {
         let may_read_all = authorizer.check(&Request::Activity).is_ok();
         let mut warnings = Vec::from_iter(self.metrics.worker.warnings(may_read_all));
         let mut differences = self.replica.differences().into_iter();
-        if let Some(latest) = differences.find(|it| it.replica == status.replica.address) {
-            let name = latest.name.clone().filter(|_| may_read_all);
-            warnings.push(format!("within the last day, {}", Difference { name, ..latest }));
+        if let Some(mut latest) = differences.find(|it| it.replica == status.replica.address) {
+            if !may_read_all {
+                latest.remove_user_data();
+            }
+            warnings.push(format!("within the last day, {latest}"));
         }
         let reason = Some(std::mem::take(&mut status.reason)).filter(|it| !it.is_empty());
         let disk = self.replica.disk_status().filter(|disk| disk.needs != Refusing::Nothing);

@@ -118,6 +118,7 @@ pub(crate) struct Circumstances<'a> {
     pub(crate) stored_index: Option<u64>,
     /// The index of the first checkpoint that is under way.
     pub(crate) unstored_index: Option<u64>,
+    pub(crate) is_disk_nearly_full: bool,
     /// Whether the store is writing a checkpoint or a snapshot.
     pub(crate) is_writing: bool,
 }
@@ -245,7 +246,7 @@ impl Copies {
         }
         let Self { offers, follower, differences, .. } = self;
         match message {
-            CopyMessage::Request(index) => offers.handle_request(from, index, actions),
+            CopyMessage::Request(index) => offers.handle_request(from, index, facts.now(), actions),
             CopyMessage::Question { index, number, question } => {
                 offers.handle_question(from, (index, number), question, facts.now(), actions);
             }
@@ -339,7 +340,7 @@ impl Copies {
             return Some(CopyAction::StopServing);
         }
         let is_sound = !must_stop && !matches!(facts.phase, Phase::Leaving { rejoin: Some(_) });
-        let is_offer_due = self.offers.turn(is_sound, circumstances.unstored_index, facts, actions);
+        let is_offer_due = self.offers.turn(is_sound, circumstances, facts, actions);
         let is_visit_due = self.follower.turn(&self.divergence, circumstances, facts, actions);
         if is_offer_due || is_visit_due || self.handover.take_proposal_due() {
             return Some(CopyAction::Propose(Command::Compare));

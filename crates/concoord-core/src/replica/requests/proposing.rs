@@ -23,7 +23,7 @@ const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
 pub(crate) enum Capacity {
     /// As many as the consensus takes.
     Any,
-    /// Only verdicts on steps: workers wait for them. Calls stay in the queue. There they
+    /// Only verdicts and comparisons: workers wait for them. Calls stay in the queue. There they
     /// count towards the limits of their clients; in a worker that lags they would fill the memory.
     Verdicts,
 }
@@ -117,10 +117,10 @@ impl Requests {
         }
         let most = match capacity {
             Capacity::Any => self.queue.len(),
-            // `enqueue_verdict` puts them at the front.
+            // `enqueue_first` puts them at the front.
             Capacity::Verdicts => {
                 let commands = self.queue.iter();
-                commands.take_while(|command| command.is_verdict()).count()
+                commands.take_while(|command| command.may_free_a_worker()).count()
             }
         };
         let mut proposed = 0;
@@ -211,10 +211,10 @@ impl Requests {
         self.queue.push_before_calls(command);
     }
 
-    /// Queues a verdict on a step before all other commands: they may wait for it.
-    pub(crate) fn enqueue_verdict(&mut self, verdict: Command) {
-        if !self.queue.iter().any(|command| *command == verdict) {
-            self.queue.push_first(verdict);
+    /// Queues a verdict or a comparison before all other commands: they may wait for it.
+    pub(crate) fn enqueue_first(&mut self, first: Command) {
+        if !self.queue.iter().any(|command| *command == first) {
+            self.queue.push_first(first);
         }
     }
 
@@ -229,7 +229,10 @@ impl Requests {
             if let Command::Call(call) = &command {
                 // The client was active at that replica.
                 self.activity.renew(call.session, now);
-            } else if matches!(command, Command::Checkpoint(_) | Command::Compare) {
+            } else if command == Command::Compare {
+                self.enqueue_first(command);
+                continue;
+            } else if matches!(command, Command::Checkpoint(_)) {
                 self.queue.push_before_calls(command);
                 continue;
             }

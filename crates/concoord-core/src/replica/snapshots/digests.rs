@@ -4,9 +4,9 @@
 //! and versions. One that finds a majority of the voters agreeing on another digest discards its
 //! state, and copies theirs.
 //!
-//! From version 4 on, hosted objects must cost no member its place. So the digest covers only the table
-//! of the state machine. That has the events of hosted objects, too. So digests count only between
-//! replicas whose hosted objects have given the same answers.
+//! From version 4 on, hosted objects must cost no member its place. The digest covers only the table
+//! of the state machine. Since that table has the events of hosted objects, digests are compared only
+//! where the hosted objects have given the same answers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -63,6 +63,7 @@ pub(crate) struct Disks {
     long_logs: BTreeMap<ReplicaId, Duration>,
     is_log_too_long: bool,
     is_own_log_growing: bool,
+    is_own_nearly_full: bool,
 }
 
 /// The refusal that a replica has asked for, and when.
@@ -95,6 +96,10 @@ impl Disks {
     /// Whether the log that waits for this replica's worker is half as long as it may get.
     pub(crate) const fn is_own_log_growing(&self) -> bool {
         self.is_own_log_growing
+    }
+
+    pub(crate) const fn is_own_nearly_full(&self) -> bool {
+        self.is_own_nearly_full
     }
 
     /// Returns the largest checkpoint that suits the free space; `None` if any size does.
@@ -131,6 +136,7 @@ impl Disks {
         let present = facts.machine.state().quotas.disks;
         self.check_log(store.log_behind_worker as u64, facts, actions);
         let own = self.status(store).map(|it| it.needs).unwrap_or_default();
+        self.is_own_nearly_full = own > Refusing::Nothing;
         self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {
             let is_due =

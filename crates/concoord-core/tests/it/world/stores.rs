@@ -137,6 +137,7 @@ impl World {
     fn await_store(&mut self, node: usize) {
         let usual = if self.random.chance(5) { 100_000 } else { 2_000 };
         let time = 50 + self.random.below(usual + self.nodes[node].disk.slow);
+        let time = time + self.store_delays.get(&node).copied().unwrap_or(0);
         self.schedule(self.now + time, SimEvent::Store(node, self.nodes[node].incarnation));
     }
 

@@ -164,11 +164,11 @@ impl Differences {
         }
     }
 
-    /// Forgets the differences of earlier days, and all names once any object is erased.
+    /// Forgets the differences of earlier days, and their user data once any object is erased.
     pub(super) fn forget_old(&mut self, facts: Facts<'_>) {
         let erasures = facts.machine.state().erasures;
         if std::mem::replace(&mut self.erasures, erasures) != erasures {
-            self.all.iter_mut().for_each(|difference| difference.name = None);
+            self.all.iter_mut().for_each(Difference::remove_user_data);
         }
         self.all.retain(|difference| facts.clock.wall_ms() < difference.found_ms + KEEP_MS);
     }

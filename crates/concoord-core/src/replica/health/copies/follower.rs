@@ -280,10 +280,10 @@ impl Follower {
         if let Some(visit) = self.visit.take() {
             visit.end(false, actions);
         }
-        if self.pace() == Pace::Paused {
+        if let Some(PlannedRepair { since: Some(since), .. }) = self.repair {
             self.repair = None;
             self.lags_at = None;
-            self.pacing.record(Duration::ZERO, facts);
+            self.pacing.record(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
         }
     }
 }

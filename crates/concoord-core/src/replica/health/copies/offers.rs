@@ -6,13 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_protocol::view::{ReplicaId, View};
 
+use super::Circumstances;
 use crate::format::durable::{Content, Snapshot};
 use crate::peer::{CopyMessage, PeerMessage};
 use crate::reconcile::{CopyAnswer, CopyQuestion, Job, Reference, Task};
 use crate::replica::base::{Actions, Facts};
 use crate::replica::events::{Action, StoreAction};
 
-/// How long a view stays open without a question. The store can't reuse space meanwhile.
+/// How long a view stays open without a message. The store can't reuse space meanwhile. So on a disk
+/// that is nearly full, this is the limit of a whole visit.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(15);
 
 const OFFERS_MAX: usize = 8;
@@ -48,7 +50,7 @@ enum OfferStage {
     Open { state: Bytes, view: concoord_store::View, since: Duration },
 }
 
-/// A follower that has asked a question.
+/// A follower that uses an offer.
 struct Visitor {
     compared: Compared,
     /// `None` while the thread of the store has it.
@@ -57,6 +59,7 @@ struct Visitor {
     number: u64,
     /// The answer to that, since it may be lost.
     answer: Option<CopyAnswer>,
+    offered_at: Duration,
     asked_at: Duration,
 }
 
@@ -98,11 +101,24 @@ impl Offers {
         self.open.insert(index, offer);
     }
 
-    pub(super) fn handle_request(&self, from: ReplicaId, index: u64, actions: &mut Actions) {
+    /// A follower asks for the offer, or says that it still needs the view.
+    pub(super) fn handle_request(
+        &mut self,
+        from: ReplicaId,
+        index: u64,
+        now: Duration,
+        actions: &mut Actions,
+    ) {
+        let visitor = self.visitor(from, index);
+        let is_visiting = visitor.is_some();
+        if let Some(visitor) = visitor {
+            visitor.asked_at = now;
+        }
         let offer = self.open.get(&index).filter(|offer| offer.awaited.contains(&from));
         let message = match offer.map(|offer| &offer.stage) {
             Some(OfferStage::Saving | OfferStage::Opening) => return,
             Some(OfferStage::Open { view, .. }) => CopyMessage::Offer(index, view.summaries()),
+            None if is_visiting => return,
             None => CopyMessage::NoOffer(index),
         };
         actions.send(from, PeerMessage::Copies(message));
@@ -148,6 +164,7 @@ impl Offers {
                 reference,
                 number: 0,
                 answer: None,
+                offered_at: *since,
                 asked_at: *since,
             };
             self.visitors.insert(id, visitor);
@@ -205,7 +222,7 @@ impl Offers {
     pub(super) fn turn(
         &mut self,
         is_sound: bool,
-        unstored_index: Option<u64>,
+        Circumstances { unstored_index, is_disk_nearly_full, .. }: Circumstances<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {
@@ -215,7 +232,10 @@ impl Offers {
             *self = Self { last_begun: Some(last_begun), ..Self::default() };
             return false;
         }
-        self.visitors.retain(|_, visitor| now < visitor.asked_at + VIEW_TIMEOUT);
+        self.visitors.retain(|_, visitor| {
+            let since = if is_disk_nearly_full { visitor.offered_at } else { visitor.asked_at };
+            now < since + VIEW_TIMEOUT
+        });
         self.open.retain(|index, Offer { stage, awaited, .. }| match stage {
             OfferStage::Saving if unstored_index.is_none_or(|first| first > *index) => {
                 let refusal = PeerMessage::Copies(CopyMessage::NoOffer(*index));

@@ -172,12 +172,12 @@ impl Visit {
                 CopyMessage::Question { index, number, question: question.clone() }
             }
             VisitStage::Waiting if self.offer.is_none() => CopyMessage::Request(index),
-            VisitStage::Waiting
-            | VisitStage::Comparing(Walking::InStore)
+            // The own store may work for minutes, and the leader must keep its view meanwhile.
+            VisitStage::Comparing(Walking::InStore)
             | VisitStage::Holding
             | VisitStage::Opening
-            | VisitStage::Repairing(Walking::InStore)
-            | VisitStage::Writing(_) => return,
+            | VisitStage::Repairing(Walking::InStore) => CopyMessage::Request(index),
+            VisitStage::Waiting | VisitStage::Writing(_) => return,
         };
         actions.send(self.leader, PeerMessage::Copies(message));
     }
