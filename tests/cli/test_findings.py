@@ -94,3 +94,41 @@ def test_first_start_and_upgrade_warn_and_continue(site: Site) -> None:
     output = site.upgrade(source.replace("pid(self)", "process(self)"))
     assert f"Warning: ledger.py:{len(source.splitlines())}: {warning}" in output
     assert "upgraded ledger.Ledger" in output
+
+
+ORDERS = """\
+import itertools
+NUMBERS = itertools.count()
+class Orders:
+    def __init__(self): self.numbers = []
+    def add(self): self.numbers.append(next(NUMBERS))
+"""
+
+ORDER_TESTS = """
+import concoord, orders
+def test_orders(concoord_cluster_of):
+    cluster = concoord_cluster_of(orders.Orders)
+    with concoord.proxy_for(orders.Orders)(cluster.address) as it:
+        while not cluster.status()["differences"]:
+            it.add()
+"""
+
+
+@pytest.mark.cluster
+def test_fixture_finds_state_in_a_global(tmp_path: Path) -> None:
+    (tmp_path / "orders.py").write_text(ORDERS)
+    (tmp_path / "test_orders.py").write_text(ORDER_TESTS)
+    output = python(tmp_path, "-m", "pytest", "-q", "-W", "error").stdout
+    assert "the copies of concoord's objects have differed" in output
+    assert "of orders.Orders differs from the leader's in numbers, after calls of add" in output
+
+
+def test_dev_prints_a_difference_that_a_global_causes(tmp_path: Path) -> None:
+    (tmp_path / "orders.py").write_text(ORDERS)
+    with Dev(tmp_path, "orders.Orders") as dev:
+
+        def is_printed() -> bool:
+            assert dev.ask("POST", "call/Orders/add") is None
+            return "of orders.Orders differs from the leader's in numbers" in dev.log()
+
+        until(is_printed)

@@ -1,53 +1,219 @@
-"""Replicas whose objects diverge."""
+"""Copies of objects that differ are named and repaired, and cost no member."""
 
 from __future__ import annotations
 
+import contextlib
 import re
 import subprocess
 import sys
+import threading
 import urllib.request
-from typing import TYPE_CHECKING
 
+import patterns
+import pytest
 import seats
 from support.waiting import until
 
 import concoord
+from concoord.exception import ObjectCrashedError
+from concoord.proxy import Counter
 from concoord.testing import Cluster
 
-if TYPE_CHECKING:
-    import pytest
-
 Seats = concoord.proxy_for(seats.Seats)
+Answers = concoord.proxy_for(patterns.Answers)
+Shelf = concoord.proxy_for(patterns.Shelf)
+
+OFTEN = ["--compare-every", "250ms"]
+
+EQUAL = ["PureCache", "Sets", "Clock", "Randomness", "Blas"]
+DIFFERENT = [
+    "GlobalCounter",
+    "ClassCounter",
+    "Iterator",
+    "MutableDefault",
+    "SharedDefault",
+    "Finalizer",
+    "GlobalWeakSet",
+    "Environment",
+    "File",
+    "NumpyGenerator",
+    "CompiledRandomness",
+    "ReadThatWrites",
+]
+# Two workers may happen to use the same addresses.
+EITHER = ["Address", "SetOfInstances"]
 
 
-def test_diverged_replica_is_detected_and_stops_serving(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    with Cluster(2, "seats.Seats") as cluster, Seats(cluster.address) as booking:
-        diverging = cluster.replicas[1]
+@pytest.fixture
+def unchecked_reads(monkeypatch):
+    """Let read-only methods change objects, as they can outside of tests."""
+    monkeypatch.setattr(concoord.testing, "CHECK_READONLY", "UNUSED")
+
+
+def metric(replica, name):
+    with urllib.request.urlopen(f"http://{replica.address}/metrics") as page:
+        values = re.findall(rf"\n{name}(?:{{.*}})? (\S+)", page.read().decode())
+    return sum(map(float, values))
+
+
+def member_ids(cluster):
+    return {member["id"] for member in cluster.status()["members"]}
+
+
+def await_equal_copies(cluster):
+    """Wait until a comparison after a new write has needed no repair."""
+
+    def repairs():
+        return [metric(it, "concoord_repairs_total") for it in cluster.replicas if it.alive]
+
+    def is_quiet():
+        before = repairs()
+        # The pause between two repairs is at most four intervals.
+        threading.Event().wait(2)
+        members = cluster.status()["members"]
+        return repairs() == before and all(member.get("ready") for member in members)
+
+    until(is_quiet)
+
+
+@contextlib.contextmanager
+def counting(cluster):
+    """Increment a counter all the time, and check that no call fails or runs twice."""
+    results, is_over = [], threading.Event()
+
+    def count():
+        with Counter(cluster.address, name="bystander") as counter:
+            while not is_over.wait(0.01):
+                counter.increment()
+                results.append(counter.getvalue())
+        results.append("ended")
+
+    thread = threading.Thread(target=count)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+    assert results == [*range(1, len(results)), "ended"]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.usefixtures("unchecked_reads")
+def test_each_pattern_is_equal_or_refused_or_named_and_repaired(monkeypatch, tmp_path):
+    names = [*EQUAL, *DIFFERENT, *EITHER, "Thread"]
+    for name in "first", "second":
+        (tmp_path / name).write_text(name)
+    monkeypatch.setenv("PATTERN_FILE", str(tmp_path / "first"))
+    classes = [getattr(patterns, name) for name in names]
+    with Cluster(3, classes, options=OFTEN) as cluster, Counter(cluster.address) as first:
+        objects = {
+            cls.__name__: concoord.proxy_for(cls)(session=first.session, name="a")
+            for cls in classes
+        }
+        with pytest.raises(RuntimeError, match="thread"):
+            objects.pop("Thread").write()
+        for name in [*EQUAL, *DIFFERENT[:7]]:
+            objects[name].write()
+        monkeypatch.setenv("PATTERN_FILE", str(tmp_path / "second"))
+        monkeypatch.setenv("PATTERN_HOST", "other")
+        next(it for it in cluster.replicas if it is not cluster.leader).restart()
+        members = member_ids(cluster)
+
+        def is_named(name):
+            if name == "ReadThatWrites":
+                objects[name].look_up()
+            objects[name].write()
+            found = cluster.status()["differences"]
+            return any(it["class"] == f"patterns.{name}" and it["name"] == "a" for it in found)
+
+        with counting(cluster):
+            for name in [*EQUAL, *EITHER]:
+                objects[name].write()
+            for name in DIFFERENT:
+                until(lambda name=name: is_named(name))
+            await_equal_copies(cluster)
+        named = {it["class"].removeprefix("patterns.") for it in cluster.status()["differences"]}
+        assert named - set(EITHER) == set(DIFFERENT)
+        assert member_ids(cluster) == members
+
+        values = {name: each.read() for name, each in objects.items()}
+        for _ in range(2):
+            leader = cluster.leader
+            leader.kill()
+            assert {name: each.read() for name, each in objects.items()} == values
+            leader.restart()
+
+
+def test_different_answer_is_named_and_repaired(monkeypatch):
+    with Cluster(2, "seats.Seats", options=OFTEN) as cluster, Seats(cluster.address) as booking:
+        leader, diverging = cluster.replicas
         monkeypatch.setenv("SEATS", "5")
         diverging.restart()
-        assert not cluster.status()["diverged"]
-        assert cluster.leader is not diverging
+        members = member_ids(cluster)
+        assert cluster.status()["differences"] == []
         assert [booking.take(), booking.take()] == ["ok", "full"]
 
-        until(lambda: "objects diverged from" in diverging.log)
-        assert "a call of seats.Seats.take" in diverging.log
-        # The replica gets the state of the other one and diverges again. So it is not always a
-        # member.
-        command = [sys.executable, "-m", "concoord", "status", "-b", cluster.replicas[0].address]
+        until(lambda: "has taken the leader's state" in diverging.log)
+        assert re.search("objects diverged from .* a call of seats.Seats.take", diverging.log)
+        command = [sys.executable, "-m", "concoord", "status", "-b", leader.address]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+        assert re.search(f"DIFFERENCE  {diverging.address}, .* seats.Seats", done.stdout)
+        assert metric(leader, "concoord_differences") >= 1
+        assert metric(diverging, "concoord_repairs_total") >= 1
+        assert member_ids(cluster) == members
 
-        def is_shown() -> bool:
-            assert booking.take() == "full"
-            done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
-            return done.returncode == 13 and f"DIVERGED  {diverging.address}: " in done.stdout
 
-        until(is_shown)
-        with urllib.request.urlopen(f"http://{cluster.replicas[0].address}/metrics") as metrics:
-            assert re.search(rb"\nconcoord_diverged_removals [1-9]", metrics.read())
+def test_method_whose_answers_always_differ_costs_no_member_and_no_write():
+    with Cluster(3, patterns.Answers, options=OFTEN) as cluster, Answers(cluster.address) as it:
+        members = member_ids(cluster)
+        followers = [replica for replica in cluster.replicas if replica is not cluster.leader]
+        with counting(cluster):
+            while min(metric(replica, "concoord_repairs_total") for replica in followers) < 2:
+                it.create()
+            await_equal_copies(cluster)
+        assert member_ids(cluster) == members
+        ids = it.all_ids()
+        cluster.leader.kill()
+        assert it.all_ids() == ids
 
-        # With the right environment, it stays a member.
-        monkeypatch.setenv("SEATS", "1")
-        diverging.restart()
-        assert [booking.take() for _ in range(10)] == ["full"] * 10
-        assert not cluster.status()["diverged"]
+
+@pytest.mark.usefixtures("unchecked_reads")
+def test_look_up_in_a_defaultdict_undoes_no_deposit():
+    with Cluster(3, patterns.Answers, options=OFTEN) as cluster, Answers(cluster.address) as bank:
+        # A checkpoint between the two calls may drop the key again.
+        def deposit():
+            bank.balance("bob")
+            with contextlib.suppress(KeyError):
+                return bank.deposit("bob", 100)
+
+        assert until(deposit) == 100
+        until(lambda: cluster.status()["differences"])
+        await_equal_copies(cluster)
+        cluster.leader.kill()
+        assert bank.balance("bob") == 100
+
+
+def test_single_replica_names_a_call_that_it_repeats_otherwise():
+    with Cluster(1, patterns.Answers) as cluster, Answers(cluster.address) as shop:
+        shop.create()
+        with pytest.raises(ObjectCrashedError):
+            shop.crash()
+        found = until(lambda: cluster.status()["differences"])[0]
+        assert (found["kind"], found["methods"]) == ("repeated_answer", ["create"])
+        assert len(shop.all_ids()) == 1
+
+
+def test_read_sees_the_present_time():
+    with Cluster(1, patterns.Answers) as cluster, Answers(cluster.address) as offer:
+        offer.start(0.5)
+        until(lambda: not offer.is_valid(), 10)
+
+
+def test_loading_does_not_count_towards_the_limit_of_a_call():
+    cluster = Cluster(1, patterns.Shelf, durable=True, options=["--apply-timeout", "1"])
+    with cluster, Shelf(cluster.address, name="large") as shelf:
+        assert shelf.sell(1) == [1]
+        cluster.replicas[0].stop()
+        cluster.restart()
+        assert shelf.sell(2) == [1, 2]

@@ -33,6 +33,8 @@ START_SECONDS = 600
 
 _HOSTS = itertools.cycle(range(2, 255))
 
+SKIP_IN_SILENCE = "skip_during_silence"
+
 
 class Cluster(contextlib.ExitStack):
     """Replicas with the numbers 0, 1 and so on, and the processes around them. All end with it.
@@ -196,6 +198,9 @@ class Cluster(contextlib.ExitStack):
         def level_status() -> dict[str, Any] | None:
             status = self.status()
             assert not status["diverged"], f"diverged: {status['diverged']}"
+            # Releases before 2.3 list no differences. A skip is no difference between copies.
+            found = [it for it in status.get("differences", []) if it["kind"] != SKIP_IN_SILENCE]
+            assert not found, f"diverged: {found}"
             members = [each for each in status["members"] if each.get("digest")]
             if len(members) < len(self.running) or len({it["applied"] for it in members}) > 1:
                 return None

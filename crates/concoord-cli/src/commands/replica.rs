@@ -154,6 +154,9 @@ pub(crate) struct Options {
     /// How often the followers compare their Python objects with this replica's, if it leads [default: 50s]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     compare_every: Option<Duration>,
+    /// Cache no objects, and replace the worker now and then; for `concoord dev` and tests
+    #[arg(long, hide = true)]
+    forgetful: bool,
     /// End when this parent process does; for `concoord dev`
     #[arg(long, hide = true)]
     parent: Option<i32>,
@@ -529,8 +532,10 @@ fn object(options: &Options, class: String, installed: Option<PathBuf>) -> Objec
     worker.packages = options.packages;
     worker.slow_call = options.slow_call.unwrap_or(worker.slow_call);
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
-    worker.cache = options.cache.unwrap_or_default();
-    if let CacheLimit::Bytes(bytes) = worker.cache {
+    worker.is_renewed = options.forgetful;
+    let usual_cache = if options.forgetful { CacheLimit::Bytes(0) } else { CacheLimit::default() };
+    worker.cache = options.cache.unwrap_or(usual_cache);
+    if let Some(CacheLimit::Bytes(bytes)) = options.cache {
         warn_if_tiny("--cache", Some(bytes), "each call loads its object");
     }
     ObjectSpec { class, classes: builtin::classes(), worker, witness: options.witness }

@@ -112,6 +112,7 @@ fn replica_process() {
         classes: vec![scratch.into()],
         packages: None,
         cache: CacheLimit::default(),
+        is_renewed: false,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: SOON,

@@ -18,6 +18,7 @@ fn start(scratch: &Path, bootstrap: &[&Running]) -> Running {
         classes: vec![scratch.to_str().unwrap().into()],
         packages: None,
         cache: CacheLimit::default(),
+        is_renewed: false,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_millis(500),

@@ -77,6 +77,7 @@ fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
         classes: vec![scratch.to_str().unwrap().into()],
         packages: None,
         cache: CacheLimit::default(),
+        is_renewed: false,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_secs(5),

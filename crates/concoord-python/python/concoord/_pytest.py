@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from concoord import _findings
+from concoord import _differences, _findings
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
@@ -25,12 +25,17 @@ def concoord_cluster() -> Iterator[Cluster]:
 def concoord_cluster_of() -> Iterator[Callable[..., Cluster]]:
     """Return a function that starts clusters, as in `concoord_cluster_of(Booking, durable=True)`.
 
-    It accepts the arguments of `Cluster`. The clusters stop at the end of the test.
+    It accepts the arguments of `Cluster`. The clusters stop at the end of the test. If the copies
+    of an object have differed, the summary of pytest names it.
     """
     with contextlib.ExitStack() as clusters:
 
         def start(cls: str | type | list[str | type], size: int = 3, **options: Any) -> Cluster:
-            return clusters.enter_context(Cluster(size, cls, **options))
+            cluster = Cluster(size, cls, **options)
+            cluster._seeks_differences = True  # noqa: SLF001 - of this package
+            clusters.enter_context(cluster)
+            clusters.callback(_differences.report, cluster)
+            return cluster
 
         yield start
 

@@ -32,6 +32,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
+from concoord import _differences
 from concoord._argument_types import check_type, wrong_type
 from concoord._client.proxy import Proxy
 from concoord._duration import Duration, to_seconds, with_units
@@ -132,6 +133,8 @@ class Replica:
         command = [*_PROGRAM, "replica", "-o", cluster.object]
         command += [word for name in cluster.other_classes for word in ("-o", name)]
         command += ["-a", self.host, "-p", str(self._port), *cluster.options]
+        if cluster._seeks_differences:  # noqa: SLF001 - of this module
+            command += _differences.options(cluster.options, cluster.replicas.index(self))
         if cluster.separate_hosts:
             command += ["--peer-death", "none"]
         if cluster.durable:
@@ -234,6 +237,7 @@ class Cluster:
         self._folder = Path()
         self._advanced_ms = 0
         self._nft_table = ""
+        self._seeks_differences = False
 
     @property
     def address(self) -> str:

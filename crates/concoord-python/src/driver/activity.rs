@@ -29,6 +29,8 @@ struct State {
     /// `None` if no replica observes this driver.
     page: Option<SharedPage>,
     mark: Mark,
+    /// Whether the page shows the mark. It does not while the worker is idle.
+    is_marked: bool,
     encoded: Vec<u8>,
     /// When the running unit began; `None` if it is not measured.
     start: Option<Instant>,
@@ -132,7 +134,20 @@ impl Activity {
 
     /// Whether the log skips a timer or hook of the running step.
     pub(crate) fn has_skips(&self) -> bool {
-        self.0.with(|state| state.mark.attempt.is_some_and(|attempt| attempt.skips > 0))
+        self.0.with(|state| {
+            let of_step = state.skipped.get(&state.mark.number);
+            let has_unit = of_step.into_iter().flatten().any(|unit| unit.place != Place::NONE);
+            has_unit && state.mark.attempt.is_some()
+        })
+    }
+
+    /// Loads an object. Another worker may have that in its cache, so the time does not count towards the
+    /// limit of the running unit.
+    pub(crate) fn while_loading<T>(&self, load: impl FnOnce() -> T) -> T {
+        let was_loading = self.0.with(|state| state.set_loading(true));
+        let loaded = load();
+        self.0.with(|state| state.set_loading(was_loading));
+        loaded
     }
 
     /// Shows that work on many objects advances.
@@ -147,6 +162,7 @@ impl Activity {
     pub(crate) fn set_idle(&self) {
         self.0.with(|state| {
             state.times.set_idle();
+            state.is_marked = false;
             if let Some(page) = &state.page {
                 page.write(&[]);
             }
@@ -221,12 +237,22 @@ impl State {
         copy_cut(method, &mut unit.method);
     }
 
+    /// Returns whether the worker was loading before.
+    fn set_loading(&mut self, is_loading: bool) -> bool {
+        let was_loading = std::mem::replace(&mut self.mark.is_loading, is_loading);
+        if self.is_marked {
+            self.publish();
+        }
+        was_loading
+    }
+
     fn restart_limit(&mut self) {
         self.mark.count += 1;
         self.publish();
     }
 
     fn publish(&mut self) {
+        self.is_marked = true;
         if let Some(page) = &self.page {
             self.mark.encode(&mut self.encoded);
             page.write(&self.encoded);

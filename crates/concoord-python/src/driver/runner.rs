@@ -392,7 +392,8 @@ impl Runner {
         activity: Arc<Activity>,
     ) -> PyResult<Self> {
         let entrance = Entrance::default();
-        let objects = Objects::open(py, host, records, Arc::clone(entrance.frames()))?;
+        let frames = Arc::clone(entrance.frames());
+        let objects = Objects::open(py, host, records, frames, Arc::clone(&activity))?;
         let notes = Notes::new(objects.host().unrecorded(py)?);
         Ok(Self {
             objects,

@@ -140,6 +140,9 @@ impl Worker {
             debug_assert!(self.is_unused(), "a process reads the same tables all its life");
             self.host.tables.replace(self.host.tables.store(), tables.clone());
         }
+        if let WorkerAction::Stored(1..) = action {
+            self.host.count_checkpoint();
+        }
         let event = self.host.journal.borrow_mut().add(action);
         self.host.deliver(event);
         self.host.free_outdated();

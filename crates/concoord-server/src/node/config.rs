@@ -198,6 +198,8 @@ pub struct WorkerSpec {
     pub slow_call: Duration,
     /// How much memory the objects may take that the store has as well.
     pub cache: CacheLimit,
+    /// Whether to replace the process now and then, so that tests find state outside of the objects.
+    pub is_renewed: bool,
 }
 
 impl WorkerSpec {
@@ -219,6 +221,7 @@ impl WorkerSpec {
             apply_timeout: Duration::from_secs(30),
             slow_call: Duration::from_secs(1),
             cache: CacheLimit::default(),
+            is_renewed: false,
         }
     }
 }

@@ -17,6 +17,7 @@ use super::keys;
 use super::records::Records;
 use super::type_list::TypeLists;
 use super::wait_indexes::WaitIndexes;
+use crate::driver::activity::Activity;
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::{Class, Classes, Key};
 use crate::driver::contents::Contents;
@@ -41,6 +42,7 @@ pub(crate) struct Objects {
     classes: Classes,
     layouts: Layouts,
     frames: Arc<Frames>,
+    activity: Arc<Activity>,
     records: Arc<Records>,
     headers: Headers,
     wait_indexes: WaitIndexes,
@@ -58,6 +60,7 @@ impl Objects {
         host: Host,
         records: Arc<Records>,
         frames: Arc<Frames>,
+        activity: Arc<Activity>,
     ) -> PyResult<Self> {
         records.reset();
         let classes = Classes::of(py, &host)?;
@@ -73,6 +76,7 @@ impl Objects {
             host,
             classes,
             frames,
+            activity,
             records,
             headers,
         })
@@ -372,10 +376,11 @@ impl Objects {
         let Some(record) = self.records.get(&key.class, keys::object(&key.name)) else {
             return object;
         };
-        let loaded = self.frames.isolate(key, || {
+        let load = || {
             object.set_contents(&key.class.format.load(py, &key.name, &record.value)?)?;
             WaitIndexes::note_stored(py, &object)
-        });
+        };
+        let loaded = self.activity.while_loading(|| self.frames.isolate(key, load));
         if let Err(error) = loaded {
             exit_if_out_of_memory(py, &error);
             if self.rules().contains_load_failures {

@@ -60,20 +60,28 @@ pub(super) struct Host {
     pub(super) monitor: SetOnce<Rc<Monitor>>,
     /// Delivers the result of the last export.
     export_tx: Cell<Option<oneshot::Sender<Exported>>>,
+    stored_checkpoints: Cell<u64>,
+    /// Whether the process ends only because of [`WorkerSpec::is_renewed`].
+    is_renewing: Cell<bool>,
 }
 
 type Exported = Result<Bytes, ExternalError>;
 
 pub(super) async fn start_and_supervise(host: Rc<Host>) {
-    match Process::start(&host.spec, &host.code, &host.default_class, &host.tables).await {
-        Ok(process) => {
-            if !host.journal.borrow().is_restoring() {
-                host.inbox.post(Event::Restored(Ok(())));
-            }
-            supervise(host, process).await;
+    let started = Process::start(&host.spec, &host.code, &host.default_class, &host.tables).await;
+    let process = match started {
+        Ok(process) => process,
+        Err(error) => {
+            // The core decides whether the replica stops. If it stays, the cause may go away.
+            host.inbox.post(Event::Restored(Err(error.to_string().into())));
+            let mut pause = RESTART_PAUSE_MAX;
+            host.replace(&mut pause).await
         }
-        Err(error) => host.inbox.post(Event::Restored(Err(error.to_string().into()))),
+    };
+    if !host.journal.borrow().is_restoring() {
+        host.inbox.post(Event::Restored(Ok(())));
     }
+    supervise(host, process).await;
 }
 
 /// Keeps a worker running until this task is dropped.
@@ -90,7 +98,9 @@ pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
         let unit = monitor.statistics.borrow_mut().interrupt().filter(|_| !is_invalid);
         let during = unit.as_ref().map(|unit| format!("during {unit}, ")).unwrap_or_default();
         let classes = host.code.classes().join(" and ");
-        tracing::warn!("the worker of {classes} is replaced: {during}{reason}");
+        if !host.is_renewing.take() {
+            tracing::warn!("the worker of {classes} is replaced: {during}{reason}");
+        }
         let event = host.journal.borrow_mut().worker_ended();
         host.deliver(event);
         host.deliver_export();
@@ -122,7 +132,19 @@ impl Host {
             released: Notify::new(),
             monitor: SetOnce::new(),
             export_tx: Cell::new(None),
+            stored_checkpoints: Cell::new(0),
+            is_renewing: Cell::new(false),
         })
+    }
+
+    /// The store has another checkpoint. Renews the process at the first, second, fourth and so on.
+    pub(super) fn count_checkpoint(&self) {
+        let count = self.stored_checkpoints.get() + 1;
+        self.stored_checkpoints.set(count);
+        if self.spec.is_renewed && count.is_power_of_two() {
+            self.is_renewing.set(true);
+            self.journal.borrow_mut().invalidate_worker();
+        }
     }
 
     /// See [`Journal::export`].

@@ -35,6 +35,7 @@ fn spec(class: &str) -> WorkerSpec {
         classes: vec![class.into()],
         packages: None,
         cache: CacheLimit::default(),
+        is_renewed: false,
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),
