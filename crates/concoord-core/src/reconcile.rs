@@ -76,7 +76,7 @@ pub(crate) enum Task {
     /// Open the last checkpoint, for followers.
     Offer,
     /// Answer a question of that follower.
-    Answer(ReplicaId, Reference, CopyQuestion),
+    Answer(ReplicaId, Box<Reference>, CopyQuestion),
     /// Open the tables of the last checkpoint, for this replica.
     Open,
     /// Take the answer to the last question, if there was one, and continue.
@@ -102,8 +102,8 @@ pub(crate) enum TaskResult {
 /// A follower's way through the state of the leader.
 #[derive(Debug)]
 pub(crate) enum Walk {
-    Comparison(Comparison),
-    Repair(Repair),
+    Comparison(Box<Comparison>),
+    Repair(Box<Repair>),
 }
 
 /// How a walk continues.
@@ -137,7 +137,7 @@ impl Task {
             Self::Offer => TaskResult::Offered(store.head()?.map(Snapshot::from)),
             Self::Answer(follower, mut reference, question) => {
                 let answer = reference.answer(&question)?;
-                TaskResult::Answered(follower, reference, answer)
+                TaskResult::Answered(follower, *reference, answer)
             }
             Self::Open => TaskResult::Opened(match store.head()? {
                 Some(head) => head.view,

@@ -670,6 +670,24 @@ impl Replica {
         self.base.clock.local_time_of(due_ms)
     }
 
+    /// Returns what this replica may propose now.
+    fn capacity(&self) -> Capacity {
+        let is_full = is_worker_full(&self.verdicts, &self.copies, self.base.facts())
+            || self.snapshots.is_full()
+            || self.snapshots.disks().is_log_too_long()
+            || self.membership.is_leaving_voter_needed(self.base.facts());
+        if is_full { Capacity::Verdicts } else { Capacity::Any }
+    }
+
+    fn advance_snapshots(&mut self) {
+        // Other replicas must not install a state that this one is about to discard.
+        let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
+        let is_valid = !is_rejoining && self.copies.problem().is_none();
+        if !self.copies.holds_store() {
+            self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
+        }
+    }
+
     fn advance(&mut self) {
         if self.snapshots.strains_disk() {
             self.requests.slow_down();
@@ -681,11 +699,7 @@ impl Replica {
             if self.base.phase() == Phase::Stopped {
                 return;
             }
-            let has_capacity = !is_worker_full(&self.verdicts, &self.copies, self.base.facts())
-                && !self.snapshots.is_full()
-                && !self.snapshots.disks().is_log_too_long()
-                && !self.membership.is_leaving_voter_needed(self.base.facts());
-            let capacity = if has_capacity { Capacity::Any } else { Capacity::Verdicts };
+            let capacity = self.capacity();
             let parts = &mut self.base.proposing(&mut self.actions);
             self.requests.propose(capacity, self.snapshots.unfinished_bytes_max(), parts);
             self.requests.request_read_index(parts);
@@ -740,12 +754,7 @@ impl Replica {
                 self.request_leave();
             }
         }
-        // Other replicas must not install a state that this one is about to discard.
-        let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
-        let is_valid = !is_rejoining && self.copies.problem().is_none();
-        if !self.copies.holds_store() {
-            self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
-        }
+        self.advance_snapshots();
         if !self.copies.is_repairing()
             && let Some(checkpoint) = self.snapshots.propose(self.base.facts())
         {

@@ -103,14 +103,14 @@ impl Comparison {
             match current.search.advance()? {
                 Searching::Found(keys) => current.doubtful = keys.into(),
                 Searching::Ask(about_records) => {
-                    question = Some(CopyQuestion::Records(about_records))
+                    question = Some(CopyQuestion::Records(about_records));
                 }
                 Searching::Ended => self.end_search(),
             }
         }
         Ok(match question {
-            Some(question) => WalkStep::Ask(Walk::Comparison(self), question),
-            None => WalkStep::Busy(Walk::Comparison(self)),
+            Some(question) => WalkStep::Ask(Walk::Comparison(Box::new(self)), question),
+            None => WalkStep::Busy(Walk::Comparison(Box::new(self))),
         })
     }
 
@@ -126,7 +126,7 @@ impl Comparison {
             }
             let search = Search::among(self.own.clone(), &table, suspects);
             self.current = Some(TableComparison::new(search, false));
-            return WalkStep::Busy(Walk::Comparison(self));
+            return WalkStep::Busy(Walk::Comparison(Box::new(self)));
         }
         WalkStep::Compared(self.different, self.tolerated)
     }

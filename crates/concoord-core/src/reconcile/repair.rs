@@ -43,9 +43,9 @@ impl Repair {
             Some(CopyAnswer::Outlines(_)) => return Err(ReconcileError::InvalidAnswer),
         }
         Ok(match self.patch.advance(store)? {
-            Patching::Busy => WalkStep::Busy(Walk::Repair(self)),
+            Patching::Busy => WalkStep::Busy(Walk::Repair(Box::new(self))),
             Patching::Ask(question) => {
-                WalkStep::Ask(Walk::Repair(self), CopyQuestion::Records(question))
+                WalkStep::Ask(Walk::Repair(Box::new(self)), CopyQuestion::Records(question))
             }
             Patching::Ended(tables, changes) => {
                 self.checkpoint.tables = tables;
@@ -57,7 +57,7 @@ impl Repair {
 
     fn ask_for_state(self) -> WalkStep {
         let question = CopyQuestion::State(self.state.len() as u64);
-        WalkStep::Ask(Walk::Repair(self), question)
+        WalkStep::Ask(Walk::Repair(Box::new(self)), question)
     }
 
     fn end(self) -> Result<WalkStep, ReconcileError> {

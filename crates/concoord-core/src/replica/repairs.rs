@@ -78,7 +78,7 @@ impl Replica {
             PlannedChange::Stop => self.leave(),
             PlannedChange::Lead(chosen) if leads => self.base.consensus.transfer(chosen),
             PlannedChange::Resign if leads => {
-                self.transfer_leadership("an operator removes this replica")
+                self.transfer_leadership("an operator removes this replica");
             }
             PlannedChange::Lead(_) | PlannedChange::Resign => {}
         }

@@ -135,7 +135,10 @@ impl Copies {
 
     /// Returns why this replica must serve no client, if there is a reason.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        self.divergence.problem().or_else(|| self.is_repairing().then_some(Problem::Repairing))
+        match self.divergence.problem() {
+            None if self.is_repairing() => Some(Problem::Repairing),
+            problem => problem,
+        }
     }
 
     /// Whether the entries wait for a repair.

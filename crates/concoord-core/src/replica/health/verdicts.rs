@@ -205,7 +205,10 @@ impl Verdicts {
             // The step has failed at the member, and has not run here.
             Some(culprit) if facts.machine.last_run() < attempt.step => {
                 self.failures.insert(by, FailedAttempt { attempt, culprit });
-                return self.end_failed_attempt(facts).filter(|_| facts.is_serving_leader());
+                if !facts.is_serving_leader() {
+                    return None;
+                }
+                return self.end_failed_attempt(facts);
             }
             // The step has failed at the member, but has run here.
             Some(_) => {

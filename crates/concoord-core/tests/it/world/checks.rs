@@ -100,27 +100,6 @@ impl World {
                 self.record("divergence found");
                 assert!(self.has_diverged, "no object has diverged, but node {node} logs: {text}");
             }
-            Action::Note(_, text) if text.contains("a silent replica may have answered") => {
-                self.record("skip during a silence");
-            }
-            Action::Note(_, text) if text.starts_with("difference at") => {
-                self.record(match text {
-                    _ if text.contains("repeated it") => "repeated answer differs",
-                    _ if text.contains("have skipped it") => "skipped call had run",
-                    _ => "contents differ",
-                });
-                assert!(self.may_stores_differ(), "no copy differs, but node {node} logs: {text}");
-            }
-            Action::Note(_, text) if text.starts_with("this replica has taken the leader") => {
-                self.record(match text {
-                    _ if text.contains("was different") => "different copy repaired",
-                    _ if text.contains("far behind") => "lagging worker replaced",
-                    _ => "stuck worker replaced",
-                });
-            }
-            Action::Note(_, text) if text.contains("no other voter has a better copy") => {
-                self.record("diverged leader kept");
-            }
             Action::Note(_, text) if text.starts_with("upgrade") => self.record(match text {
                 _ if text.starts_with("upgraded") => "upgrade committed",
                 _ if text.contains("failed on") => "upgrade aborted after a failure",
@@ -129,6 +108,7 @@ impl World {
             }),
             Action::Note(_, text) if text.contains(" moved to ") => self.record("moved"),
             Action::Note(_, text) if text.starts_with("raised") => self.record("version raised"),
+            Action::Note(_, text) => self.check_note_about_copies(node, text),
             Action::Stop(Err(error)) if error.to_string().contains("protocol version") => {
                 self.record("old release stopped");
             }
@@ -145,6 +125,27 @@ impl World {
                 self.count_view_changes(node, view);
             }
             _ => {}
+        }
+    }
+
+    fn check_note_about_copies(&mut self, node: usize, text: &str) {
+        if text.contains("a silent replica may have answered") {
+            self.record("skip during a silence");
+        } else if text.starts_with("difference at") {
+            self.record(match text {
+                _ if text.contains("repeated it") => "repeated answer differs",
+                _ if text.contains("have skipped it") => "skipped call had run",
+                _ => "contents differ",
+            });
+            assert!(self.may_stores_differ(), "no copy differs, but node {node} logs: {text}");
+        } else if text.starts_with("this replica has taken the leader") {
+            self.record(match text {
+                _ if text.contains("was different") => "different copy repaired",
+                _ if text.contains("far behind") => "lagging worker replaced",
+                _ => "stuck worker replaced",
+            });
+        } else if text.contains("no other voter has a better copy") {
+            self.record("diverged leader kept");
         }
     }
 

@@ -75,13 +75,12 @@ impl World {
             self.record("torn tail truncated");
         }
         let slot = &mut self.nodes[node];
-        let learner = slot.learner;
         let witness = self.witnesses.contains(&node);
         let first_release = self.first_release.filter(|_| (node, slot.incarnation) == (0, 0));
         let member = Member {
             process,
             durable,
-            learner,
+            learner: slot.learner,
             witness,
             versions: first_release.unwrap_or(slot.versions),
             ..Member::new(id, slot.address.clone())

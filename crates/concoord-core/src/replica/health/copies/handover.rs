@@ -74,7 +74,7 @@ impl Handover {
         }
         let now = facts.now();
         let others = facts.other_voters_with_objects().filter(|id| facts.is_reachable(*id));
-        let voters: BTreeSet<_> = others.filter(|_| facts.is_serving_leader()).collect();
+        let voters = if facts.is_serving_leader() { others.collect() } else { BTreeSet::new() };
         let has_use = facts.config.member.durable || !voters.is_empty();
         let is_possible = facts.has_repairs()
             && facts.phase == Phase::Joined

@@ -145,7 +145,7 @@ impl Offers {
         {
             visitor.number = number;
             visitor.answer = None;
-            let job = Job::new(index, Task::Answer(from, reference, question));
+            let job = Job::new(index, Task::Answer(from, Box::new(reference), question));
             actions.push(Action::Store(StoreAction::Run(job)));
         }
     }

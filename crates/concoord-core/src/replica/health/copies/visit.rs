@@ -50,7 +50,7 @@ enum VisitStage {
 enum Walking {
     /// The thread of the store has the walk.
     InStore,
-    Asking(Box<Walk>, CopyQuestion),
+    Asking(Walk, CopyQuestion),
 }
 
 /// The checkpoint of this replica at the index of the visit.
@@ -141,7 +141,7 @@ impl Visit {
         let tolerated = std::mem::take(tolerated);
         let comparison = Comparison::new(view, leader.clone(), hosted, written, tolerated);
         self.stage = VisitStage::Comparing(Walking::InStore);
-        self.run(Task::Advance(Walk::Comparison(comparison), None), actions);
+        self.run(Task::Advance(Walk::Comparison(Box::new(comparison)), None), actions);
         true
     }
 
@@ -191,7 +191,7 @@ impl Visit {
             (VisitStage::Opening, _, Some((leader, _))) => {
                 let repair = Repair::new(view, index, term, leader.clone());
                 self.stage = VisitStage::Repairing(Walking::InStore);
-                self.run(Task::Advance(Walk::Repair(repair), None), actions);
+                self.run(Task::Advance(Walk::Repair(Box::new(repair)), None), actions);
             }
             (VisitStage::Writing(state), ..) => {
                 let content = Content::Tables(view);
@@ -218,7 +218,7 @@ impl Visit {
         match step {
             WalkStep::Busy(walk) => self.run(Task::Advance(walk, None), actions),
             WalkStep::Ask(walk, question) => {
-                *self.walking()? = Walking::Asking(Box::new(walk), question);
+                *self.walking()? = Walking::Asking(walk, question);
                 self.questions += 1;
                 self.send(now, actions);
             }
@@ -240,7 +240,7 @@ impl Visit {
         }
         let Some(walking) = self.walking() else { return };
         if let Walking::Asking(walk, _) = std::mem::replace(walking, Walking::InStore) {
-            self.run(Task::Advance(*walk, Some(answer)), actions);
+            self.run(Task::Advance(walk, Some(answer)), actions);
         }
     }
 
