@@ -26,22 +26,24 @@ Shelf = concoord.proxy_for(patterns.Shelf)
 OFTEN = ["--compare-every", "250ms"]
 
 EQUAL = ["PureCache", "Sets", "Clock", "Randomness", "Blas"]
-DIFFERENT = [
+IN_THE_PROCESS = [
     "GlobalCounter",
     "ClassCounter",
     "Iterator",
     "MutableDefault",
     "SharedDefault",
     "Finalizer",
-    "GlobalWeakSet",
+]
+DIFFERENT = [
+    *IN_THE_PROCESS,
     "Environment",
     "File",
     "NumpyGenerator",
     "CompiledRandomness",
     "ReadThatWrites",
 ]
-# Two workers may happen to use the same addresses.
-EITHER = ["Address", "SetOfInstances"]
+# Two workers may happen to use the same addresses, and a checkpoint empties the weak set.
+EITHER = ["Address", "SetOfInstances", "GlobalWeakSet"]
 
 
 @pytest.fixture
@@ -113,7 +115,7 @@ def test_each_pattern_is_equal_or_refused_or_named_and_repaired(monkeypatch, tmp
         }
         with pytest.raises(RuntimeError, match="thread"):
             objects.pop("Thread").write()
-        for name in [*EQUAL, *DIFFERENT[:7]]:
+        for name in [*EQUAL, *IN_THE_PROCESS]:
             objects[name].write()
         monkeypatch.setenv("PATTERN_FILE", str(tmp_path / "second"))
         monkeypatch.setenv("PATTERN_HOST", "other")

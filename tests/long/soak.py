@@ -21,6 +21,7 @@ The loads, and what they check:
   its revision. A key lasts as long as its lease, and at most a minute longer.
 - Searches in two indexes, and the items of a `SortedDict`. Each page, count and refused duplicate
   agrees with the client's model.
+- Sets and models. The replicas have different caches, and none may report a difference.
 - Methods that raise, crash Python or hang. The last two leave no change, and other calls go on.
 - Upgrades and rollbacks, which may collide with kills and bad methods. The right code runs
   afterwards, and each migration changes each object and item once.
@@ -45,6 +46,7 @@ import sys
 import time
 from typing import TYPE_CHECKING
 
+from labels import Box
 from long.command import REPLICAS, durable_cluster, parser_of
 from long.loads.clients import repeated
 from long.loads.disruptions import BadMethods, Upgrades
@@ -58,6 +60,7 @@ from long.usage import Usage, measure
 from support.paths import CLASSES
 from support.processes import MIB, children_of, cpu_seconds
 
+import concoord
 from concoord.proxy import Keyspace
 
 if TYPE_CHECKING:
@@ -68,17 +71,20 @@ if TYPE_CHECKING:
 SURVIVOR, *MORTALS = REPLICAS
 """The first replica and its Python process are never killed, so no restart hides their leaks."""
 
-LIMITS = "--history=2MiB", "--cache=1MiB", "--apply-timeout=15s"
+LIMITS = "--history=2MiB", "--apply-timeout=15s", "--compare-every=2s"
 """The bounded stores fill within ten minutes, and a hang ends before other calls time out."""
+
+CACHES = "--cache=1MiB", "--cache=0objects", "--cache=100objects"
+"""One for each replica."""
 
 ARCHIVE = "archive"
 ARCHIVING = f"--archive={ARCHIVE}", "--archive-interval=3s", "--archive-keep=2m"
-HOSTED = "-oassortment.Product", "-oassortment.Diary", "-ofaulty.Faulty"
+HOSTED = "-oassortment.Product", "-oassortment.Diary", "-ofaulty.Faulty", "-olabels.Box"
 
 NAME = "soak"
 JOB_WORKERS = 2
 SAMPLE_SECONDS = 2
-ALARMS = "concoord_diverged", "concoord_diverged_removals", "concoord_snapshot_failing"
+ALARMS = "concoord_diverged", "concoord_differences", "concoord_snapshot_failing"
 
 JUDGED_MINUTES = 30
 """In a shorter run, the bounded stores and the caches still fill during the second half."""
@@ -157,7 +163,7 @@ class Killer:
         self._cluster.kill(n)
         # The others go on without it for a while, so it has to catch up.
         time.sleep(self._options.kill_seconds / 10)
-        self._cluster.serve([n])
+        self._cluster.serve([n], CACHES[n])
 
     def _is_leader(self, n: int) -> bool:
         return bool(self._metrics(n).get("concoord_leader"))
@@ -166,6 +172,15 @@ class Killer:
 def kills_of(threads: Threads) -> int:
     """Return how many processes have been killed."""
     return sum(count for what, count in threads.counts.copy().items() if what.startswith("killed"))
+
+
+def fill_boxes(threads: Threads, address: str, rate: float) -> None:
+    """Change the sets and models of some objects."""
+    with repeated(concoord.proxy_for(Box), address) as first:
+        for turn in threads.paced(rate):
+            box = concoord.proxy_for(Box)(session=first.session, name=str(turn % 150))
+            repeated(box.put, turn)
+            threads.count("labels")
 
 
 def observe(cluster: Cluster, threads: Threads, minutes: float) -> Usage:
@@ -222,10 +237,10 @@ def check_archive(cluster: Cluster) -> None:
 
 def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     """Run the load and the kills, and check what has happened."""
-    for file in "assortment.py", "bookkeeping.py", "faulty.py":
+    for file in "assortment.py", "bookkeeping.py", "faulty.py", "labels.py":
         shutil.copy(CLASSES / file, cluster.folder)
     for n in REPLICAS:
-        cluster.serve([n])
+        cluster.serve([n], CACHES[n])
     threads, killer = Threads(), Killer(cluster, options)
     killer.await_all()
     cluster.ask("quota", "--events", "1MiB")
@@ -234,6 +249,7 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     load = MixedLoad(threads, cluster.bootstrap, NAME, options.rate, cluster.folder)
     searches = Searches(threads, cluster.bootstrap, options.rate / 5)
     items = Items(threads, cluster.bootstrap, NAME, options.rate / 3)
+    threads.start(fill_boxes, threads, cluster.bootstrap, options.rate / 3)
     calm = time.monotonic() + (60 * options.minutes / 3 if options.calm else math.inf)
     # Every third upgrade begins shortly before a kill, or with it.
     Upgrades(threads, cluster, options.kill_seconds * 0.666, calm)

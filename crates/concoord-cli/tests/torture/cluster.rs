@@ -42,6 +42,7 @@ pub(crate) struct Setup {
     pub(crate) disk: Disk,
     /// Whether replicas run with libfaketime, so that a fault can set their clocks.
     pub(crate) clock: bool,
+    pub(crate) has_hanging_calls: bool,
 }
 
 /// The hosts and their replicas, starting with host 1.
@@ -143,6 +144,12 @@ impl Cluster {
         let with_object = statuses.iter().filter(|status| !status.replica.witness);
         let digests: Vec<_> = with_object.map(|status| status.digest).collect();
         assert!(digests.iter().all(|digest| *digest == digests[0]), "states differ: {statuses:#?}");
+        // A repair would hide a difference.
+        for replica in &self.replicas {
+            let log = replica.log();
+            let has_differed = log.contains("diverged") || log.contains("difference at entry");
+            assert!(!has_differed, "the copy of replica {} has differed", replica.host);
+        }
     }
 }
 
@@ -192,9 +199,14 @@ impl Setup {
         } else {
             command.args(["--python", &self.python]);
             // The worker reads its objects from the store again after each checkpoint.
-            // Transactions use both cached and evicted ones.
-            let cache = if self.kind.has_transactions() { "10objects" } else { "0objects" };
-            command.args(["--cache", cache]);
+            // Transactions use both cached and evicted ones, and other ones on each host.
+            let caches = ["10objects", "0objects", "1000objects"];
+            let of_host = caches[usize::from(host) % caches.len()];
+            let cache = if self.kind.has_transactions() { of_host } else { "0objects" };
+            command.args(["--cache", cache, "--compare-every", "1s"]);
+            if self.has_hanging_calls {
+                command.args(["--apply-timeout", "2"]);
+            }
             if self.kind == Kind::Etcd {
                 command.args(["--etcd", &format!("{}:{ETCD_PORT}", address(host))]);
                 command.arg("--etcd-anonymous");
@@ -286,6 +298,18 @@ impl Replica {
             kill_process(pid, Signal::KILL).unwrap_or_default();
         }
         self.wait_for_exit();
+    }
+
+    pub(crate) fn kill_workers(&self) {
+        let tasks = fs::read_dir(format!("/proc/{}/task", self.pid().as_raw_pid()));
+        for task in tasks.expect("it lives").flatten() {
+            let children = fs::read_to_string(task.path().join("children")).unwrap_or_default();
+            for child in children.split_whitespace() {
+                let pid = child.parse().ok().and_then(Pid::from_raw).expect("it is a process id");
+                // It may end by itself at this moment.
+                kill_process(pid, Signal::KILL).unwrap_or_default();
+            }
+        }
     }
 
     /// Waits until the process ends by itself. Returns its exit status.

@@ -44,10 +44,13 @@ pub(crate) enum Fault {
     PowerLoss,
     BitFlip,
     RotateKey,
+    KillWorker,
+    Hang,
+    Upgrade,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 26] = [
         Self::None,
         Self::Kill,
         Self::KillLeader,
@@ -71,6 +74,9 @@ impl Fault {
         Self::PowerLoss,
         Self::BitFlip,
         Self::RotateKey,
+        Self::KillWorker,
+        Self::Hang,
+        Self::Upgrade,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -98,6 +104,9 @@ impl Fault {
             Self::PowerLoss => "power-loss",
             Self::BitFlip => "bit-flip",
             Self::RotateKey => "rotate-key",
+            Self::KillWorker => "kill-worker",
+            Self::Hang => "hang",
+            Self::Upgrade => "upgrade",
         }
     }
 
@@ -128,7 +137,15 @@ impl Fault {
             Self::PowerLoss => "cut the power of all disks at once, then replay their journals",
             Self::BitFlip => "flip bits in the store of a replica that runs, or was killed",
             Self::RotateKey => "replace the cluster key, and remove the old one; no call may fail",
+            Self::KillWorker => "kill -9 the worker of a replica",
+            Self::Hang => "call a method that never ends",
+            Self::Upgrade => "upgrade the class to a file with another comment",
         }
+    }
+
+    /// Whether this fault needs the classes in `transactions.py`.
+    pub(crate) const fn needs_transactions(self) -> bool {
+        matches!(self, Self::KillWorker | Self::Hang | Self::Upgrade)
     }
 
     /// The kind of disk for this fault.
@@ -186,6 +203,12 @@ impl Fault {
             Self::PowerLoss => cut_power(cluster, random),
             Self::BitFlip => damage_store(cluster, random),
             Self::RotateKey => rotate_key(cluster),
+            Self::KillWorker => {
+                cluster.replica(*random.choose(&cluster.hosts())).kill_workers();
+                sleep(hold);
+            }
+            Self::Hang => call_hanging_method(cluster),
+            Self::Upgrade => upgrade(cluster, random),
         }
     }
 
@@ -432,6 +455,27 @@ fn rotate_key(cluster: &Cluster) {
     let old = keys.ring().primary().public().id();
     run_command(cluster, &["key", "rotate"]);
     run_command(cluster, &["key", "remove", &old]);
+}
+
+fn call_hanging_method(cluster: &Cluster) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
+    let output = command.args(["call", "hang", "-b", &cluster.bootstrap()]).output();
+    let output = output.expect("the program runs");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("crash"), "{output:?}");
+    // Otherwise the third call would find the method blocked.
+    run_command(cluster, &["calls", "unblock", &format!("{}.hang", cluster.setup.kind.class())]);
+}
+
+fn upgrade(cluster: &Cluster, random: &mut Random) {
+    let source = fs::read_to_string(cluster.setup.objects.join("transactions.py"));
+    let source = format!("{}# {}\n", source.expect("the file exists"), random.number());
+    let folder = cluster.setup.folder.join("upgrade");
+    fs::create_dir_all(&folder).expect("the folder of the run exists");
+    fs::write(folder.join("transactions.py"), source).expect("the folder exists");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
+    command.args(["upgrade", "--python", &cluster.setup.python, "-b", &cluster.bootstrap()]);
+    let output = command.current_dir(folder).output().expect("the program runs");
+    assert!(output.status.success(), "{output:?}");
 }
 
 fn run_command(cluster: &Cluster, words: &[&str]) {

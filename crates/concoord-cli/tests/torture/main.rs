@@ -180,10 +180,16 @@ fn torture(options: &Options) -> ExitCode {
 fn pairs(options: &Options) -> Vec<(Fault, Kind)> {
     let faults = if options.fault.is_empty() { Fault::ALL.to_vec() } else { options.fault.clone() };
     let kinds = if options.kind.is_empty() { Kind::ALL.to_vec() } else { options.kind.clone() };
-    if options.short {
-        return faults.into_iter().zip(kinds.into_iter().cycle()).collect();
+    let fits = |fault: Fault, kind: &Kind| kind.has_transactions() || !fault.needs_transactions();
+    let mut pairs = Vec::new();
+    for (position, fault) in faults.into_iter().enumerate() {
+        let in_turn = kinds.iter().cycle().skip(position).take(kinds.len());
+        let count = if options.short { 1 } else { kinds.len() };
+        pairs.extend(
+            in_turn.filter(|kind| fits(fault, kind)).take(count).map(|kind| (fault, *kind)),
+        );
     }
-    faults.iter().flat_map(|fault| kinds.iter().map(|kind| (*fault, *kind))).collect()
+    pairs
 }
 
 /// Runs a cluster and prints its row. Returns the number of operations if the run was successful.

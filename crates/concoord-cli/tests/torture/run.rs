@@ -211,6 +211,7 @@ impl Run {
             shared_pids: self.fault == Fault::KillBeside,
             disk: self.fault.disk(self.durable),
             clock: self.fault == Fault::Clock,
+            has_hanging_calls: self.fault == Fault::Hang,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Clients that run transactions over several objects all the time, and record them. A [`Workload`]
 //! chooses the transactions and judges the history.
 //!
-//! Half are methods that use `concoord.get`, and half go through `Client::transaction`. A cache of
-//! ten objects and constant backups make them use changed, cached and evicted objects.
+//! Half are methods that use `concoord.get`, and half go through `Client::transaction`. Small caches
+//! and constant backups make them use changed, cached and evicted objects.
 
 use std::fmt::{Debug, Write as _};
 use std::path::PathBuf;

@@ -14,7 +14,16 @@ class AbortedError(Exception):
     """Ends a transaction after it has changed objects."""
 
 
-class Account:
+class Hanging:
+    """The base of all hosted classes."""
+
+    def hang(self) -> None:
+        """Never end."""
+        while True:
+            pass
+
+
+class Account(Hanging):
     """A balance, and the numbers of the transfers that have changed it."""
 
     def __init__(self) -> None:
@@ -71,7 +80,7 @@ def _accounts(count: int) -> list[Account]:
     return [concoord.get(Account, str(name)) for name in range(count)]
 
 
-class List:
+class List(Hanging):
     """A list that only grows."""
 
     def __init__(self) -> None:
@@ -106,7 +115,7 @@ def _run(steps: tuple[Step, ...]) -> list[Any]:
     return [getattr(concoord.get(List, name), method)(*args) for name, method, args in steps]
 
 
-class Member:
+class Member(Hanging):
     """Holds a value that no other member has, and remembers each of its claims."""
 
     by_value = concoord.Index("value", unique=True)
