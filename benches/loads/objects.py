@@ -14,6 +14,7 @@ import signal
 import time
 from argparse import Namespace
 from collections.abc import Callable
+from statistics import median
 
 from runner import builds, servers
 from runner.builds import Build, path
@@ -114,7 +115,9 @@ def compare(shops: list[Shop], count: int, options: Namespace) -> Rows:
         loads["one hot object"], loads["one client"] = ("--clients=64", *ADD), ("--clients=1", *ADD)
         loads["a built-in object"] = "--clients=64", "-o", "concoord.object.counter.Counter"
     loads = {name: loads[name] for name in options.loads or loads}
-    results = alternate(lambda shop, load: shop.cost(loads[load]), shops, loads, options.rounds)
+    results = alternate(
+        lambda shop, load: shop.cost(loads[load]), shops, loads, options.rounds, rotation=1
+    )
     if count == max(options.objects) and not options.loads:
         kills = {f"a killed {it}": it for it in ("worker", "replica")}
         results |= alternate(
@@ -124,5 +127,7 @@ def compare(shops: list[Shop], count: int, options: Namespace) -> Rows:
         for unit in rounds["now"][0]:
             figures = {name: medians(it)[unit] for name, it in rounds.items()}
             if "before" in figures:
-                figures["ratio"] = figures["now"] / figures["before"]
+                # The speed of a shared machine drifts, so only figures of one round are compared.
+                pairs = zip(rounds["now"], rounds["before"], strict=True)
+                figures["ratio"] = median(now[unit] / before[unit] for now, before in pairs)
             yield {"load": load, "unit": unit, **figures}
