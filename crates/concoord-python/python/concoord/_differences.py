@@ -13,9 +13,7 @@ from typing import TYPE_CHECKING
 from concoord import _findings
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from concoord.testing import Cluster
+    from collections.abc import Callable, Sequence
 
 TITLE = "the copies of concoord's objects have differed"
 
@@ -37,13 +35,12 @@ def options(chosen: Sequence[str], replica_index: int) -> list[str]:
     return added
 
 
-def report(cluster: Cluster) -> None:
+def report(classes: Sequence[str], read_logs: Callable[[], str]) -> None:
     """Wait for a last comparison, and show what the replicas have logged."""
-    classes = [cluster.object, *cluster.other_classes]
     if all(name.startswith("concoord.") for name in classes):
         return
     time.sleep(3 * _INTERVAL_SECONDS)
-    found = [_describe(match) for each in cluster.replicas for match in _LOGGED.finditer(each.log)]
+    found = map(_describe, _LOGGED.finditer(read_logs()))
     _findings.report(TITLE, list(dict.fromkeys(found)))
 
 

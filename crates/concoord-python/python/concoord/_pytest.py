@@ -34,7 +34,11 @@ def concoord_cluster_of() -> Iterator[Callable[..., Cluster]]:
             cluster = Cluster(size, cls, **options)
             cluster._seeks_differences = True  # noqa: SLF001 - of this package
             clusters.enter_context(cluster)
-            clusters.callback(_differences.report, cluster)
+            clusters.callback(
+                _differences.report,
+                [cluster.object, *cluster.other_classes],
+                lambda: "".join(replica.log for replica in cluster.replicas),
+            )
             return cluster
 
         yield start

@@ -124,7 +124,7 @@ impl Shared {
             command.args(["--etcd", &etcd.to_string(), "--etcd-anonymous"]);
         }
         // A method that depends on more than its object then soon makes the copies differ.
-        command.args(["--compare-every", "1s"]);
+        command.args(["--compare-every", "3s"]);
         if cluster.addresses.len() > 1 && cluster.addresses.last() == Some(&self.address) {
             command.arg("--forgetful");
         }

@@ -61,8 +61,8 @@ pub(super) struct Host {
     /// Delivers the result of the last export.
     export_tx: Cell<Option<oneshot::Sender<Exported>>>,
     stored_checkpoints: Cell<u64>,
-    /// Whether the process ends only because of [`WorkerSpec::is_renewed`].
-    is_renewing: Cell<bool>,
+    /// See [`WorkerSpec::is_renewed`].
+    renewal_due: Notify,
 }
 
 type Exported = Result<Bytes, ExternalError>;
@@ -84,13 +84,25 @@ pub(super) async fn start_and_supervise(host: Rc<Host>) {
     supervise(host, process).await;
 }
 
+enum ProcessEnd {
+    Failed(String),
+    /// This process takes over.
+    Renewed(Box<Process>),
+}
+
 /// Keeps a worker running until this task is dropped.
 pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
     let (mut pause, monitor) = (RESTART_PAUSE, host.monitor.wait().await);
     loop {
         host.tables.store().platform.send_replace(process.platform.clone());
         let started = Instant::now();
-        let reason = host.serve(&mut process, monitor).await;
+        let end = tokio::select! {
+            reason = host.serve(&mut process, monitor) => ProcessEnd::Failed(reason),
+            next = host.renewed_process() => {
+                host.journal.borrow_mut().invalidate_worker();
+                ProcessEnd::Renewed(Box::new(next))
+            }
+        };
         process.kill().await;
         host.observe(monitor, Duration::ZERO);
         monitor.clear_mark();
@@ -98,7 +110,7 @@ pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
         let unit = monitor.statistics.borrow_mut().interrupt().filter(|_| !is_invalid);
         let during = unit.as_ref().map(|unit| format!("during {unit}, ")).unwrap_or_default();
         let classes = host.code.classes().join(" and ");
-        if !host.is_renewing.take() {
+        if let ProcessEnd::Failed(reason) = &end {
             tracing::warn!("the worker of {classes} is replaced: {during}{reason}");
         }
         let event = host.journal.borrow_mut().worker_ended();
@@ -108,7 +120,10 @@ pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
         if unit.is_some() || is_invalid || started.elapsed() > RESTART_PAUSE_MAX {
             pause = RESTART_PAUSE;
         }
-        process = host.replace(&mut pause).await;
+        process = match end {
+            ProcessEnd::Failed(_) => host.replace(&mut pause).await,
+            ProcessEnd::Renewed(next) => *next,
+        };
     }
 }
 
@@ -133,7 +148,7 @@ impl Host {
             monitor: SetOnce::new(),
             export_tx: Cell::new(None),
             stored_checkpoints: Cell::new(0),
-            is_renewing: Cell::new(false),
+            renewal_due: Notify::new(),
         })
     }
 
@@ -142,8 +157,19 @@ impl Host {
         let count = self.stored_checkpoints.get() + 1;
         self.stored_checkpoints.set(count);
         if self.spec.is_renewed && count.is_power_of_two() {
-            self.is_renewing.set(true);
-            self.journal.borrow_mut().invalidate_worker();
+            self.renewal_due.notify_one();
+        }
+    }
+
+    /// Returns a new process once a renewal is due. The old one serves meanwhile, so no call waits for
+    /// the imports.
+    async fn renewed_process(&self) -> Process {
+        loop {
+            self.renewal_due.notified().await;
+            let started = Process::start(&self.spec, &self.code, &self.default_class, &self.tables);
+            if let Ok(process) = started.await {
+                return process;
+            }
         }
     }
 
