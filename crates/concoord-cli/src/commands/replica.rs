@@ -27,6 +27,7 @@ use rustix::process::{Pid, Signal, getppid};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
+use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 pub(crate) use self::class_spelling::check_spelling;
@@ -284,7 +285,7 @@ pub(crate) fn run(
         // call.
         let serving =
             serve(listener, config, boot, may_create, restoring.no_serve, last_step, drain);
-        let served = tokio::task::spawn_local(serving).await;
+        let served = spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
 }
@@ -395,7 +396,7 @@ async fn serve(
             () = signalled() => {}
             () = finishing => return,
         }
-        tokio::task::spawn_local(async move {
+        spawn_local(async move {
             signalled().await;
             // 128 plus SIGINT, as shells return it.
             std::process::exit(130);
@@ -404,14 +405,19 @@ async fn serve(
     };
     let is_serving = Cell::new(false);
     let is_first_start = may_create && boot.is_none() && config.restore.is_none();
-    let unchecked = Cell::new(is_first_start.then(|| config.object.worker.clone()));
+    let worker = is_first_start.then(|| config.object.worker.clone());
+    let check = Cell::new(worker.map(|worker| spawn_local(log_findings(worker))));
     let on_serving = || {
         is_serving.set(true);
-        if let Some(worker) = unchecked.take() {
-            tokio::task::spawn_local(log_findings(worker));
-        }
         if is_restoring {
             started.notify_one();
+        } else if let Some(check) = check.take() {
+            // Whoever waits for this notice then has all warnings.
+            let address = address.clone();
+            spawn_local(async move {
+                drop(check.await);
+                report_serving(&address, is_witness);
+            });
         } else {
             report_serving(&address, is_witness);
         }
