@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
@@ -391,11 +392,13 @@ async fn serve(
             std::future::pending::<()>().await;
         }
     };
+    let is_stopping = Rc::new(Cell::new(false));
     let stop = async {
         tokio::select! {
             () = signalled() => {}
             () = finishing => return,
         }
+        is_stopping.set(true);
         spawn_local(async move {
             signalled().await;
             // 128 plus SIGINT, as shells return it.
@@ -414,9 +417,12 @@ async fn serve(
         } else if let Some(check) = check.take() {
             // Whoever waits for this notice then has all warnings.
             let address = address.clone();
+            let is_stopping = Rc::clone(&is_stopping);
             spawn_local(async move {
                 drop(check.await);
-                report_serving(&address, is_witness);
+                if !is_stopping.get() {
+                    report_serving(&address, is_witness);
+                }
             });
         } else {
             report_serving(&address, is_witness);

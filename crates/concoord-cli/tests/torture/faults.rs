@@ -473,7 +473,8 @@ fn upgrade(cluster: &Cluster, random: &mut Random) {
     fs::create_dir_all(&folder).expect("the folder of the run exists");
     fs::write(folder.join("transactions.py"), source).expect("the folder exists");
     let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
-    command.args(["upgrade", "--python", &cluster.setup.python, "-b", &cluster.bootstrap()]);
+    command.args(["upgrade", cluster.setup.kind.class()]);
+    command.args(["--python", &cluster.setup.python, "-b", &cluster.bootstrap()]);
     let output = command.current_dir(folder).output().expect("the program runs");
     assert!(output.status.success(), "{output:?}");
 }
