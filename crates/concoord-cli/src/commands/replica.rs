@@ -27,8 +27,7 @@ use concoord_server::storage::stored_class;
 use rustix::process::{Pid, Signal, getppid};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::sleep;
 
 pub(crate) use self::class_spelling::check_spelling;
@@ -415,15 +414,7 @@ async fn serve(
         if is_restoring {
             started.notify_one();
         } else if let Some(check) = check.take() {
-            // Whoever waits for this notice then has all warnings.
-            let address = address.clone();
-            let is_stopping = Rc::clone(&is_stopping);
-            spawn_local(async move {
-                drop(check.await);
-                if !is_stopping.get() {
-                    report_serving(&address, is_witness);
-                }
-            });
+            spawn_local(report_after_check(check, address.clone(), Rc::clone(&is_stopping)));
         } else {
             report_serving(&address, is_witness);
         }
@@ -446,6 +437,15 @@ async fn serve(
             }
         }
         Err(error) => Err(failure(&error)),
+    }
+}
+
+/// Reports that a new cluster serves. Whoever waits for that then has all warnings of the check.
+async fn report_after_check(check: JoinHandle<()>, address: Address, is_stopping: Rc<Cell<bool>>) {
+    drop(check.await);
+    if !is_stopping.get() {
+        // No witness creates a cluster.
+        report_serving(&address, false);
     }
 }
 
