@@ -416,6 +416,6 @@ fn difference_that_is_not_repaired_is_found() {
 
 #[test]
 fn repair_that_applies_later_entries_is_found() {
-    let by = [COPIES_STAY_DIFFERENT, REPLICAS_DIFFER, LOST_WRITE, STALE_READ, APPLIED_TWICE];
+    let by = ["a snapshot is not older than the state"];
     is_found("repair-not-paused", &by, differences_under_faults);
 }
