@@ -253,9 +253,8 @@ impl Follower {
 
     /// The store has the state of the leader.
     pub(super) fn end_repair(&mut self, facts: Facts<'_>, actions: &mut Actions) {
-        let (Some(visit), Some(PlannedRepair { cause, since: Some(since) })) =
-            (self.visit.take(), self.repair.take())
-        else {
+        let visit = self.visit.take().expect("only a visit writes a checkpoint");
+        let Some(PlannedRepair { cause, since: Some(since) }) = self.repair.take() else {
             unreachable!("only a repair writes a checkpoint");
         };
         let text =
