@@ -440,7 +440,7 @@ async fn serve(
     }
 }
 
-/// Reports that a new cluster serves. Whoever waits for that then has all warnings of the check.
+/// Reports that a new cluster serves, after the check has logged its warnings.
 async fn report_after_check(check: JoinHandle<()>, address: Address, is_stopping: Rc<Cell<bool>>) {
     drop(check.await);
     if !is_stopping.get() {
