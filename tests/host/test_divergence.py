@@ -33,12 +33,13 @@ IN_THE_PROCESS = [
     "MutableDefault",
     "SharedDefault",
     "Finalizer",
+    # The first call imports `numpy.random`, which seeds it alike on all replicas.
+    "NumpyGenerator",
 ]
 DIFFERENT = [
     *IN_THE_PROCESS,
     "Environment",
     "File",
-    "NumpyGenerator",
     "CompiledRandomness",
     "ReadThatWrites",
 ]
