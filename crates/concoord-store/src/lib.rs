@@ -24,6 +24,7 @@ mod changes;
 mod key_range;
 mod memory;
 mod overlay;
+mod preview;
 mod reader;
 pub mod reconcile;
 pub mod remote;

@@ -12,6 +12,7 @@ use crate::backend::{Backend, Record, StoreError, TableId, Transaction};
 use crate::changes::{Checkpoint, NamedChanges, Versioned};
 use crate::key_range::after;
 use crate::memory::Memory;
+use crate::preview::Preview;
 use crate::reader::{Reader, View};
 use crate::table::{Summary, Table, TableState, Tables, lock};
 
@@ -155,6 +156,22 @@ impl Store {
     pub fn view(&self, tables: Tables) -> Result<View, StoreError> {
         let _writer = lock(&self.0.writer);
         self.view_locked(tables)
+    }
+
+    /// Returns a view of these tables as a checkpoint with these changes would leave them. Writes nothing.
+    pub fn preview(&self, tables: Tables, changes: &NamedChanges) -> Result<View, StoreError> {
+        let mut writer = lock(&self.0.writer);
+        let mut preview = Preview::new(self.0.backend.view()?);
+        let mut summaries = BTreeMap::new();
+        for (name, table) in &tables {
+            let mut summary = table.summary();
+            if let Some(changes) = changes.0.get(name) {
+                preview.change(writer.id_of(table), changes, &mut summary)?;
+            }
+            summaries.insert(name.clone(), summary);
+        }
+        let reader = Arc::new(Reader(Mutex::new(Box::new(preview))));
+        Ok(View { reader, tables, summaries })
     }
 
     fn view_locked(&self, tables: Tables) -> Result<View, StoreError> {

@@ -36,6 +36,8 @@ pub struct Patch {
     changes: NamedChanges,
     /// The memory of those changes.
     bytes: usize,
+    /// Beyond this memory, changes go to drafts.
+    bytes_max: usize,
 }
 
 /// How a patch continues.
@@ -85,7 +87,14 @@ impl Patch {
             tables: Tables::new(),
             changes: NamedChanges::default(),
             bytes: 0,
+            bytes_max: IN_PLACE_BYTES,
         }
+    }
+
+    /// Keeps all changes in memory, and writes no drafts.
+    #[must_use]
+    pub fn in_memory(self) -> Self {
+        Self { bytes_max: usize::MAX, ..self }
     }
 
     /// Continues the patch.
@@ -94,7 +103,7 @@ impl Patch {
     /// If the store of the copy is full or damaged.
     pub fn advance(&mut self, store: &Store) -> Result<Patching, StoreError> {
         let Some(current) = &mut self.current else { return Ok(self.begin_next_table()) };
-        if self.bytes + current.bytes > IN_PLACE_BYTES && current.bytes > 0 {
+        if self.bytes + current.bytes > self.bytes_max && current.bytes > 0 {
             current.write_draft(&self.copy, store)?;
             return Ok(Patching::Busy);
         }
