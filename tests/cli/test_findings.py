@@ -123,9 +123,8 @@ def test_fixture_finds_state_in_a_global(tmp_path: Path) -> None:
     assert "of orders.Orders differs from the leader's in numbers, after calls of add" in output
 
 
-def test_dev_prints_a_difference(tmp_path: Path) -> None:
-    source = ORDERS.replace("next(NUMBERS)", "ssl.RAND_bytes(8)")
-    (tmp_path / "orders.py").write_text(f"import ssl\n{source}")
+def test_dev_prints_a_difference_that_a_global_causes(tmp_path: Path) -> None:
+    (tmp_path / "orders.py").write_text(ORDERS)
     with Dev(tmp_path, "orders.Orders") as dev:
 
         def is_printed() -> bool:

@@ -45,11 +45,23 @@ CLOCK_FACTOR = 5
 """How many times longer than its limit of processor time a call may take by the clock."""
 
 
+def children(process: int) -> set[int]:
+    found: set[int] = set()
+    # A process or a thread may end meanwhile.
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        for file in Path(f"/proc/{process}/task").glob("*/children"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                found.update(map(int, file.read_text().split()))
+    return found
+
+
 def family(process: int) -> set[int]:
     """Return a process and its descendants."""
-    files = Path(f"/proc/{process}/task").glob("*/children")
-    children = [int(child) for file in files for child in file.read_text().split()]
-    return {process}.union(*map(family, children))
+    return {process}.union(*map(family, children(process)))
+
+
+def command_line(process: int) -> bytes:
+    return Path(f"/proc/{process}/cmdline").read_bytes()
 
 
 def processor_seconds(process: int) -> float:
@@ -67,8 +79,11 @@ class Capped(Dev):
     def __init__(self, folder: Path) -> None:
         (folder / "bulky.py").write_text((CLASSES / "bulky.py").read_text())
         super().__init__(folder, "bulky.Bulky")
-        self.processes = family(self.process.pid)
-        assert len(self.processes) == 7
+        replicas = children(self.process.pid)
+        # One replica replaces its worker now and then. Each new one inherits the cap.
+        steady = [it for it in replicas if b"--forgetful" not in command_line(it)]
+        self.processes = {self.process.pid, *replicas}.union(*map(family, steady))
+        assert len(self.processes) == 6
         for process in self.processes:
             resource.prlimit(process, resource.RLIMIT_DATA, (CAP, CAP))
 

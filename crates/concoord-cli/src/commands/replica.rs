@@ -155,7 +155,7 @@ pub(crate) struct Options {
     /// How often the followers compare their Python objects with this replica's, if it leads [default: 50s]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     compare_every: Option<Duration>,
-    /// Cache no objects, and replace the worker now and then; for the fixtures of pytest
+    /// Cache no objects, and replace the worker now and then; for `concoord dev` and tests
     #[arg(long, hide = true)]
     forgetful: bool,
     /// End when this parent process does; for `concoord dev`

@@ -123,7 +123,11 @@ impl Shared {
         if let Some((_, etcd)) = etcd_addresses.find(|(own, _)| **own == self.address) {
             command.args(["--etcd", &etcd.to_string(), "--etcd-anonymous"]);
         }
+        // A method that depends on more than its object then soon makes the copies differ.
         command.args(["--compare-every", "3s"]);
+        if cluster.addresses.len() > 1 && cluster.addresses.last() == Some(&self.address) {
+            command.arg("--forgetful");
+        }
         command.args(["--slow-call", "100ms", "--parent", &std::process::id().to_string()]);
         if std::env::var_os(FILTER_VARIABLE).is_none() {
             command.env(FILTER_VARIABLE, "warn,worker=info");
