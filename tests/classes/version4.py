@@ -6,6 +6,7 @@ import functools
 import os
 import random
 import secrets
+import sys
 import threading
 import time
 import uuid
@@ -168,6 +169,9 @@ class Dice:
     @concoord.readonly
     def peek(self):
         return secrets.token_hex(8)
+
+    def secret(self):
+        return sys.modules["concoord._host.runtime.determinism"].draws.secret
 
     def draw_after_seed(self):
         random.seed(1)

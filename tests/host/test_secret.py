@@ -45,11 +45,13 @@ def test_no_record_has_the_secret():
 
 
 def test_each_cluster_has_a_secret_of_its_own():
-    def draw():
+    def secret():
         with Cluster(1, DICE) as cluster, concoord.connect(cluster.address) as dice:
-            return dice.draw()
+            return dice.secret()
 
-    assert not set(draw()) & set(draw())
+    one, other = secret(), secret()
+    assert len(one) == len(other) == 32
+    assert one != other
 
 
 def test_reads_at_two_replicas_draw_different_values():
