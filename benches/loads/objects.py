@@ -31,6 +31,7 @@ ADD, MOVE = ("--method=add", "--args=[1]"), ("--method=move", '--args=["{other}"
 def options(add: Callable) -> None:
     add("revision", nargs="?", help="the revision to compare this checkout with")
     add("--base-concoord", type=path, help="the same as --program, for that revision")
+    add("--compare-every", help="the interval for comparing copies; the other replicas never do")
     add("--folder", **FOLDER)
     add("--classes", nargs="+", default=("Account", "Order"))
     add("--objects", type=int, nargs="+", default=(100_000, 1_000_000))
@@ -45,6 +46,8 @@ def builds_of(options: Namespace) -> list[Build]:
     compared = [builds.revision("now", None, options.program)]
     if options.revision:
         compared.append(builds.revision("before", options.revision, options.base_concoord))
+    elif options.compare_every:
+        compared.append(builds.revision("before", None, options.program))
     for build in compared:
         builds.install(build.python, "-m", "pip", "install", "--quiet", "pydantic")
     return compared
@@ -69,10 +72,14 @@ class Shop:
         """Start the replicas, and create the objects."""
         self.name, self._options = build.name, options
         self._classes = "-o", cls, "-o", "concoord.object.jobs.Jobs"
+        self._replica_options = self._classes[2:]
+        if options.compare_every:
+            interval = options.compare_every if build.name == "now" else "1000h"
+            self._replica_options += "--compare-every", interval
         self.cluster: Cluster = stack.enter_context(
             servers.replicas(build, cls, DURABLE, count=0, disk=options.folder)
         )
-        self.cluster.start(cls, options.replicas, *self._classes[2:])
+        self.cluster.start(cls, options.replicas, *self._replica_options)
         for start in range(0, count, PAGE):
             self.cluster.ask("call", "--json", "create_all", [start, min(start + PAGE, count)])
 
