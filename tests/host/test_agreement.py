@@ -18,7 +18,8 @@ from concoord._host.state.records import RecordFormat
 copies, load = {}, RecordFormat.load
 
 def dump(self, contents):
-    pickled, copies[pickled] = self.round_trip("", contents)
+    pickled = self.dump_marked("", contents, b"")
+    copies[pickled] = load(self, "", pickled)
     return pickled
 
 RecordFormat.dump = dump

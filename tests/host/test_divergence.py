@@ -9,6 +9,7 @@ import sys
 import threading
 import urllib.request
 
+import lockers
 import patterns
 import pytest
 import seats
@@ -19,6 +20,7 @@ from concoord.exception import ObjectCrashedError
 from concoord.proxy import Counter
 from concoord.testing import Cluster
 
+Locker = concoord.proxy_for(lockers.Locker)
 Seats = concoord.proxy_for(seats.Seats)
 Answers = concoord.proxy_for(patterns.Answers)
 Shelf = concoord.proxy_for(patterns.Shelf)
@@ -195,6 +197,74 @@ def test_look_up_in_a_defaultdict_undoes_no_deposit():
         await_equal_copies(cluster)
         cluster.leader.kill()
         assert bank.balance("bob") == 100
+
+
+@pytest.mark.timeout(300)
+def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
+    with Cluster(3, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as unsaved:
+        session = unsaved.session
+        others = [Locker(session=session, name=name) for name in ("small", "large", "steady")]
+        small, large, steady = others
+        large.grow()
+        steady.grow()
+        unsaved.open_counter()
+        assert unsaved.next_ticket() == 0
+        until(lambda: all("can't be pickled" in replica.log for replica in cluster.replicas))
+        members = member_ids(cluster)
+        leader = cluster.leader
+        followers = [replica for replica in cluster.replicas if replica is not leader]
+
+        def named():
+            return {difference["name"] for difference in cluster.status()["differences"]}
+
+        def state():
+            rows = session.find(lockers.Locker.by_code)
+            return [it.contents() for it in others], [(row.name, row.key) for row in rows]
+
+        steady.grow()
+        with session.transaction():
+            small.scramble()
+            large.scramble()
+        expected = state()
+        until(lambda: all("has taken the leader's objects" in it.log for it in followers))
+        assert {"small", "large"} >= named() > set()
+        assert member_ids(cluster) == members
+
+        leader.kill()
+        assert state() == expected
+        assert unsaved.next_ticket() == 1
+        cluster.advance(hours=1)
+        assert until(small.rings) == [small.contents()[0]]
+
+        unsaved.close_counter()
+        leader.restart()
+        await_equal_copies(cluster)
+        cluster.leader.kill()
+        assert state() == expected
+
+
+@pytest.mark.usefixtures("unchecked_reads")
+def test_repair_keeps_all_records_of_an_object_that_cannot_be_pickled():
+    with Cluster(2, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as unsaved:
+        other = Locker(session=unsaved.session, name="other")
+        leader = cluster.leader
+        (follower,) = (replica for replica in cluster.replicas if replica is not leader)
+        unsaved.open_counter()
+        until(lambda: "can't be pickled" in follower.log)
+        unsaved.scramble()
+        until(lambda: "has taken the leader's objects" in follower.log)
+        other.scramble()
+        expected = other.contents()
+        # The first of these repairs may have begun before the call.
+        repairs = metric(follower, "concoord_repairs_total")
+        until(lambda: metric(follower, "concoord_repairs_total") >= repairs + 2)
+
+        leader.kill()
+        assert other.contents() == expected
+        code, notes, _ = unsaved.contents()
+        assert notes == [code]
+        keys = {row.key for row in unsaved.session.find(lockers.Locker.by_code)}
+        assert keys == {(code,), (expected[0],)}
 
 
 def test_single_replica_names_a_call_that_it_repeats_otherwise():

@@ -59,6 +59,7 @@ use concoord_protocol::message::{
 };
 use concoord_protocol::unit::{Attempt, Culprit, Mark, Place, SkippedUnit, UnitKind};
 use concoord_protocol::version::Version;
+use concoord_store::NamedChanges;
 
 pub use self::checkpoint_progress::CheckpointProgress;
 use self::crash_record::{Cause, WorkId, WorkerEnd};
@@ -68,6 +69,7 @@ use self::progress::{Awaited, Progress};
 use self::request_list::{LoggedStep, RequestList, state_id};
 use self::version1::DumpSchedule;
 use crate::peer::StepReport;
+use crate::reconcile::PartialCheckpoint;
 use crate::replica::{Event, NamedStep, SavedChanges, WorkerAction};
 
 /// The time limit of a method that has had a timeout before.
@@ -85,6 +87,9 @@ const FINAL_STEP_FACTOR: u32 = 4;
 
 /// How long a unit may load objects, as a multiple of its usual limit. The limit for saving caps this.
 const LOADING_FACTOR: u32 = 4;
+
+/// A frame has at most so many bytes of a patch.
+const PATCH_PIECE_BYTES: usize = 1 << 20;
 
 /// The requests for one worker, and for the processes that replace it.
 #[derive(Default)]
@@ -199,6 +204,8 @@ impl Journal {
                 self.requests.push(ToWorker::SaveChanges(number, version));
             }
             WorkerAction::Stored(number) => self.checkpoints.stored = number,
+            WorkerAction::Compared(number) => self.checkpoints.compared = number,
+            WorkerAction::Patch(changes) => self.patch(&changes),
             WorkerAction::Skip(number) if self.requests.has_checkpoint(number) => {
                 return self.skip_checkpoint(number);
             }
@@ -209,6 +216,13 @@ impl Journal {
             WorkerAction::Code(_) => unreachable!("each version of the code has its own journal"),
         }
         None
+    }
+
+    /// A patch fits only the worker that has written the last checkpoint. Any other may have other objects.
+    fn patch(&mut self, changes: &NamedChanges) {
+        if self.progress.own_checkpoint == self.checkpoints.requested {
+            self.progress.patch = Some(changes.encode().into());
+        }
     }
 
     fn set_saved_state(&mut self, state: StartingState) {
@@ -223,8 +237,9 @@ impl Journal {
         // The running worker restores the state, too, and then gets all requests that are left.
         self.requests.keep_reads();
         self.progress.has_saved_state = false;
-        // Replace a worker whose answers are held back: they belong to a step without a verdict.
-        if self.is_holding() {
+        // Replace a worker whose answers are held back: they belong to a step without a verdict. Nor can
+        // one continue that has a part of a patch.
+        if self.is_holding() || self.progress.patch.is_some() {
             self.progress.is_invalid = true;
         }
         self.is_restoring = true;
@@ -363,11 +378,22 @@ impl Journal {
             write_frame(&ToWorker::Stored(stored), to);
             return NextMessage::Frame;
         }
+        if let Some(mut rest) = self.progress.patch.take() {
+            let piece = rest.split_to(rest.len().min(PATCH_PIECE_BYTES));
+            if !piece.is_empty() {
+                self.progress.patch = Some(rest);
+            }
+            write_frame(&ToWorker::Patch(piece), to);
+            return NextMessage::Frame;
+        }
         let Some(request) = self.requests.next() else { return NextMessage::Nothing };
         if let Some(id) = state_id(request) {
             let request = request.clone();
             if let ToWorker::SaveChanges(number, _) = request {
                 self.requests.write_skips(number..=number, to);
+                if number == self.checkpoints.compared {
+                    write_frame(&ToWorker::Compared(number), to);
+                }
             }
             self.requests.mark_next_sent();
             if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(..)) {
@@ -705,6 +731,11 @@ impl Journal {
             self.set_saved_state(StartingState::Store);
             self.requests.remove_until_state(SnapshotId::Core(number));
         }
+        if let SavedChanges::Partial(_, PartialCheckpoint { changes, .. }) = &mut saved {
+            let later = std::mem::replace(changes, self.progress.carried.clone());
+            changes.merge(later);
+        }
+        self.progress.own_checkpoint = number;
         Some(self.checkpoints.report(number, saved))
     }
 

@@ -18,14 +18,16 @@ use bytes::Bytes;
 use concoord_pickle::Outline;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::reconcile::{self, ReconcileError};
-use concoord_store::{Checkpoint, Store, StoreError, Summary, Tables, View};
+use concoord_store::{
+    Checkpoint, Head, NamedChanges, Store, StoreError, Summaries, Summary, Tables, View,
+};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::comparison::{Comparison, DifferentRecord, Tolerated};
 pub(crate) use self::reference::Reference;
 pub(crate) use self::repair::Repair;
 pub(crate) use self::written_keys::WrittenKeys;
-use crate::format::durable::Snapshot;
+use crate::machine::TABLE;
 
 /// What a follower asks about the state of the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +66,21 @@ impl OutlinedRecord {
     }
 }
 
+/// The hosted tables at a checkpoint that has failed, since some objects can't be pickled. Each of those has an
+/// empty record. No store gets this: the objects would be lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartialCheckpoint {
+    /// The tables of all hosted classes.
+    pub tables: Tables,
+    /// What has changed since the last complete checkpoint.
+    pub changes: NamedChanges,
+}
+
+/// Whether these are the summaries of a [`PartialCheckpoint`].
+pub(crate) fn is_partial(summaries: &Summaries) -> bool {
+    !summaries.0.contains_key(TABLE)
+}
+
 /// Work for the thread of the store, about the checkpoint at an index.
 #[derive(Debug)]
 pub struct Job {
@@ -73,12 +90,12 @@ pub struct Job {
 
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// Open the last checkpoint, for followers.
-    Offer,
+    /// Open this checkpoint or else the last stored one, for followers.
+    Offer(Option<PartialCheckpoint>),
     /// Answer a question of that follower.
     Answer(ReplicaId, Box<Reference>, CopyQuestion),
-    /// Open the tables of the last checkpoint, for this replica.
-    Open,
+    /// Open the tables of this checkpoint or else the last stored one, for this replica.
+    Open(Option<PartialCheckpoint>),
     /// Take the answer to the last question, if there was one, and continue.
     Advance(Walk, Option<CopyAnswer>),
 }
@@ -93,7 +110,7 @@ pub struct FinishedJob {
 /// The result of the [`Task`] at the same position.
 #[derive(Debug)]
 pub(crate) enum TaskResult {
-    Offered(Option<Snapshot>),
+    Offered(Option<Head>),
     Answered(ReplicaId, Reference, CopyAnswer),
     Opened(View),
     Advanced(WalkStep),
@@ -117,6 +134,8 @@ pub(crate) enum WalkStep {
     Compared(Vec<DifferentRecord>, Tolerated),
     /// This checkpoint gives the store the state of the leader.
     Patched(Checkpoint),
+    /// These changes give the worker the objects of the leader's partial checkpoint.
+    PatchedPartly(NamedChanges),
 }
 
 impl Job {
@@ -127,19 +146,26 @@ impl Job {
     /// Does the work. It changes at most drafts.
     #[must_use]
     pub fn run(self, store: &Store) -> FinishedJob {
-        FinishedJob { index: self.index, result: self.task.run(store).map(Box::new) }
+        FinishedJob { index: self.index, result: self.task.run(self.index, store).map(Box::new) }
     }
 }
 
 impl Task {
-    fn run(self, store: &Store) -> Result<TaskResult, ReconcileError> {
+    fn run(self, index: u64, store: &Store) -> Result<TaskResult, ReconcileError> {
         Ok(match self {
-            Self::Offer => TaskResult::Offered(store.head()?.map(Snapshot::from)),
+            Self::Offer(None) => TaskResult::Offered(store.head()?),
+            Self::Offer(Some(PartialCheckpoint { tables, changes })) => {
+                let view = store.preview(tables, &changes)?;
+                TaskResult::Offered(Some(Head { index, term: 0, state: Bytes::new(), view }))
+            }
             Self::Answer(follower, mut reference, question) => {
                 let answer = reference.answer(&question)?;
                 TaskResult::Answered(follower, *reference, answer)
             }
-            Self::Open => TaskResult::Opened(match store.head()? {
+            Self::Open(Some(PartialCheckpoint { tables, changes })) => {
+                TaskResult::Opened(store.preview(tables, &changes)?)
+            }
+            Self::Open(None) => TaskResult::Opened(match store.head()? {
                 Some(head) => head.view,
                 None => store.view(Tables::new())?,
             }),

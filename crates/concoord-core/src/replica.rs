@@ -206,9 +206,7 @@ impl Replica {
                 snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
             }
             Event::SetsFound(id) => snapshots.handle_sets_found(id, &mut base.capturing(actions)),
-            Event::Changes(number, saved) => {
-                snapshots.handle_changes(number, saved, &mut base.capturing(actions));
-            }
+            Event::Changes(number, saved) => self.handle_changes(number, saved),
             Event::CheckpointCrashed(number) => self.handle_checkpoint_crash(number),
             Event::CheckpointWanted(index) => snapshots.want_checkpoint(index, base.facts()),
             Event::CheckpointDue => snapshots.worker_is_due(base.facts()),
@@ -1089,12 +1087,26 @@ impl Replica {
 
 /// Handles the answers and failures of the store.
 impl Replica {
+    /// The worker has ended its part of the checkpoint with that number.
+    fn handle_changes(&mut self, number: u64, saved: SavedChanges) {
+        let Self { base, actions, snapshots, copies, .. } = self;
+        let partial = snapshots.handle_changes(number, saved, &mut base.capturing(actions));
+        if let Some((index, partial)) = partial {
+            copies.handle_checkpoint(
+                index,
+                Some(partial),
+                || snapshots.take_written_keys(),
+                actions,
+            );
+        }
+    }
+
     /// The store has the checkpoint with that index and term.
     fn handle_stored(&mut self, at: (u64, u64), summaries: Summaries) {
         let has_repairs = self.base.facts().has_repairs();
         let Self { base, actions, snapshots, copies, .. } = self;
         let digest = snapshots.handle_stored(summaries, has_repairs, &mut base.capturing(actions));
-        copies.handle_stored(at.0, || snapshots.take_written_keys(), actions);
+        copies.handle_checkpoint(at.0, None, || snapshots.take_written_keys(), actions);
         if let Some(digest) = digest {
             self.handle_store_digest(self.base.id(), at, digest);
         }

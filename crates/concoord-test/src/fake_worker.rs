@@ -214,6 +214,9 @@ impl Fake {
             ToWorker::Stored(_) | ToWorker::Skip(..) | ToWorker::Observe { .. } => {
                 unreachable!("it has no answer")
             }
+            ToWorker::Compared(_) | ToWorker::Patch(_) => {
+                unreachable!("this worker has no other replica")
+            }
             ToWorker::ExportPage(..) | ToWorker::MigratePage { .. } | ToWorker::CompareTypes(_) => {
                 unreachable!("this worker takes part in no upgrade")
             }

@@ -9,6 +9,8 @@ use crate::replica::{Event, SavedChanges};
 pub struct CheckpointProgress {
     /// The last checkpoint that the replica has requested.
     pub requested: u64,
+    /// The last checkpoint whose changes the replica needs even if it fails.
+    pub(super) compared: u64,
     /// The last checkpoint whose result the replica has.
     reported: u64,
     /// The last checkpoint that the worker has completed.
@@ -39,7 +41,9 @@ impl CheckpointProgress {
                 None
             }
             SavedChanges::Incomplete => None,
-            SavedChanges::Failed(reason) => Some((number, reason.clone())),
+            SavedChanges::Failed(reason) | SavedChanges::Partial(reason, _) => {
+                Some((number, reason.clone()))
+            }
         };
         Event::Changes(number, saved)
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::Bytes;
 use concoord_protocol::message::{SnapshotId, StepProgress};
 use concoord_protocol::unit::{Attempt, Mark};
 use concoord_store::NamedChanges;
@@ -34,6 +35,10 @@ pub(super) struct Progress {
     pub(super) reported: Option<Attempt>,
     /// The last checkpoint that the worker knows to be stored.
     pub(super) stored: u64,
+    /// The last checkpoint whose result the replica has from this worker.
+    pub(super) own_checkpoint: u64,
+    /// The rest of the encoded patch that the worker must get before any further request.
+    pub(super) patch: Option<Bytes>,
     /// Changes of checkpoints that this worker has completed, and an earlier one could not.
     pub(super) carried: NamedChanges,
     /// Whether the worker has run a call that must be skipped, so that its state is wrong.

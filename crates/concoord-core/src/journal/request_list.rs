@@ -382,6 +382,8 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         | ToWorker::ExportPage(..)
         | ToWorker::MigratePage { .. }
         | ToWorker::CompareTypes(_)
+        | ToWorker::Compared(_)
+        | ToWorker::Patch(_)
         | ToWorker::Restore => &[],
     }
 }

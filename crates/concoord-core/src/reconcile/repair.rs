@@ -1,10 +1,11 @@
 //! Collects the checkpoint that gives a follower the state of the leader: first the records that
-//! differ, in all tables, and then the part of the state that is no record.
+//! differ, in all tables, and then the part of the state that is no record. A partial checkpoint has
+//! no such part.
 
 use concoord_store::reconcile::{Patch, Patching, ReconcileError};
 use concoord_store::{Checkpoint, Store, Summaries, View};
 
-use super::{CopyAnswer, CopyQuestion, Walk, WalkStep};
+use super::{CopyAnswer, CopyQuestion, Walk, WalkStep, is_partial};
 
 #[derive(Debug)]
 pub(crate) struct Repair {
@@ -12,15 +13,19 @@ pub(crate) struct Repair {
     /// It gets its tables and changes when the patch has ended, and its state last.
     checkpoint: Checkpoint,
     state: Vec<u8>,
+    is_partial: bool,
 }
 
 impl Repair {
     /// Starts with the tables of this replica, for the leader's checkpoint with that index and term.
     pub(crate) fn new(own: View, index: u64, term: u64, leader: Summaries) -> Self {
+        let is_partial = is_partial(&leader);
+        let patch = Patch::new(own, leader);
         Self {
-            patch: Patch::new(own, leader),
+            patch: if is_partial { patch.in_memory() } else { patch },
             checkpoint: Checkpoint { index, term, ..Checkpoint::default() },
             state: Vec::new(),
+            is_partial,
         }
     }
 
@@ -47,6 +52,7 @@ impl Repair {
             Patching::Ask(question) => {
                 WalkStep::Ask(Walk::Repair(Box::new(self)), CopyQuestion::Records(question))
             }
+            Patching::Ended(_, changes) if self.is_partial => WalkStep::PatchedPartly(changes),
             Patching::Ended(tables, changes) => {
                 self.checkpoint.tables = tables;
                 self.checkpoint.changes = changes;

@@ -25,7 +25,7 @@ use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
 use crate::error::FatalError;
 use crate::format::durable::{Persist, Snapshot};
 use crate::peer::{PeerMessage, StepReport};
-use crate::reconcile::{FinishedJob, Job};
+use crate::reconcile::{FinishedJob, Job, PartialCheckpoint};
 
 /// The configuration of a replica.
 #[derive(Clone, Debug)]
@@ -225,6 +225,8 @@ pub enum SavedChanges {
     Incomplete,
     /// An object can't be written, for this reason.
     Failed(ExternalError),
+    /// The same after [`WorkerAction::Compared`]. The other objects can be compared.
+    Partial(ExternalError, PartialCheckpoint),
 }
 
 /// Output of a replica, in the order in which the server must process it.
@@ -348,6 +350,10 @@ pub enum WorkerAction {
     /// [`Event::Changes`] follows.
     SaveChanges(u64, Version),
     Stored(u64),
+    /// The replicas compare their copies at the next checkpoint, which has this number and may fail.
+    Compared(u64),
+    /// Change the objects of the last checkpoint in the running worker. A new worker does not repeat that.
+    Patch(NamedChanges),
     /// Skip the call with this number, as all replicas do. If the worker is stuck at the call or
     /// has run it, the server starts a new worker from the last snapshot and omits the call.
     /// [`Event::Done`] then reports [`Refusal::ObjectCrashed`](concoord_protocol::call::Refusal::ObjectCrashed)

@@ -457,7 +457,8 @@ impl Health {
 /// calls only while its own worker keeps up.
 ///
 /// A follower that can be repaired has more room, so that its repair comes first. The comparison for
-/// that may come after all other entries, too.
+/// that may come after all other entries, too. While the leader has an object that it can't save, no repair
+/// spares a worker its steps. Then all replicas keep all steps anyway, and this one takes them, too.
 pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<'_>) -> bool {
     let bytes = facts.machine.steps().bytes() + facts.consensus.unapplied_bytes();
     if facts.is_serving_leader() {
@@ -467,7 +468,9 @@ pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<
     if waits_for_entry && !copies.is_repairing() {
         return false;
     }
-    if copies.awaits_comparison() {
+    if copies.is_leader_unsaved() {
+        false
+    } else if copies.awaits_comparison() {
         bytes > BACKLOG_BEFORE_REPAIR_BYTES_MAX
     } else if facts.has_repairs() {
         bytes > FOLLOWER_BACKLOG_BYTES_MAX

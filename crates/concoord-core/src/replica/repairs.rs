@@ -11,7 +11,7 @@ use crate::machine::SkippedStep;
 use crate::raft::Committed;
 use crate::reconcile::FinishedJob;
 use crate::replica::base::{Phase, RejoinReason};
-use crate::replica::events::{CodeAction, NamedStep};
+use crate::replica::events::{Action, CodeAction, NamedStep, WorkerAction};
 
 impl Replica {
     /// Does what is due for the copies, before the next entries are applied.
@@ -46,6 +46,9 @@ impl Replica {
             CopyAction::HandOver => self.transfer_leadership("the objects have diverged"),
             CopyAction::CarryOut(plan) => self.carry_out(plan),
             CopyAction::Write(checkpoint) => self.write_repair(checkpoint),
+            CopyAction::Patch(changes) => {
+                self.actions.push(Action::Worker(WorkerAction::Patch(changes)));
+            }
             CopyAction::Load(snapshot) => {
                 if let Err(reason) = self.apply(Committed::Snapshot(snapshot)) {
                     self.stop(Err(reason));

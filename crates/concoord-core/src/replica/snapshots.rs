@@ -61,7 +61,7 @@ use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
 use crate::machine::{Machine, StepResult};
 use crate::raft::{Audience, SnapshotPosition};
-use crate::reconcile::WrittenKeys;
+use crate::reconcile::{PartialCheckpoint, WrittenKeys};
 use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, Config, SavedChanges, StoreAction};
 use crate::replica::space::disks::Disks;
@@ -263,7 +263,7 @@ impl Snapshots {
             return self.reload(at, parts);
         }
         self.meter.note_checkpoint(at.0, parts.machine);
-        self.checkpoints.begin(at, kind, parts);
+        self.checkpoints.begin(at, kind, self.failure.is_some(), parts);
         self.keep_log(parts);
     }
 
@@ -330,13 +330,14 @@ impl Snapshots {
         self.summaries.0.get(table).map_or(0, |summary| summary.bytes)
     }
 
-    /// The worker has ended its part of the checkpoint with that number.
+    /// The worker has ended its part of the checkpoint with that number. Returns a partial checkpoint to
+    /// compare, with its index.
     pub(crate) fn handle_changes(
         &mut self,
         number: u64,
         saved: SavedChanges,
         parts: &mut Capturing<'_>,
-    ) {
+    ) -> Option<(u64, PartialCheckpoint)> {
         // The crashed checkpoint has ended after all, because a call was skipped or the code has changed.
         if let Some(crashed) = self.crashed.take_if(|crashed| crashed.number <= number) {
             self.crashed_indexes.remove(&crashed.index);
@@ -352,13 +353,21 @@ impl Snapshots {
                 self.checkpoints.abandon(number);
                 self.checkpoints.want(parts.machine.state().last_checkpoint);
             }
-            SavedChanges::Failed(reason) => {
-                self.checkpoints.abandon(number);
-                self.set_failure(Some(&reason), parts);
-                self.refuse_backups(&reason, parts);
-                parts.actions.note(Level::ERROR, format!("the state can't be saved: {reason}"));
+            SavedChanges::Failed(reason) => self.fail(number, &reason, parts),
+            SavedChanges::Partial(reason, partial) => {
+                let index = self.checkpoints.note_partial(number, &partial.changes);
+                self.fail(number, &reason, parts);
+                return Some((index?, partial));
             }
         }
+        None
+    }
+
+    fn fail(&mut self, number: u64, reason: &ExternalError, parts: &mut Capturing<'_>) {
+        self.checkpoints.abandon(number);
+        self.set_failure(Some(reason), parts);
+        self.refuse_backups(reason, parts);
+        parts.actions.note(Level::ERROR, format!("the state can't be saved: {reason}"));
     }
 
     /// The store has written a checkpoint. Returns its digest if it belongs to the present state.

@@ -13,7 +13,9 @@ use crate::world::{Noise, World};
 /// Starts durable replicas on separate hosts, which only an operator removes.
 fn noisy_cluster(seed: u64, replicas: usize) -> World {
     let mut world = World::new(seed ^ 0x4E9A_0000);
-    (world.hosted, world.durable, world.same_host) = (true, true, false);
+    world.hosted = true;
+    world.durable = true;
+    world.same_host = false;
     world.removes_durable = false;
     cluster(&mut world, replicas);
     set_noise(&mut world, Noise::Equal);
@@ -41,7 +43,9 @@ fn run_calls(world: &mut World, calls: usize) {
 fn check_equal(world: &mut World) {
     world.heal();
     world.slowness.clear();
-    (world.failed_checkpoints_percent, world.workers_crash) = (0, false);
+    world.failed_checkpoints_percent = 0;
+    world.has_unsaved_object = false;
+    world.workers_crash = false;
     world.wait_for(120 * SECOND, World::are_clients_done);
     // A restart or a repair repeats noisy calls, so the copies may differ again for a moment.
     for _ in 0..2 {
@@ -99,6 +103,73 @@ pub(crate) fn differences_under_faults(seed: u64) -> World {
     world
 }
 
+#[test]
+fn object_that_cannot_be_saved_costs_no_member_and_stops_no_repair() {
+    let name = "object_that_cannot_be_saved_costs_no_member_and_stops_no_repair";
+    for_seeds(name, &["checkpoint partial", "worker patched"], unsaved_object_under_faults);
+}
+
+fn unsaved_object_under_faults(seed: u64) -> World {
+    let mut world = noisy_cluster(seed, 3);
+    let members = ids(&world);
+    world.workers_crash = world.random.chance(50);
+    for _ in 0..world.random.within(&(6..16)) {
+        world.has_unsaved_object = world.random.chance(80);
+        world.add_client(60);
+        let time = world.random.below(5 * SECOND);
+        world.run_for(time);
+        fault(&mut world);
+    }
+    set_noise(&mut world, Noise::Equal);
+    restart_all(&mut world);
+    check_equal(&mut world);
+    check_members(&world, &members);
+    world
+}
+
+#[test]
+fn others_are_compared_and_repaired_beside_an_object_that_cannot_be_saved() {
+    for seed in seeds(20) {
+        let mut world = noisy_cluster(seed, 3);
+        let leader = world.leader();
+        let odd = world.follower();
+        world.has_unsaved_object = true;
+        run_calls(&mut world, 10);
+        world.run_for(10 * SECOND);
+        assert_eq!(world.differences(leader), []);
+
+        world.noise.insert(odd, Noise::Stored);
+        run_calls(&mut world, 10);
+        world.run_for(20 * SECOND);
+        assert_eq!(world.noise_in_worker(odd), world.noise_in_worker(leader));
+        assert_eq!(world.differences(leader)[0].name.as_deref(), Some("noisy"));
+        let repairs = world.repairs(odd);
+        world.run_for(20 * SECOND);
+        assert_eq!(world.repairs(odd), repairs);
+        assert!(world.reason(odd).contains("diverged"), "its events and replies may still differ");
+        check_equal(&mut world);
+    }
+}
+
+#[test]
+fn follower_without_a_worker_keeps_its_vote_beside_an_object_that_cannot_be_saved() {
+    let mut world = noisy_cluster(3, 3);
+    let members = ids(&world);
+    let leader = world.leader();
+    let slow = world.follower();
+    world.crash(3 - leader - slow, End::Killed);
+    world.has_unsaved_object = true;
+    world.pause_worker(slow, true);
+    // More than a follower keeps while it waits for a repair.
+    world.padding = 1 << 20;
+    run_calls(&mut world, 250);
+    assert_eq!(world.repairs(slow), 0);
+    world.pause_worker(slow, false);
+    restart_all(&mut world);
+    check_equal(&mut world);
+    check_members(&world, &members);
+}
+
 fn fault(world: &mut World) {
     let replicas = world.nodes();
     let [node, other, ..] = shuffled(world, replicas)[..] else { unreachable!() };
@@ -138,7 +209,8 @@ fn is_healthy(world: &World) -> bool {
 fn stored_difference_is_named_and_the_copy_of_the_leader_wins() {
     for seed in seeds(20) {
         let mut world = noisy_cluster(seed, 3);
-        let (members, leader) = (ids(&world), world.leader());
+        let members = ids(&world);
+        let leader = world.leader();
         // The followers agree with each other.
         world.noise.insert(leader, Noise::Stored);
         run_calls(&mut world, 10);
@@ -159,7 +231,8 @@ fn stored_difference_is_named_and_the_copy_of_the_leader_wins() {
 #[test]
 fn repairs_of_a_class_that_always_differs_are_rare_and_stop_no_call() {
     let mut world = noisy_cluster(1, 3);
-    let (members, leader) = (ids(&world), world.leader());
+    let members = ids(&world);
+    let leader = world.leader();
     set_noise(&mut world, Noise::Answered);
     world.add_client(50_000);
     for _ in 0..30 {
@@ -179,7 +252,8 @@ fn follower_that_differs_hands_over_to_one_that_does_not() {
     let mut was_elected = false;
     for seed in 0..12 {
         let mut world = noisy_cluster(seed, 3);
-        let (leader, odd) = (world.leader(), world.follower());
+        let leader = world.leader();
+        let odd = world.follower();
         let sound = 3 - leader - odd;
         world.noise.insert(odd, Noise::Answered);
         // No checkpoint succeeds, so no repair does.
@@ -231,7 +305,9 @@ fn repeat_a_call_otherwise(world: &mut World, node: usize) {
 #[test]
 fn follower_without_a_worker_keeps_its_vote() {
     let mut world = noisy_cluster(3, 3);
-    let (members, leader, slow) = (ids(&world), world.leader(), world.follower());
+    let members = ids(&world);
+    let leader = world.leader();
+    let slow = world.follower();
     world.crash(3 - leader - slow, End::Killed);
     world.pause_worker(slow, true);
     // More than a follower may keep in memory.
@@ -261,7 +337,8 @@ fn leader_keeps_its_view_for_a_follower_whose_store_is_slow() {
 #[test]
 fn follower_whose_log_fills_its_disk_is_repaired() {
     let mut world = noisy_cluster(5, 2);
-    let (members, slow) = (ids(&world), world.follower());
+    let members = ids(&world);
+    let slow = world.follower();
     world.pause_worker(slow, true);
     world.padding = 1 << 20;
     run_calls(&mut world, 20);
@@ -277,9 +354,11 @@ fn follower_whose_log_fills_its_disk_is_repaired() {
 fn call_that_crashes_the_leader_is_skipped_if_the_only_follower_has_no_worker() {
     for seed in seeds(20) {
         let mut world = noisy_cluster(seed, 2);
-        let (members, follower) = (ids(&world), world.follower());
+        let members = ids(&world);
+        let follower = world.follower();
         world.set_hosting(follower, Err("no Python".into()));
-        (world.sends_poison, world.crash_on_poison) = (true, [0, 1].into());
+        world.sends_poison = true;
+        world.crash_on_poison = [0, 1].into();
         while count(&world, "call skipped") == 0 {
             run_calls(&mut world, 20);
         }
@@ -314,7 +393,9 @@ fn damaged_leader_overwrites_no_sound_copy() {
 /// The leader has lost a write of the noisy object, while a follower needs a repair.
 pub(crate) fn damaged_leader(seed: u64) -> World {
     let mut world = noisy_cluster(seed, 3);
-    let (members, leader, odd) = (ids(&world), world.leader(), world.follower());
+    let members = ids(&world);
+    let leader = world.leader();
+    let odd = world.follower();
     world.noise.insert(odd, Noise::Stored);
     run_calls(&mut world, 20);
     world.wait_for(10 * SECOND, |world| {

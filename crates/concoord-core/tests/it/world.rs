@@ -166,6 +166,8 @@ pub(crate) struct World {
     pub(crate) first_release: Option<Versions>,
     /// The share of checkpoints that a worker does not complete.
     pub(crate) failed_checkpoints_percent: u64,
+    /// Whether all workers have an object that they can't save.
+    pub(crate) has_unsaved_object: bool,
     /// What a test has done to a store.
     has_damaged_store: bool,
     /// Whether a worker has run a call that crashes those in `crash_on_poison`.
@@ -269,6 +271,7 @@ impl World {
             release: Versions::SUPPORTED,
             first_release: None,
             failed_checkpoints_percent: 0,
+            has_unsaved_object: false,
             has_damaged_store: false,
             has_run_poison: false,
             witnesses: BTreeSet::new(),

@@ -144,6 +144,12 @@ pub enum ToWorker {
     /// Read what other code has exported for [`TablePart::Types`]. [`FromWorker::Restored`] follows,
     /// with the reason if the table needs a migration.
     CompareTypes(Version),
+    /// The replicas compare their copies at the later checkpoint with this number. If an object can't be
+    /// saved there, write the changes all the same, with an empty record for that object. Nothing follows.
+    Compared(u64),
+    /// The next piece of the encoded changes that make the last checkpoint the leader's. Apply them after
+    /// the last piece, which is empty. Nothing follows.
+    Patch(Bytes),
 }
 
 /// The first byte of the key of an object in the table of its class. Its name follows.

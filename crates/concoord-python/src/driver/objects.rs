@@ -13,6 +13,7 @@ mod instance_cache;
 pub(crate) mod keys;
 pub(crate) mod mappings;
 pub(crate) mod pairs;
+pub(crate) mod patch;
 mod record_cache;
 pub(crate) mod records;
 pub(crate) mod saver;

@@ -18,7 +18,7 @@ use super::cells::Exclusive;
 use super::python::{Any, Host};
 
 /// This many characters or bytes count as one value.
-const CHARACTERS_PER_VALUE: usize = 64;
+pub(crate) const CHARACTERS_PER_VALUE: usize = 64;
 
 const SAMPLE_VALUES: usize = 4096;
 

@@ -9,7 +9,7 @@ use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::version::Version;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyDict, PyList, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
 
 use super::contents::Contents;
 
@@ -126,9 +126,10 @@ python_class! {
 python_class! {
     /// `_host/state/records.py`.
     RecordFormat {
-        fn load(name: &str, pickled: &[u8]) -> Bound<'py, Contents>;
+        fn load(name: &str, pickled: impl IntoPyObject<'py>) -> Bound<'py, Contents>;
         fn dump(contents: &Bound<'py, Contents>) -> PyBackedBytes;
-        fn round_trip(name: &str, contents: &Bound<'py, Contents>) -> RoundTrip<'py>;
+        fn dump_marked(name: &str, contents: &Bound<'py, Contents>, mark: &[u8]) -> Bound<'py, PyBytes>;
+        fn equals_its_copy(contents: &Bound<'py, Contents>) -> bool;
         fn check_arguments(name: &str, instance: &Any<'py>, args: &Bound<'py, PyTuple>, kwargs: &Bound<'py, PyDict>);
         fn find_mappings(name: &str, contents: &Bound<'py, Contents>) -> BTreeMap<u64, String>;
         fn unpicklable_attribute(name: &str, contents: &Bound<'py, Contents>) -> Option<String>;
@@ -224,13 +225,6 @@ pub(crate) struct Adopted<'py> {
 pub(crate) struct Item<'py> {
     pub(crate) sort_key: Vec<u8>,
     pub(crate) pair: Any<'py>,
-}
-
-/// The record of an object, and what that loads as.
-#[derive(FromPyObject)]
-pub(crate) struct RoundTrip<'py> {
-    pub(crate) pickled: PyBackedBytes,
-    pub(crate) copy: Bound<'py, Contents>,
 }
 
 /// The copies that an undo has loaded together with the instance.

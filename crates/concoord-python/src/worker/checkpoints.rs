@@ -15,6 +15,8 @@ pub(super) struct Checkpoints {
     /// The checkpoint whose changes are being written.
     open: Option<SnapshotId>,
     growth: Growth,
+    /// The last checkpoint whose changes are needed even if it fails.
+    compared: Option<u64>,
 }
 
 impl Checkpoints {
@@ -22,6 +24,10 @@ impl Checkpoints {
     pub(super) fn reset(&mut self) {
         self.saver = Saver::default();
         self.growth.reset();
+    }
+
+    pub(super) const fn set_compared(&mut self, number: u64) {
+        self.compared = Some(number);
     }
 
     pub(super) const fn open(&self) -> Option<SnapshotId> {
@@ -50,14 +56,23 @@ impl Checkpoints {
         if !was_freeing && objects.headers().next_free_at_ms().is_some() {
             connection.send(&FromWorker::Done { done: Vec::new(), wake_at: driver.wake_at(py)? });
         }
-        let must_fork = saved.is_ok() && self.saver.has_large();
-        let pickle = || match saved.and_then(|()| self.saver.save_large(py, objects)) {
-            Ok(()) => Pickled::Changes(objects.records()),
-            Err(unsaved) => Pickled::Unsaved(unsaved),
+        let is_compared = self.compared == Some(number);
+        let needs_large = saved.is_ok() || is_compared;
+        let must_fork = needs_large && self.saver.has_large();
+        let saver = &mut self.saver;
+        let write = || {
+            let saved = if needs_large { saved.and(saver.save_large(py, objects)) } else { saved };
+            let changes = Pickled::Changes(objects.records());
+            let Err(unsaved) = saved else { return saving::write(pipe, changes) };
+            if is_compared {
+                // The replica notices if they are incomplete.
+                drop(saver.with_placeholders(objects, || saving::write(pipe, changes)));
+            }
+            Err(unsaved)
         };
         let mut ended = None;
         if must_fork {
-            match Writer::fork(py, id, pipe, pickle) {
+            match Writer::fork(py, id, write) {
                 Ok(writer) => connection.add_writer(writer),
                 Err(error) => {
                     let reason =
@@ -66,7 +81,7 @@ impl Checkpoints {
                 }
             }
         } else {
-            ended = Some(saving::write(pipe, pickle()));
+            ended = Some(write());
         }
         objects.records().hand_over(number);
         self.open = Some(id);

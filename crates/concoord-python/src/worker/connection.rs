@@ -128,7 +128,8 @@ impl Connection {
         id: SnapshotId,
         pickle: impl FnOnce() -> PyResult<Pickled<'static>>,
     ) -> PyResult<()> {
-        match Writer::fork(py, id, self.pipe()?, || Pickled::or_unpicklable(py, pickle())) {
+        let pipe = self.pipe()?;
+        match Writer::fork(py, id, || saving::write(pipe, Pickled::or_unpicklable(py, pickle()))) {
             Ok(writer) => self.add_writer(writer),
             Err(error) => self.send(&saving::answer(id, Err(Unsaved::Failed(message(py, &error))))),
         }

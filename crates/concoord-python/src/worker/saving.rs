@@ -52,9 +52,14 @@ pub(super) fn answer(id: SnapshotId, ended: Ended) -> FromWorker {
         Ok(written) => Ok(written),
         // As for a state with sets, the replica then asks for another checkpoint.
         Err(Unsaved::NoLongerLarge) => Ok(Written { bytes: 0, has_sets: true }),
-        Err(Unsaved::Failed(reason)) => Err(reason.into()),
+        Err(Unsaved::Failed(reason)) => Err(shortened(reason).into()),
     };
     FromWorker::Snapshot(id, written)
+}
+
+fn shortened(mut reason: String) -> String {
+    reason.truncate(reason.floor_char_boundary(STATUS_BYTES - 1));
+    reason
 }
 
 pub(super) fn write(to: OwnedFd, pickled: Pickled<'_>) -> Ended {
@@ -68,11 +73,7 @@ pub(super) fn write(to: OwnedFd, pickled: Pickled<'_>) -> Ended {
         Pickled::State(state) | Pickled::StateWithSets(state) => {
             pipe.write_all(&state).map(|()| state.len())
         }
-        Pickled::Unsaved(Unsaved::NoLongerLarge) => return Err(Unsaved::NoLongerLarge),
-        Pickled::Unsaved(Unsaved::Failed(mut reason)) => {
-            reason.truncate(reason.floor_char_boundary(STATUS_BYTES - 1));
-            return Err(Unsaved::Failed(reason));
-        }
+        Pickled::Unsaved(unsaved) => return Err(unsaved),
     };
     match sent {
         Ok(bytes) => Ok(Written { bytes: bytes as u64, has_sets }),
@@ -91,17 +92,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn fork<'a>(
+    pub(super) fn fork(
         py: Python<'_>,
         id: SnapshotId,
-        to: OwnedFd,
-        pickle: impl FnOnce() -> Pickled<'a>,
+        write: impl FnOnce() -> Ended,
     ) -> PyResult<Self> {
         let os = py.import("os")?;
         let (pipe, mut status) = io::pipe()?;
         let process = os.call_method0("fork")?.extract()?;
         if process == 0 {
-            let sent = status.write_all(&encode_status(write(to, pickle())));
+            let sent = status.write_all(&encode_status(write()));
             os.call_method1("_exit", (sent.is_err(),))?;
         }
         Ok(Self { id, process, pipe, status: vec![], is_closed: false })
@@ -147,7 +147,7 @@ fn encode_status(ended: Ended) -> Vec<u8> {
         Ok(Written { bytes, has_sets }) => {
             [&[WRITTEN, has_sets.into()], &bytes.to_le_bytes()[..]].concat()
         }
-        Err(Unsaved::Failed(reason)) => [&[FAILED], reason.as_bytes()].concat(),
+        Err(Unsaved::Failed(reason)) => [&[FAILED], shortened(reason).as_bytes()].concat(),
         Err(Unsaved::NoLongerLarge) => vec![NO_LONGER_LARGE],
     }
 }

@@ -11,6 +11,7 @@ use concoord_protocol::message::{FromWorker, HostedCall, StepProgress, ToWorker}
 use concoord_protocol::platform::Platform;
 use concoord_protocol::version::Version;
 use concoord_server::hosting::worker_secret::{SECRET_KEY, SECRET_TABLE};
+use concoord_store::NamedChanges;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -21,6 +22,7 @@ use super::version1::{self, Version1Host};
 use crate::driver::activity::{Activity, REPORT_INTERVAL};
 use crate::driver::codec::Wire;
 use crate::driver::migration::Duplicates;
+use crate::driver::objects::patch;
 use crate::driver::objects::records::Records;
 use crate::driver::objects::saver::Saver;
 use crate::driver::python::{Adopted, Host, Rules, Upgrade};
@@ -57,6 +59,8 @@ pub(super) struct Service<'py> {
     version: Version,
     rules: Rules,
     duplicates: Duplicates,
+    /// The pieces of a patch that have arrived.
+    patch: Vec<u8>,
 }
 
 impl<'py> Service<'py> {
@@ -73,6 +77,7 @@ impl<'py> Service<'py> {
             version: Version::V1,
             rules: Rules::default(),
             duplicates: Duplicates::default(),
+            patch: Vec::new(),
         }
     }
 
@@ -127,6 +132,9 @@ impl<'py> Service<'py> {
             }
             ToWorker::SaveChanges(number, version) => self.save_changes(number, version)?,
             ToWorker::Stored(number) => self.records.set_stored(number),
+            ToWorker::Compared(number) => self.checkpoints.set_compared(number),
+            ToWorker::Patch(piece) if piece.is_empty() => self.apply_patch()?,
+            ToWorker::Patch(piece) => self.patch.extend_from_slice(&piece),
             ToWorker::ExportPage(id, page) => {
                 let driver = self.driver(page.version)?;
                 let export = migration::export(py, driver.objects(), page);
@@ -331,6 +339,16 @@ impl<'py> Service<'py> {
         self.activity.begin_checkpoint(number);
         let driver = self.driver(version)?;
         self.checkpoints.begin(py, &driver, &mut self.connection, number)
+    }
+
+    fn apply_patch(&mut self) -> PyResult<()> {
+        let changes = NamedChanges::decode(&std::mem::take(&mut self.patch));
+        let changes = changes.ok_or_else(|| PyValueError::new_err("the patch is invalid"))?;
+        let driver = self.driver(self.version)?;
+        patch::apply(self.py, driver.objects(), &changes)?;
+        let wake_at = driver.wake_at(self.py)?;
+        self.connection.send(&FromWorker::Done { done: Vec::new(), wake_at });
+        Ok(())
     }
 
     fn finish_checkpoint(&mut self) -> PyResult<()> {

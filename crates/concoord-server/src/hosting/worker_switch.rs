@@ -102,6 +102,8 @@ impl WorkerSwitch {
             | WorkerAction::Snapshot(_)
             | WorkerAction::Checkpoint(..)
             | WorkerAction::SaveChanges(..)
+            | WorkerAction::Compared(_)
+            | WorkerAction::Patch(_)
             | WorkerAction::Skip(_)
             | WorkerAction::SkipUnit(..)
             | WorkerAction::Code(_) => self.waiting.push_back(action),

@@ -26,6 +26,11 @@
 //!    writes these records with the leader's state as one checkpoint.
 //! 5. It loads this state as it would load a snapshot, and applies the entries that have waited.
 //!
+//! An object that can't be pickled lets each checkpoint fail. The replicas then compare a
+//! [`PartialCheckpoint`] in memory, and step 4 passes the records to the running worker, since only that
+//! has the object. This repairs all other objects, but not the stored replies and events. So the follower
+//! counts as diverged until the next complete repair.
+//!
 //! # Invariants
 //!
 //! - Nothing here changes the members or the log.
@@ -40,7 +45,7 @@
 //!
 //! - The leader changes or falls silent: the follower gives up, and continues with its own copy.
 //! - A message is lost: the follower repeats its request or its question.
-//! - The leader's checkpoint fails: there is no offer. The follower tries again, at growing intervals.
+//! - The leader's checkpoint crashes its worker: there is no offer. The follower tries again, at growing intervals.
 //! - The leader's store is damaged: it finds that before it has sent all of the table, and copies the
 //!   state of the others. The follower has written nothing.
 //! - The log grows by more than a follower may keep in memory before its repair ends: only then does it
@@ -57,7 +62,7 @@ mod visit;
 use concoord_protocol::difference::{Difference, DifferenceKind};
 use concoord_protocol::view::{ReplicaId, View};
 use concoord_store::reconcile::ReconcileError;
-use concoord_store::{Checkpoint, StoreError};
+use concoord_store::{Checkpoint, NamedChanges, StoreError};
 use tracing::Level;
 
 use self::differences::Differences;
@@ -73,7 +78,7 @@ use crate::format::durable::Snapshot;
 use crate::format::entry::Command;
 use crate::peer::{CopyMessage, HealthProblem};
 use crate::raft::Pace;
-use crate::reconcile::{FinishedJob, TaskResult, WrittenKeys};
+use crate::reconcile::{FinishedJob, PartialCheckpoint, TaskResult, WrittenKeys};
 use crate::replica::base::{Actions, Facts, Phase};
 use crate::replica::readiness::{Problem, ReportedProblems};
 
@@ -101,6 +106,8 @@ pub(crate) enum CopyAction {
     CarryOut(PlannedChange),
     /// End the worker, and write this checkpoint in place of all that wait.
     Write(Checkpoint),
+    /// Pass these changes to the worker.
+    Patch(NamedChanges),
     /// Continue with this state, which the store has.
     Load(Snapshot),
     /// The store of this replica has failed.
@@ -151,6 +158,11 @@ impl Copies {
         self.follower.awaits_comparison()
     }
 
+    /// Whether the last offer of a leader was a partial checkpoint.
+    pub(crate) const fn is_leader_unsaved(&self) -> bool {
+        self.follower.is_leader_unsaved()
+    }
+
     /// Whether a repair can no longer be given up.
     pub(crate) fn is_replacing_state(&self) -> bool {
         self.follower.is_replacing_state()
@@ -190,15 +202,20 @@ impl Copies {
         self.follower.comparison_applied((index, term), facts, actions);
     }
 
-    /// The store has the checkpoint at that index. `written` returns the keys since the last comparison.
-    pub(crate) fn handle_stored(
+    /// The store has the checkpoint at that index, or it has ended as `partial`. `written` returns the keys
+    /// since the last comparison.
+    pub(crate) fn handle_checkpoint(
         &mut self,
         index: u64,
+        partial: Option<PartialCheckpoint>,
         written: impl FnOnce() -> WrittenKeys,
         actions: &mut Actions,
     ) {
-        self.offers.handle_stored(index, actions);
-        self.follower.handle_stored(index, written, actions);
+        if self.offers.awaits(index) {
+            self.offers.open_view(index, partial, actions);
+        } else {
+            self.follower.handle_checkpoint(index, partial, written, actions);
+        }
     }
 
     /// A snapshot or a repair has replaced the state.
@@ -273,8 +290,8 @@ impl Copies {
         actions: &mut Actions,
     ) -> Option<CopyAction> {
         let end = match result.map(|result| *result) {
-            Ok(TaskResult::Offered(snapshot)) => {
-                self.offers.handle_view(index, snapshot, facts, actions);
+            Ok(TaskResult::Offered(head)) => {
+                self.offers.handle_view(index, head, facts, actions);
                 return None;
             }
             Ok(TaskResult::Answered(follower, reference, answer)) => {
@@ -295,6 +312,11 @@ impl Copies {
                 None
             }
             VisitEnd::Patched(checkpoint) => Some(CopyAction::Write(checkpoint)),
+            VisitEnd::PatchedPartly(changes) => {
+                let has_changes = changes.sizes().next().is_some();
+                self.follower.end_partial_repair(has_changes, facts, actions);
+                if has_changes { Some(CopyAction::Patch(changes)) } else { None }
+            }
             VisitEnd::Written(snapshot) => {
                 self.follower.end_repair(facts, actions);
                 Some(CopyAction::Load(snapshot))

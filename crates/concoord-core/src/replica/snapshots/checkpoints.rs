@@ -36,7 +36,7 @@
 //! - The replica crashes: it starts from the last stored checkpoint, and applies the log after it.
 //! - The worker crashes: a new one starts from its last complete checkpoint, once that is stored.
 //! - An object can't be encoded: the checkpoint is incomplete, and the log stays. The worker still
-//!   loads all other objects again.
+//!   loads all other objects again, and `health::copies` still compares them.
 //! - Workers crash at a checkpoint: `crashed_checkpoint` decides whether to continue without it.
 //! - The store is slow or its disk is full: changes collect, and beyond [`UNSTORED_BYTES_MAX`] the
 //!   replica takes no further calls. `space::disks` lowers that limit for a nearly full disk.
@@ -197,11 +197,12 @@ impl Checkpoints {
 
 /// The way of a checkpoint.
 impl Checkpoints {
-    /// Begins the checkpoint after the entry with that index and term.
+    /// Begins the checkpoint after the entry with that index and term. It `may_fail` if the last one has.
     pub(super) fn begin(
         &mut self,
         (index, term): (u64, u64),
         kind: CheckpointKind,
+        may_fail: bool,
         parts: &mut Capturing<'_>,
     ) {
         let log_bytes = self.schedule.disk_bytes;
@@ -221,6 +222,9 @@ impl Checkpoints {
         });
         if has_worker {
             self.has_asked_worker = true;
+            if may_fail && kind == CheckpointKind::Compared {
+                parts.actions.push(Action::Worker(WorkerAction::Compared(number)));
+            }
             let save = WorkerAction::SaveChanges(number, parts.view().version);
             parts.actions.push(Action::Worker(save));
         }
@@ -260,6 +264,19 @@ impl Checkpoints {
     pub(super) fn index_of(&self, number: u64) -> Option<u64> {
         let open = self.open.iter().find(|open| open.number == number);
         open.map(|open| open.index).or(self.abandoned)
+    }
+
+    /// The open checkpoint with that number is partial. Returns its index if the replicas can compare their
+    /// copies there. That needs a store with all complete checkpoints.
+    pub(super) fn note_partial(&mut self, number: u64, changes: &NamedChanges) -> Option<u64> {
+        let open = self.open.iter().find(|open| open.number == number)?;
+        if self.is_writing() || !self.ready.is_empty() {
+            return None;
+        }
+        for (table, changes) in &changes.0 {
+            self.written.add(table, changes);
+        }
+        Some(open.index)
     }
 
     /// Whether the checkpoint at that index, or a later one, is complete.

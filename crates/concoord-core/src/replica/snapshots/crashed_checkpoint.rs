@@ -7,12 +7,12 @@
 //! 1. The worker stops at the checkpoint. The replica asks the other voters with objects how it has
 //!    ended there, again and again.
 //! 2. A voter whose worker has loaded its objects again there says so, even if it could not save all
-//!    of them. The replica joins again, and copies the state.
+//!    of them. The replica is then repaired. Up to cluster version 3, it joins again.
 //! 3. The replica skips the checkpoint once it has crashed the workers of all voters that respond, or
 //!    after `worker_timeout` if none has completed it. Without a leader it waits.
 //!
-//! A voter that was silent or slow may complete a checkpoint that was skipped here. Only the
-//! divergence check finds the results of that.
+//! A voter that was silent or slow may complete a checkpoint that was skipped here. If the copies
+//! differ because of that, the next comparison finds it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

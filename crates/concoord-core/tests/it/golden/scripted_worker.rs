@@ -116,6 +116,9 @@ impl Cluster {
             WorkerAction::SaveChanges(number, _) => self.save_changes(node, number),
             // This worker keeps no records in memory.
             WorkerAction::Stored(_) | WorkerAction::Limit(_) => return self.work(node),
+            WorkerAction::Compared(_) | WorkerAction::Patch(_) => {
+                unreachable!("no script has an object that can't be saved")
+            }
             WorkerAction::Abstain(..) => unreachable!("no script has a verdict without a worker"),
             WorkerAction::Skip(_) => unreachable!("no script crashes a worker of an old version"),
             WorkerAction::Code(action) => self.change_code(node, action),

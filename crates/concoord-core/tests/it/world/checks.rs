@@ -140,6 +140,7 @@ impl World {
             assert!(self.may_stores_differ(), "no copy differs, but node {node} logs: {text}");
         } else if text.starts_with("this replica has taken the leader") {
             self.record(match text {
+                _ if text.contains("can't be saved") => "copy repaired in part",
                 _ if text.contains("was different") => "different copy repaired",
                 _ if text.contains("far behind") => "lagging worker replaced",
                 _ => "stuck worker replaced",

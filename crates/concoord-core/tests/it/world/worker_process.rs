@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use concoord_core::journal::SavedState;
 use concoord_core::object::{Context, Object, Reply, Step};
+use concoord_core::reconcile::PartialCheckpoint;
 use concoord_core::replica::SavedChanges;
 use concoord_protocol::call::{CallId, Outcome, Refusal, SessionId};
 use concoord_protocol::message::{
@@ -15,11 +16,11 @@ use concoord_protocol::message::{
 };
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
-use concoord_store::Table;
+use concoord_store::{NamedChanges, Table, Versioned};
 
 use super::World;
 use super::event_clients::EventClients;
-use super::hosted_objects::{HostedObjects, name_of};
+use super::hosted_objects::{HostedObjects, NOISE, TABLE, name_of};
 use super::recorded::notes_of;
 use crate::list::List;
 
@@ -39,6 +40,10 @@ pub(super) struct WorkerProcess {
     /// The skipped units of the steps that it has got, by their numbers.
     pub(super) skips: BTreeMap<u64, u32>,
     pub(super) objects: HostedObjects,
+    /// The checkpoint whose changes are needed even if it fails.
+    compared: Option<u64>,
+    /// The pieces of a patch.
+    patch: Vec<u8>,
     /// Iteration order of the sets in the state. It depends on the last loaded state and on all
     /// calls since.
     iteration_order: u64,
@@ -168,6 +173,18 @@ impl World {
                 self.forget_changes(node, number);
                 None
             }
+            ToWorker::Compared(number) => {
+                process.compared = Some(number);
+                None
+            }
+            ToWorker::Patch(piece) if piece.is_empty() => {
+                self.patch_objects(node);
+                None
+            }
+            ToWorker::Patch(piece) => {
+                process.patch.extend(piece);
+                None
+            }
             other => unreachable!("the simulation has no request {other:?}"),
         })
     }
@@ -247,8 +264,14 @@ impl World {
     /// Hands over the changed records, or keeps them for the next checkpoint.
     fn save_changes(&mut self, node: usize, number: u64) {
         self.reload_sets(node);
-        let objects = &mut self.nodes[node].worker.process.objects;
-        let (saved, what) = if !self.random.chance(self.failed_checkpoints_percent) {
+        let WorkerProcess { objects, compared, .. } = &mut self.nodes[node].worker.process;
+        let (saved, what) = if self.has_unsaved_object && *compared == Some(number) {
+            let changes = objects.records.changes().clone();
+            let partial = PartialCheckpoint { tables: objects.tables(), changes };
+            (SavedChanges::Partial("it can't be pickled".into(), partial), "checkpoint partial")
+        } else if self.has_unsaved_object {
+            (SavedChanges::Failed("it can't be pickled".into()), "checkpoint failed")
+        } else if !self.random.chance(self.failed_checkpoints_percent) {
             let changes = objects.records.changes().clone();
             objects.records.hand_over(number);
             (SavedChanges::Complete(objects.tables(), changes), "changes saved")
@@ -259,6 +282,24 @@ impl World {
         };
         self.nodes[node].worker.process.forked.push_back(WorkerAnswer::Changes(number, saved));
         self.record(what);
+    }
+
+    fn patch_objects(&mut self, node: usize) {
+        let process = &mut self.nodes[node].worker.process;
+        let patch = NamedChanges::decode(&std::mem::take(&mut process.patch)).unwrap();
+        for (table, changes) in &patch.0 {
+            for (key, record) in changes.iter() {
+                assert_eq!(key, NOISE, "only that differs at the same checkpoint");
+                process.objects.records.set(table, key.clone(), record.cloned());
+            }
+        }
+        self.record("worker patched");
+    }
+
+    /// Returns the record of the noisy object, as the worker of a node has it now.
+    pub(crate) fn noise_in_worker(&mut self, node: usize) -> Option<Versioned> {
+        let records = &mut self.nodes[node].worker.process.objects.records;
+        records.get(TABLE, &[NOISE.into()]).unwrap().remove(0)
     }
 
     /// Forgets the records that the store has. Now and then checks that the objects could leave the

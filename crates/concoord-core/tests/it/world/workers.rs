@@ -140,26 +140,24 @@ impl World {
         let Worker { journal, process, .. } = &mut self.nodes[node].worker;
         let mut frame = BytesMut::new();
         while process.requests.len() < SOCKET_REQUESTS {
-            let request = match journal.send(&mut frame) {
-                NextMessage::Nothing => break,
-                NextMessage::Frame => {
-                    let frames = std::iter::from_fn(|| take_frame(&mut frame, usize::MAX).unwrap());
-                    let mut requests: Vec<_> =
-                        frames.map(|it| read_message(&it).unwrap()).collect();
-                    let last = requests.pop().unwrap();
-                    for request in requests {
-                        let ToWorker::Skip(number, units) = request else { unreachable!() };
+            let next = journal.send(&mut frame);
+            while let Some(written) = take_frame(&mut frame, usize::MAX).unwrap() {
+                match read_message(&written).unwrap() {
+                    ToWorker::Skip(number, units) => {
                         process.skips.insert(number, units.len() as u32);
                     }
-                    last
+                    request => process.requests.push_back(request),
                 }
-                NextMessage::SaveState(request, _) => request,
+            }
+            match next {
+                NextMessage::Nothing => break,
+                NextMessage::Frame => {}
+                NextMessage::SaveState(request, _) => process.requests.push_back(request),
                 NextMessage::RestoreState(dump) => {
                     process.dumps.push_back(dump);
-                    ToWorker::Restore
+                    process.requests.push_back(ToWorker::Restore);
                 }
-            };
-            process.requests.push_back(request);
+            }
         }
         if let Some(event) = journal.report_quarantined() {
             self.post(node, event);

@@ -92,6 +92,18 @@ impl Headers {
         Ok(Self { all: Exclusive::new(all), first })
     }
 
+    pub(super) fn reload(
+        &self,
+        py: Python<'_>,
+        host: &Host,
+        classes: &Classes,
+        records: &Records,
+    ) -> PyResult<()> {
+        let loaded = Self::load(py, host, classes, records)?.all.with(std::mem::take);
+        self.all.with(|all| *all = loaded);
+        Ok(())
+    }
+
     /// Writes the record of a header, if that has changed since the last checkpoint.
     pub(super) fn save(
         &self,

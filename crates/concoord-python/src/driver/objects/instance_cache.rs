@@ -111,6 +111,13 @@ impl InstanceCache {
         self.state.with(|state| state.evictable.insert(object.key.clone(), Arc::clone(object)));
     }
 
+    /// Drops all objects but the resident ones that are wanted.
+    pub(super) fn retain(&self, is_wanted: impl Fn(&Key) -> bool) {
+        let State { mut resident, .. } = self.state.with(std::mem::take);
+        resident.retain(|key, _| is_wanted(key));
+        self.state.with(|state| state.resident = resident);
+    }
+
     /// Notes that a changed instance leaves the memory. `bytes` is the size of its record.
     pub(super) fn drop_changed(&self, key: &Key, bytes: usize) {
         self.state.with(|state| {

@@ -26,7 +26,7 @@ pub(crate) const LOCKED: &[u8] = b"l";
 pub(crate) const LOST_CALL: &[u8] = b"c";
 pub(crate) const FAILED: &[u8] = b"f";
 pub(crate) const DROPPED: &[u8] = b"g";
-const INDEX_ENTRY: &[u8] = b"i";
+pub(crate) const INDEX_ENTRY: &[u8] = b"i";
 pub(crate) const HEADER: &[u8] = b"h";
 pub(crate) const TYPES: &[u8] = concoord_protocol::message::TYPES_KEY;
 

@@ -9,6 +9,9 @@
 //! Objects are saved early at the beginning of an entry, once steps have changed enough of them. That
 //! keeps each pause short, although a checkpoint commits many more. It needs no entry of its own: it
 //! depends only on the steps and on the contents of the objects, and runs no code of users.
+//!
+//! An object that can't be saved stays in memory as it is, and no store gets the checkpoint. The replicas
+//! can still compare the other objects there: see [`Saver::with_placeholders`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +21,7 @@ use concoord_protocol::unit::UnitKind;
 use foldhash::HashSet;
 use pyo3::exceptions::{PyMemoryError, PyRecursionError};
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 
 use super::backlog::Surroundings;
 use super::instance_cache::RESIDENT_BYTES;
@@ -25,10 +29,11 @@ use super::table::{LARGE, Objects};
 use super::{index_entries, keys, mappings};
 use crate::driver::activity::Activity;
 use crate::driver::classes::Key;
+use crate::driver::contents::Contents;
 use crate::driver::errors::describe;
 use crate::driver::object::{Object, RecordSize};
-use crate::driver::parts::Wanted;
-use crate::driver::python::{Any, RoundTrip, Rules};
+use crate::driver::parts::{CHARACTERS_PER_VALUE, Parts, Wanted};
+use crate::driver::python::Rules;
 
 /// An object with more values than this is not saved early. This is a rule of the cluster version.
 const EARLY_VALUES_MAX: usize = 4096;
@@ -56,10 +61,31 @@ pub(crate) enum Unsaved {
     NoLongerLarge,
 }
 
+/// The record of an object, and what that loads as.
+struct RoundTrip<'py> {
+    pickled: Pickled,
+    copy: Bound<'py, Contents>,
+}
+
+/// A pickle that is followed by [`LARGE`]. So either form of its record needs no copy.
+struct Pickled(Bytes);
+
+impl Pickled {
+    fn len(&self) -> usize {
+        self.0.len() - LARGE.len()
+    }
+
+    fn into_record(self, is_large: bool) -> Bytes {
+        if is_large { self.0 } else { self.0.slice(..self.len()) }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Saver {
     /// The large objects of the checkpoint that has not ended.
     large: Vec<Arc<Object>>,
+    /// The objects that it could not save.
+    unsaved: Vec<Arc<Object>>,
     warned: HashSet<Key>,
     /// No checkpoint is complete meanwhile, so a new worker finds the same ones.
     hung: Vec<Hung>,
@@ -157,6 +183,8 @@ impl Saver {
             activity.end_unit();
             if saved.is_err() {
                 objects.changed().add(&object);
+                objects.wait_indexes().update(py, &object)?;
+                self.unsaved.push(Arc::clone(&object));
             }
             first_failure = first_failure.and(saved);
             if objects.cache().is_resident(&object.key) {
@@ -175,20 +203,43 @@ impl Saver {
         !self.large.is_empty()
     }
 
-    /// Saves the large objects. The records then have all changes of the checkpoint.
-    pub(crate) fn save_large(&self, py: Python<'_>, objects: &Objects) -> Result<(), Unsaved> {
+    /// Saves the large objects. The records then have all changes of the checkpoint. Only a forked process
+    /// calls this with any.
+    pub(crate) fn save_large(&mut self, py: Python<'_>, objects: &Objects) -> Result<(), Unsaved> {
+        let mut first_failure = Ok(());
         for object in &self.large {
-            let record = large_record(py, objects, object);
-            let record = record.map_err(|error| failure(py, objects, object, &error))?;
-            let Some(record) = record else { return Err(Unsaved::NoLongerLarge) };
-            write(objects, object, Some(record));
+            let unsaved = match large_record(py, objects, object) {
+                Ok(Some(record)) => {
+                    write(objects, object, Some(record));
+                    continue;
+                }
+                Ok(None) => Unsaved::NoLongerLarge,
+                Err(error) => failure(py, objects, object, &error),
+            };
+            first_failure = first_failure.and(Err(unsaved));
+            self.unsaved.push(Arc::clone(object));
         }
-        Ok(())
+        first_failure
+    }
+
+    /// Runs code while each unsaved object has an empty record, which is its *placeholder*.
+    pub(crate) fn with_placeholders<T>(&self, objects: &Objects, code: impl FnOnce() -> T) -> T {
+        let records = objects.records();
+        let savepoint = records.begin_savepoint();
+        for object in &self.unsaved {
+            let Key { class, name } = &object.key;
+            records.change(class, keys::object(name), object.version(), Some(Bytes::new()));
+        }
+        let result = code();
+        records.undo_to(savepoint);
+        records.end_savepoint();
+        result
     }
 
     /// Ends the checkpoint. If it is incomplete, the next one takes over its changes.
     pub(crate) fn end(&mut self, objects: &Objects, unsaved: Option<&Unsaved>) {
         let large = std::mem::take(&mut self.large);
+        self.unsaved.clear();
         let Some(unsaved) = unsaved else { return };
         objects.records().take_back();
         for object in large {
@@ -247,14 +298,17 @@ impl Saver {
             objects.host().warn(py, &pause_warning(py, object))?;
         }
         object.set_contents(&copy)?;
-        let record =
-            if is_large { [&pickled, LARGE].concat().into() } else { Bytes::from_owner(pickled) };
-        write(objects, object, Some(record));
+        write(objects, object, Some(pickled.into_record(is_large)));
         object.set_size(RecordSize { bytes, is_large });
         objects.cache().drop_changed(key, bytes);
         objects.keep(py, object);
         Ok(())
     }
+}
+
+/// Whether the record of an object is a [placeholder](Saver::with_placeholders).
+pub(super) const fn is_placeholder(record: &[u8]) -> bool {
+    record.is_empty()
 }
 
 /// Pickles an object and loads it again. Its entries in indexes are then those of the copy.
@@ -263,7 +317,7 @@ fn round_trip_with_indexes<'py>(
     objects: &Objects,
     object: &Object,
 ) -> PyResult<RoundTrip<'py>> {
-    let saved = round_trip(py, object)?;
+    let saved = round_trip(py, objects, object)?;
     let copy = saved.copy.get().instance.bind(py);
     if index_entries::agree(objects, object, copy) {
         return Ok(saved);
@@ -271,13 +325,25 @@ fn round_trip_with_indexes<'py>(
     index_entries::follow_copy(objects, object, copy)?;
     drop(saved);
     // The record lists the entries.
-    round_trip(py, object)
+    round_trip(py, objects, object)
 }
 
-fn round_trip<'py>(py: Python<'py>, object: &Object) -> PyResult<RoundTrip<'py>> {
+fn round_trip<'py>(
+    py: Python<'py>,
+    objects: &Objects,
+    object: &Object,
+) -> PyResult<RoundTrip<'py>> {
     let Key { class, name } = &object.key;
     let contents = object.contents(py)?.expect("an absent object counts as data-only");
-    class.format.round_trip(py, name, &contents)
+    let marked = class.format.dump_marked(py, name, &contents, LARGE)?;
+    let pickled = Pickled(Bytes::from_owner(PyBackedBytes::from(marked.clone())));
+    let values_max = VALUES_MAX + pickled.len() / CHARACTERS_PER_VALUE;
+    // A copy would take the memory of the object once more.
+    let stands_for_copy = pickled.len() > RESIDENT_BYTES
+        && matches!(data_only_parts(py, objects, object, values_max), Ok(Some(_)))
+        && class.format.equals_its_copy(py, &contents)?;
+    let copy = if stands_for_copy { contents } else { class.format.load(py, name, marked)? };
+    Ok(RoundTrip { pickled, copy })
 }
 
 /// Saves an object if it is absent, or data-only with few enough values. Returns the size of its record.
@@ -293,11 +359,11 @@ fn save_data_only(
     }
     let old_bytes = object.size().bytes;
     let mut record = None;
-    if let Some(instance) = object.instance(py) {
+    if object.exists() {
         if old_bytes > RESIDENT_BYTES {
             return Ok(None);
         }
-        record = data_only_record(objects, object, instance, values_max)?;
+        record = data_only_record(py, objects, object, values_max)?;
         if record.is_none() {
             return Ok(None);
         }
@@ -317,15 +383,12 @@ fn save_data_only(
 
 /// Pickles an object, and lists its types. Returns `None` unless it is data-only and small.
 fn data_only_record(
+    py: Python<'_>,
     objects: &Objects,
     object: &Object,
-    instance: Any<'_>,
     values_max: usize,
 ) -> PyResult<Option<Bytes>> {
-    let py = instance.py();
-    let waits = object.waits(py).map(|waits| waits.state(py)).transpose()?;
-    let roots = std::iter::once(instance).chain(waits).map(Bound::unbind);
-    let parts = objects.take_apart(py, roots, Wanted::DataOnly { values_max });
+    let parts = data_only_parts(py, objects, object, values_max);
     let Ok(Some(parts)) = fatal_if_out_of_memory(py, object, parts)? else { return Ok(None) };
     mappings::prepare_save(py, objects, object)?;
     let contents = object.contents(py)?.expect("it has an instance");
@@ -340,17 +403,28 @@ fn data_only_record(
     Ok(Some(Bytes::copy_from_slice(&pickled)))
 }
 
+/// Takes an object and its waits apart. Returns `None` unless they are data-only, with few enough values.
+fn data_only_parts(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    values_max: usize,
+) -> PyResult<Option<Parts>> {
+    let waits = object.waits(py).map(|waits| waits.state(py)).transpose()?;
+    let roots = object.instance(py).into_iter().chain(waits).map(Bound::unbind);
+    objects.take_apart(py, roots, Wanted::DataOnly { values_max })
+}
+
 /// Pickles an object that was large. Returns `None` if it no longer is.
 fn large_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Option<Bytes>> {
-    let RoundTrip { pickled, copy } = round_trip(py, object)?;
+    let RoundTrip { pickled, copy } = round_trip(py, objects, object)?;
     if pickled.len() <= STILL_LARGE_BYTES
         || object.key.class.format.has_sets(py, &copy)?
         || !index_entries::agree(objects, object, copy.get().instance.bind(py))
     {
         return Ok(None);
     }
-    drop(copy);
-    Ok(Some([&pickled, LARGE].concat().into()))
+    Ok(Some(pickled.into_record(true)))
 }
 
 /// Writes the header and the list of types of each class.

@@ -82,6 +82,15 @@ impl Objects {
         })
     }
 
+    /// Forgets all that was loaded from the records, except the changed objects.
+    pub(super) fn reload(&self, py: Python<'_>) -> PyResult<()> {
+        self.headers.reload(py, &self.host, &self.classes, &self.records)?;
+        self.types.reload(&self.classes.as_loaded, &self.headers, &self.records);
+        self.wait_indexes.forget_loaded();
+        self.cache.retain(|key| self.changed.get(key).is_some());
+        Ok(())
+    }
+
     pub(crate) const fn host(&self) -> &Host {
         &self.host
     }
@@ -377,7 +386,7 @@ impl Objects {
             return object;
         };
         let load = || {
-            object.set_contents(&key.class.format.load(py, &key.name, &record.value)?)?;
+            object.set_contents(&key.class.format.load(py, &key.name, &*record.value)?)?;
             WaitIndexes::note_stored(py, &object)
         };
         let loaded = self.activity.while_loading(|| self.frames.isolate(key, load));

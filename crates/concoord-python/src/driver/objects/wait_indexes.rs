@@ -131,6 +131,12 @@ impl WaitIndexes {
         }
     }
 
+    /// Forgets what it has read of the records. No object is stale after a checkpoint.
+    pub(super) fn forget_loaded(&self) {
+        self.windows.with(HashMap::clear);
+        self.failed.with(|count| *count = None);
+    }
+
     /// Notes the keys that the store has for an object that was just loaded.
     pub(super) fn note_stored(py: Python<'_>, object: &Object) -> PyResult<()> {
         if !object.has_waits() {

@@ -124,18 +124,25 @@ impl StateReader {
     ) -> Result<SavedState, String> {
         let written = written?;
         let has_sets = written.has_sets;
-        let bytes = match self.content(written).await? {
-            Content::Bytes(bytes) => bytes,
-            Content::Changes(changes) => changes.encode().into(),
+        let Content::Bytes(bytes) = self.content(written).await? else {
+            unreachable!("the changes of a checkpoint are no state");
         };
         Ok(SavedState { bytes, has_sets })
     }
 
     /// As [`StateReader::finish`], for the changes of a checkpoint.
     pub(super) async fn finish_changes(self, written: Written) -> Result<NamedChanges, String> {
-        match self.content(written).await? {
-            Content::Bytes(bytes) => decode_changes(bytes).await,
-            Content::Changes(changes) => Ok(changes),
+        let Content::Changes(changes) = self.content(written).await? else {
+            unreachable!("the pipe of a checkpoint has changes");
+        };
+        Ok(changes)
+    }
+
+    /// Returns the changes of a checkpoint that has failed, if the worker has written them to their end.
+    pub(super) async fn finish_partial_changes(self) -> Option<NamedChanges> {
+        match self.state.await.expect("reading does not panic") {
+            Ok(Content::Changes(changes)) => Some(changes),
+            Ok(Content::Bytes(_)) | Err(_) => None,
         }
     }
 

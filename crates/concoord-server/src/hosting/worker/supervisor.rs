@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use concoord_core::journal::{Journal, NextMessage};
+use concoord_core::reconcile::PartialCheckpoint;
 use concoord_core::replica::{Event, SavedChanges};
 use concoord_protocol::code::Code;
 use concoord_protocol::error::ExternalError;
@@ -340,7 +341,13 @@ impl Host {
             return Ok(());
         };
         let saved = match written {
-            Err(reason) => SavedChanges::Failed(reason.into()),
+            Err(reason) => match reader.finish_partial_changes().await {
+                Some(changes) => {
+                    let tables = self.tables.keep(&self.code.classes());
+                    SavedChanges::Partial(reason.into(), PartialCheckpoint { tables, changes })
+                }
+                None => SavedChanges::Failed(reason.into()),
+            },
             Ok(Written { has_sets: true, .. }) => SavedChanges::Incomplete,
             Ok(written) => {
                 let changes = reader.finish_changes(written).await?;

@@ -11,7 +11,9 @@ use tracing::Level;
 use super::visit::{Visit, VisitEnd};
 use super::{Circumstances, has_no_usable_copy};
 use crate::raft::Pace;
-use crate::reconcile::{CopyAnswer, Tolerated, WalkStep, WrittenKeys};
+use crate::reconcile::{
+    CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys, is_partial,
+};
 use crate::replica::base::{Actions, Facts, Phase};
 use crate::replica::health::divergence::Divergence;
 
@@ -72,6 +74,8 @@ pub(super) struct Follower {
     proposed_at: Option<Duration>,
     /// Whether no comparison was applied since.
     awaits_comparison: bool,
+    /// Whether the last offer was a partial checkpoint.
+    is_leader_unsaved: bool,
     pacing: Pacing,
     repair_count: u64,
 }
@@ -119,6 +123,10 @@ impl Follower {
         self.awaits_comparison
     }
 
+    pub(super) const fn is_leader_unsaved(&self) -> bool {
+        self.is_leader_unsaved
+    }
+
     pub(super) const fn is_visiting(&self) -> bool {
         self.visit.is_some()
     }
@@ -161,14 +169,15 @@ impl Follower {
         }
     }
 
-    pub(super) fn handle_stored(
+    pub(super) fn handle_checkpoint(
         &mut self,
         index: u64,
+        partial: Option<PartialCheckpoint>,
         written: impl FnOnce() -> WrittenKeys,
         actions: &mut Actions,
     ) {
         if let Some(visit) = self.visit_at(index) {
-            visit.handle_stored(written, actions);
+            visit.handle_checkpoint(partial, written, actions);
         }
     }
 
@@ -179,6 +188,7 @@ impl Follower {
         summaries: Summaries,
         now: Duration,
     ) {
+        self.is_leader_unsaved = is_partial(&summaries);
         if let Some(visit) = self.visit_at(index).filter(|visit| visit.leader == from) {
             visit.set_offer(summaries, now);
         }
@@ -229,7 +239,7 @@ impl Follower {
         let end = visit.handle_step(step, &mut self.tolerated, facts.now(), actions)?;
         if let VisitEnd::Compared(different) = &end {
             if is_repair {
-                visit.hold_store();
+                visit.begin_repair(actions);
             } else {
                 self.visit.take()?.end(different.is_empty(), actions);
             }
@@ -263,6 +273,26 @@ impl Follower {
         visit.end(true, actions);
         self.pacing.record(facts.now().saturating_sub(since), facts);
         self.repair_count += 1;
+    }
+
+    /// The worker gets the leader's objects, unless it has them already.
+    pub(super) fn end_partial_repair(
+        &mut self,
+        has_changes: bool,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        if has_changes && let Some(visit) = &self.visit {
+            let text = format!(
+                "this replica has taken the leader's objects at entry {}, except those that can't be \
+                 saved: it serves no clients until they can",
+                visit.index
+            );
+            actions.note(Level::WARN, text);
+            self.tolerated = Tolerated::default();
+            self.repair_count += 1;
+        }
+        self.give_up(facts, actions);
     }
 
     pub(super) fn state_replaced(&mut self) {
@@ -323,7 +353,8 @@ impl Follower {
         let cause = self.repair_cause(divergence, circumstances, facts);
         self.repair = cause.map(|cause| PlannedRepair { cause, since: None });
         // Only a comparison shows whether the leader's worker is ahead.
-        let may_lag = circumstances.strain > Strain::Low && self.visit.is_none();
+        let may_lag =
+            circumstances.strain > Strain::Low && self.visit.is_none() && !self.is_leader_unsaved;
         let is_proposed = self.proposed_at.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT);
         let is_due = (cause.is_some() || may_lag) && !is_proposed;
         if is_due {
@@ -350,7 +381,7 @@ impl Follower {
             return Some(RepairCause::Diverged);
         }
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
-        if still_lags { Some(RepairCause::Lag) } else { None }
+        if still_lags && !self.is_leader_unsaved { Some(RepairCause::Lag) } else { None }
     }
 
     /// Decides how a visit continues that waits for the checkpoints.
@@ -370,9 +401,12 @@ impl Follower {
         if let Some(PlannedRepair { cause, since: Some(since) }) = self.repair {
             let may_compare = cause == RepairCause::Diverged && is_coming;
             let patience = if may_compare { OWN_CHECKPOINT_TIMEOUT } else { Duration::ZERO };
-            if visit.lacks_checkpoint() && since_offer.is_some_and(|waited| waited >= patience) {
-                visit.hold_store();
-            } else if since_offer.is_none() && now > since + facts.config.worker_timeout {
+            let is_due =
+                visit.lacks_checkpoint() && since_offer.is_some_and(|waited| waited >= patience);
+            let lacks_offer = since_offer.is_none() && now > since + facts.config.worker_timeout;
+            if is_due && visit.can_repair() {
+                visit.begin_repair(actions);
+            } else if is_due || lacks_offer {
                 self.give_up(facts, actions);
             }
             return;

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord_protocol::view::{ReplicaId, View};
+use concoord_store::Head;
 
 use super::Circumstances;
-use crate::format::durable::{Content, Snapshot};
 use crate::peer::{CopyMessage, PeerMessage};
-use crate::reconcile::{CopyAnswer, CopyQuestion, Job, Reference, Task};
+use crate::reconcile::{CopyAnswer, CopyQuestion, Job, PartialCheckpoint, Reference, Task};
 use crate::replica::base::{Actions, Facts};
 use crate::replica::events::{Action, StoreAction};
 
@@ -77,24 +77,35 @@ impl Offers {
         }
     }
 
+    /// Whether an offer waits for the checkpoint at that index.
+    pub(super) fn awaits(&self, index: u64) -> bool {
+        self.open.get(&index).is_some_and(|offer| matches!(offer.stage, OfferStage::Saving))
+    }
+
     /// Opens a view before the store gets the next checkpoint.
-    pub(super) fn handle_stored(&mut self, index: u64, actions: &mut Actions) {
+    pub(super) fn open_view(
+        &mut self,
+        index: u64,
+        partial: Option<PartialCheckpoint>,
+        actions: &mut Actions,
+    ) {
         if let Some(offer) = self.open.get_mut(&index) {
             offer.stage = OfferStage::Opening;
-            actions.push(Action::Store(StoreAction::Run(Job::new(index, Task::Offer))));
+            actions.push(Action::Store(StoreAction::Run(Job::new(index, Task::Offer(partial)))));
         }
     }
 
     pub(super) fn handle_view(
         &mut self,
         index: u64,
-        snapshot: Option<Snapshot>,
+        head: Option<Head>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
         let Some(mut offer) = self.open.remove(&index) else { return };
-        let snapshot = snapshot.filter(|snapshot| snapshot.index == index);
-        let Some(Snapshot { state, content: Content::Tables(view), .. }) = snapshot else { return };
+        let Some(Head { state, view, .. }) = head.filter(|head| head.index == index) else {
+            return;
+        };
         let message = PeerMessage::Copies(CopyMessage::Offer(index, view.summaries()));
         actions.send_to_each(offer.awaited.iter().copied(), &message);
         offer.stage = OfferStage::Open { state, view, since: facts.now() };

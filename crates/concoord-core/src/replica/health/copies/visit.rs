@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord_protocol::view::ReplicaId;
-use concoord_store::{Checkpoint, Summaries, View};
+use concoord_store::{Checkpoint, NamedChanges, Summaries, View};
 
 use crate::format::durable::{Content, Snapshot};
 use crate::machine::TABLE;
 use crate::peer::{CopyMessage, PeerMessage};
 use crate::reconcile::{
-    Comparison, CopyAnswer, CopyQuestion, DifferentRecord, Job, Repair, Task, Tolerated, Walk,
-    WalkStep, WrittenKeys,
+    Comparison, CopyAnswer, CopyQuestion, DifferentRecord, Job, PartialCheckpoint, Repair, Task,
+    Tolerated, Walk, WalkStep, WrittenKeys, is_partial,
 };
 use crate::replica::base::Actions;
 use crate::replica::events::{Action, StoreAction};
@@ -58,6 +58,7 @@ enum OwnCheckpoint {
     Unstored,
     Opening(WrittenKeys),
     Open(View, WrittenKeys),
+    Compared(View),
     Used,
 }
 
@@ -65,6 +66,7 @@ enum OwnCheckpoint {
 pub(super) enum VisitEnd {
     Compared(Vec<DifferentRecord>),
     Patched(Checkpoint),
+    PatchedPartly(NamedChanges),
     Written(Snapshot),
 }
 
@@ -108,18 +110,19 @@ impl Visit {
         self.offer.get_or_insert((summaries, now));
     }
 
-    /// The store has a checkpoint at the index of the visit.
-    pub(super) fn handle_stored(
+    /// The store has a checkpoint at the index of the visit, or that has ended as `partial`.
+    pub(super) fn handle_checkpoint(
         &mut self,
+        partial: Option<PartialCheckpoint>,
         written: impl FnOnce() -> WrittenKeys,
         actions: &mut Actions,
     ) {
         if self.is_waiting() && self.lacks_checkpoint() {
             self.own = OwnCheckpoint::Opening(written());
-        } else if !self.is_writing() {
-            return;
+            self.run(Task::Open(partial), actions);
+        } else if self.is_writing() && partial.is_none() {
+            self.run(Task::Open(None), actions);
         }
-        self.run(Task::Open, actions);
     }
 
     /// Begins the comparison if both checkpoints are there. Returns whether it has begun.
@@ -129,13 +132,10 @@ impl Visit {
         actions: &mut Actions,
     ) -> bool {
         let Some((leader, _)) = &self.offer else { return false };
-        let (view, written) = match std::mem::replace(&mut self.own, OwnCheckpoint::Used) {
-            OwnCheckpoint::Open(view, written) => (view, written),
-            other @ (OwnCheckpoint::Unstored | OwnCheckpoint::Opening(_) | OwnCheckpoint::Used) => {
-                self.own = other;
-                return false;
-            }
-        };
+        let OwnCheckpoint::Open(view, written) = &mut self.own else { return false };
+        let written = std::mem::take(written);
+        let view = view.clone();
+        self.own = OwnCheckpoint::Compared(view.clone());
         let names = leader.0.keys().chain(view.tables().keys());
         let hosted: BTreeSet<_> = names.filter(|name| *name != TABLE).cloned().collect();
         let tolerated = std::mem::take(tolerated);
@@ -145,17 +145,39 @@ impl Visit {
         true
     }
 
-    /// Begins the repair. The offer must have arrived.
-    pub(super) fn hold_store(&mut self) {
-        self.own = OwnCheckpoint::Used;
-        self.stage = VisitStage::Holding;
+    /// Whether a repair is possible now: the offer has arrived, and a partial one was compared.
+    pub(super) fn can_repair(&self) -> bool {
+        let Some((leader, _)) = &self.offer else { return false };
+        !is_partial(leader) || matches!(self.own, OwnCheckpoint::Compared(_))
+    }
+
+    /// Begins the repair, which must be [possible](Visit::can_repair).
+    pub(super) fn begin_repair(&mut self, actions: &mut Actions) {
+        let own = std::mem::replace(&mut self.own, OwnCheckpoint::Used);
+        let is_offer_partial = self.offer.as_ref().is_some_and(|(leader, _)| is_partial(leader));
+        match own {
+            // The worker will be patched, and has what was compared.
+            OwnCheckpoint::Compared(view) if is_offer_partial => self.repair(view, actions),
+            OwnCheckpoint::Unstored
+            | OwnCheckpoint::Opening(_)
+            | OwnCheckpoint::Open(..)
+            | OwnCheckpoint::Compared(_)
+            | OwnCheckpoint::Used => self.stage = VisitStage::Holding,
+        }
+    }
+
+    fn repair(&mut self, own: View, actions: &mut Actions) {
+        let (leader, _) = self.offer.clone().expect("a repair begins after the offer");
+        let repair = Repair::new(own, self.index, self.term, leader);
+        self.stage = VisitStage::Repairing(Walking::InStore);
+        self.run(Task::Advance(Walk::Repair(Box::new(repair)), None), actions);
     }
 
     /// Opens the tables to repair once the store is idle, and repeats what may have been lost.
     pub(super) fn turn(&mut self, is_store_writing: bool, now: Duration, actions: &mut Actions) {
         if matches!(self.stage, VisitStage::Holding) && !is_store_writing {
             self.stage = VisitStage::Opening;
-            self.run(Task::Open, actions);
+            self.run(Task::Open(None), actions);
         }
         if now >= self.sent_at + REPEAT_AFTER {
             self.send(now, actions);
@@ -184,16 +206,12 @@ impl Visit {
 
     pub(super) fn handle_view(&mut self, view: View, actions: &mut Actions) -> Option<VisitEnd> {
         let Self { index, term, .. } = *self;
-        match (&self.stage, &mut self.own, &self.offer) {
-            (VisitStage::Waiting, OwnCheckpoint::Opening(written), _) => {
+        match (&self.stage, &mut self.own) {
+            (VisitStage::Waiting, OwnCheckpoint::Opening(written)) => {
                 self.own = OwnCheckpoint::Open(view, std::mem::take(written));
             }
-            (VisitStage::Opening, _, Some((leader, _))) => {
-                let repair = Repair::new(view, index, term, leader.clone());
-                self.stage = VisitStage::Repairing(Walking::InStore);
-                self.run(Task::Advance(Walk::Repair(Box::new(repair)), None), actions);
-            }
-            (VisitStage::Writing(state), ..) => {
+            (VisitStage::Opening, _) => self.repair(view, actions),
+            (VisitStage::Writing(state), _) => {
                 let content = Content::Tables(view);
                 return Some(VisitEnd::Written(Snapshot {
                     index,
@@ -226,6 +244,7 @@ impl Visit {
                 *tolerated = now_tolerated;
                 return Some(VisitEnd::Compared(different));
             }
+            WalkStep::PatchedPartly(changes) => return Some(VisitEnd::PatchedPartly(changes)),
             WalkStep::Patched(checkpoint) => {
                 self.stage = VisitStage::Writing(checkpoint.state.clone());
                 return Some(VisitEnd::Patched(checkpoint));

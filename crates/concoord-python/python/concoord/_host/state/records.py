@@ -7,6 +7,7 @@ it has seen. One with entries in indexes or with mappings has a fourth part, whi
 
 from __future__ import annotations
 
+import io
 import pickle
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -39,13 +40,6 @@ class Adopted(NamedTuple):
     class_name: str
     name: str
     unstored: Unstored
-
-
-class RoundTrip(NamedTuple):
-    """The record of an object, and what that loads as."""
-
-    pickled: bytes
-    copy: Contents
 
 
 class Undone(NamedTuple):
@@ -88,16 +82,26 @@ class RecordFormat:
             return pickling.dumps(self.to_value(contents))
         return pickling.dumps((instance, None, contents.sessions_seen))
 
-    def round_trip(self, name: str, contents: Contents) -> RoundTrip:
-        """Return the record of any object, and what that loads as."""
+    def dump_marked(self, name: str, contents: Contents, mark: bytes) -> bytes:
+        """Return the pickle of any object, followed by a mark."""
         with Apart(), Separate(name):
-            pickled = pickling.dumps(self.to_value(contents))
-        if len(pickled) >= RECORD_BYTES_MAX:
+            # The file has the only reference to the pickle, and so extends it in place.
+            file = io.BytesIO(pickling.dumps(self.to_value(contents)))
+        if file.seek(0, io.SEEK_END) >= RECORD_BYTES_MAX:
             raise OverflowError("it has more than 4 GiB")
-        return RoundTrip(pickled, self.load(name, pickled))
+        file.write(mark)
+        return file.getvalue()
+
+    def equals_its_copy(self, contents: Contents) -> bool:
+        """Return whether nothing can tell a data-only object from what its record loads as."""
+        if self._serializer.has_hooks or self.has_sets(contents):
+            return False
+        # This raises an error if the class of the instance has changed, as loading would.
+        self._serializer.from_value(contents.instance)
+        return True
 
     def unpicklable_attribute(self, name: str, contents: Contents) -> str | None:
-        """Return the part of an object because of which `round_trip` has failed, if it is known."""
+        """Return the part of an object because of which saving has failed, if it is known."""
         # The search runs hooks for pickling, which workers of release 2.2 don't run again.
         if not rules.current.stores_functions:
             return None
