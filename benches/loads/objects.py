@@ -18,7 +18,7 @@ from statistics import median
 
 from runner import builds, servers
 from runner.builds import Build, path
-from runner.rounds import Figures, alternate, medians
+from runner.rounds import Figures, Rounds, alternate, medians
 from runner.servers import FOLDER
 from runner.tables import Rows
 from support.cluster import DURABLE, Cluster
@@ -38,6 +38,7 @@ def options(add: Callable) -> None:
     add("--loads", nargs="+", help="only these rows of the table, and no recovery")
     add("--replicas", type=int, default=1)
     add("--rounds", type=int, default=5)
+    add("--starts", type=int, default=1, help="how often to start new replicas for these rounds")
     add("--seconds", type=float, default=5, help="how long each load runs")
 
 
@@ -57,10 +58,17 @@ def run(options: Namespace) -> Rows:
     compared = builds_of(options)
     for count in options.objects:
         for name in options.classes:
-            with contextlib.ExitStack() as stack:
-                shops = [Shop(stack, build, f"shop.{name}", count, options) for build in compared]
-                for row in compare(shops, count, options):
-                    yield {"class": name, "objects": count, **row}
+            results: Rounds = {}
+            for start in range(options.starts):
+                # Two processes of one build may differ by a tenth, for as long as they run.
+                order = compared if start % 2 == 0 else compared[::-1]
+                with contextlib.ExitStack() as stack:
+                    shops = [Shop(stack, build, f"shop.{name}", count, options) for build in order]
+                    for load, rounds in measure(shops, count, options).items():
+                        for build, figures in rounds.items():
+                            results.setdefault(load, {}).setdefault(build, []).extend(figures)
+            for row in summarize(results):
+                yield {"class": name, "objects": count, **row}
 
 
 class Shop:
@@ -114,7 +122,7 @@ class Shop:
         return {"seconds": time.monotonic() - start}
 
 
-def compare(shops: list[Shop], count: int, options: Namespace) -> Rows:
+def measure(shops: list[Shop], count: int, options: Namespace) -> Rounds:
     """Measure the cost with each number of objects, and the recovery with the largest one."""
     many = "--clients=64", f"--names={count}"
     loads = {"a call": (*many, *ADD), "an atomic change of two": (*many, *MOVE)}
@@ -130,6 +138,10 @@ def compare(shops: list[Shop], count: int, options: Namespace) -> Rows:
         results |= alternate(
             lambda shop, it: shop.recovery((*many, *MOVE), kills[it]), shops, kills, options.rounds
         )
+    return results
+
+
+def summarize(results: Rounds) -> Rows:
     for load, rounds in results.items():
         for unit in rounds["now"][0]:
             figures = {name: medians(it)[unit] for name, it in rounds.items()}
