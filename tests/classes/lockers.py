@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 
 import concoord
+
+
+UNSAVED = "LOCKERS_UNSAVED"
+"""With this variable, no `Fragile` can be saved."""
+
+
+class Fragile:
+    def __reduce__(self):
+        if os.environ.get(UNSAVED):
+            raise OSError("not on this host")
+        return Fragile, ()
 
 
 class Locker:
@@ -28,6 +40,9 @@ class Locker:
 
     def grow(self):
         self.ballast += bytes(2 << 20)
+
+    def add_fragile(self):
+        self.fragile = Fragile()
 
     def open_counter(self):
         self.tickets = (number for number in range(1000))

@@ -229,6 +229,10 @@ def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
         until(lambda: all("has taken the leader's objects" in it.log for it in followers))
         assert {"small", "large"} >= named() > set()
         assert member_ids(cluster) == members
+        repairs = [metric(it, "concoord_repairs_total") for it in followers]
+        # The pause between two repairs is at most four intervals.
+        threading.Event().wait(2)
+        assert [metric(it, "concoord_repairs_total") for it in followers] == repairs
 
         leader.kill()
         assert state() == expected
@@ -241,6 +245,22 @@ def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
         await_equal_copies(cluster)
         cluster.leader.kill()
         assert state() == expected
+
+
+def test_save_that_fails_only_at_the_leader_is_no_difference(monkeypatch):
+    with Cluster(2, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as locker:
+        other, unable = cluster.replicas
+        monkeypatch.setenv(lockers.UNSAVED, "1")
+        unable.restart()
+        monkeypatch.delenv(lockers.UNSAVED)
+        other.restart()
+        assert cluster.leader is unable
+        locker.add_fragile()
+        until(lambda: "not on this host" in unable.log)
+        locker.grow()
+        # Several comparisons.
+        threading.Event().wait(2)
+        assert cluster.status()["differences"] == []
 
 
 @pytest.mark.usefixtures("unchecked_reads")

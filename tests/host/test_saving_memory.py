@@ -22,7 +22,7 @@ GROWING = with_method(
     f"self.blobs = [bytes([it % 256]) * 100_000 for it in range({MEGABYTES * 10})]",
 )
 
-# An object that stays in memory is there beside its record. One with a lock gets a trial load.
+# An object that stays in memory is there beside its record. One with a lock needs a trial load.
 COPIES = [
     pytest.param(FILLING, 1, id="items"),
     pytest.param(GROWING.replace("DLock()", "None"), 2, id="plain object"),

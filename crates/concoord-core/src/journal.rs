@@ -204,7 +204,9 @@ impl Journal {
                 self.requests.push(ToWorker::SaveChanges(number, version));
             }
             WorkerAction::Stored(number) => self.checkpoints.stored = number,
-            WorkerAction::Compared(number) => self.checkpoints.compared = number,
+            WorkerAction::Compared(number) => {
+                self.checkpoints.compared.insert(number);
+            }
             WorkerAction::Patch(changes) => self.patch(&changes),
             WorkerAction::Skip(number) if self.requests.has_checkpoint(number) => {
                 return self.skip_checkpoint(number);
@@ -222,6 +224,8 @@ impl Journal {
     fn patch(&mut self, changes: &NamedChanges) {
         if self.progress.own_checkpoint == self.checkpoints.requested {
             self.progress.patch = Some(changes.encode().into());
+        } else {
+            tracing::warn!("the worker has ended before it got the leader's objects");
         }
     }
 
@@ -391,7 +395,7 @@ impl Journal {
             let request = request.clone();
             if let ToWorker::SaveChanges(number, _) = request {
                 self.requests.write_skips(number..=number, to);
-                if number == self.checkpoints.compared {
+                if self.checkpoints.compared.contains(&number) {
                     write_frame(&ToWorker::Compared(number), to);
                 }
             }

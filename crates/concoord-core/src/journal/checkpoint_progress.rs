@@ -1,5 +1,7 @@
 //! How far the checkpoints of a worker are on their way to the store.
 
+use std::collections::BTreeSet;
+
 use concoord_protocol::error::ExternalError;
 
 use crate::replica::{Event, SavedChanges};
@@ -9,8 +11,8 @@ use crate::replica::{Event, SavedChanges};
 pub struct CheckpointProgress {
     /// The last checkpoint that the replica has requested.
     pub requested: u64,
-    /// The last checkpoint whose changes the replica needs even if it fails.
-    pub(super) compared: u64,
+    /// The unreported checkpoints whose changes the replica needs even if they fail.
+    pub(super) compared: BTreeSet<u64>,
     /// The last checkpoint whose result the replica has.
     reported: u64,
     /// The last checkpoint that the worker has completed.
@@ -35,6 +37,7 @@ impl CheckpointProgress {
     /// Records the result of a checkpoint. Returns the event for the replica.
     pub(super) fn report(&mut self, number: u64, saved: SavedChanges) -> Event {
         self.reported = number;
+        self.compared.retain(|compared| *compared > number);
         self.failure = match &saved {
             SavedChanges::Complete(..) => {
                 self.complete = number;

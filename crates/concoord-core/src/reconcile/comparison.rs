@@ -215,7 +215,10 @@ impl Pair {
         }
         let (Some(own), Some(theirs)) = (&self.own, &self.theirs) else { return false };
         let has_same_version = own.summary.digest == theirs.summary.digest;
-        has_same_version && own.outline.is_same(&theirs.outline)
+        // The leader may just lack the memory to save the object. Nothing is known of its value.
+        let is_placeholder =
+            self.key.starts_with(OBJECT_KEY) && theirs.summary.bytes == self.key.len() as u64;
+        has_same_version && (is_placeholder || own.outline.is_same(&theirs.outline))
     }
 
     fn offset(&self) -> Offset {

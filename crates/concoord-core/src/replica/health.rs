@@ -468,7 +468,7 @@ pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<
     if waits_for_entry && !copies.is_repairing() {
         return false;
     }
-    if copies.is_leader_unsaved() {
+    if copies.is_last_offer_partial() {
         false
     } else if copies.awaits_comparison() {
         bytes > BACKLOG_BEFORE_REPAIR_BYTES_MAX

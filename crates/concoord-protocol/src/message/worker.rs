@@ -148,7 +148,7 @@ pub enum ToWorker {
     /// saved there, write the changes all the same, with an empty record for that object. Nothing follows.
     Compared(u64),
     /// The next piece of the encoded changes that make the last checkpoint the leader's. Apply them after
-    /// the last piece, which is empty. Nothing follows.
+    /// the last piece, which is empty. [`FromWorker::Done`] then tells when the next timer is due.
     Patch(Bytes),
 }
 

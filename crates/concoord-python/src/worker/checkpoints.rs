@@ -65,7 +65,7 @@ impl Checkpoints {
             let changes = Pickled::Changes(objects.records());
             let Err(unsaved) = saved else { return saving::write(pipe, changes) };
             if is_compared {
-                // The replica notices if they are incomplete.
+                // After a failed write, the replica can't decode the changes.
                 drop(saver.with_placeholders(objects, || saving::write(pipe, changes)));
             }
             Err(unsaved)

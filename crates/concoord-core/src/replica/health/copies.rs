@@ -26,7 +26,7 @@
 //!    writes these records with the leader's state as one checkpoint.
 //! 5. It loads this state as it would load a snapshot, and applies the entries that have waited.
 //!
-//! An object that can't be pickled lets each checkpoint fail. The replicas then compare a
+//! An object that can't be pickled makes every checkpoint fail. The replicas then compare a
 //! [`PartialCheckpoint`] in memory, and step 4 passes the records to the running worker, since only that
 //! has the object. This repairs all other objects, but not the stored replies and events. So the follower
 //! counts as diverged until the next complete repair.
@@ -39,7 +39,7 @@
 //! - A follower that has diverged, or is being repaired, serves no client.
 //! - A repair replaces the state at an index by another state at the same index. So the follower keeps
 //!   knowing which steps it has run until the leader has run or skipped them, too.
-//! - A repair takes effect whole or not at all. Until its checkpoint is written, it can be given up.
+//! - A complete repair takes effect whole or not at all. Until its checkpoint is written, it can be given up.
 //!
 //! # Failures
 //!
@@ -60,9 +60,10 @@ mod offers;
 mod visit;
 
 use concoord_protocol::difference::{Difference, DifferenceKind};
+use concoord_protocol::message::TYPES_KEY;
 use concoord_protocol::view::{ReplicaId, View};
 use concoord_store::reconcile::ReconcileError;
-use concoord_store::{Checkpoint, NamedChanges, StoreError};
+use concoord_store::{Changes, Checkpoint, NamedChanges, StoreError};
 use tracing::Level;
 
 use self::differences::Differences;
@@ -159,8 +160,8 @@ impl Copies {
     }
 
     /// Whether the last offer of a leader was a partial checkpoint.
-    pub(crate) const fn is_leader_unsaved(&self) -> bool {
-        self.follower.is_leader_unsaved()
+    pub(crate) const fn is_last_offer_partial(&self) -> bool {
+        self.follower.is_last_offer_partial()
     }
 
     /// Whether a repair can no longer be given up.
@@ -313,7 +314,9 @@ impl Copies {
             }
             VisitEnd::Patched(checkpoint) => Some(CopyAction::Write(checkpoint)),
             VisitEnd::PatchedPartly(changes) => {
-                let has_changes = changes.sizes().next().is_some();
+                // Each replica has its own list of the types in a table.
+                let has_changes =
+                    changes.0.values().flat_map(Changes::iter).any(|(key, _)| key != TYPES_KEY);
                 self.follower.end_partial_repair(has_changes, facts, actions);
                 if has_changes { Some(CopyAction::Patch(changes)) } else { None }
             }

@@ -11,7 +11,9 @@ use concoord_protocol::item_key::ItemKey;
 use concoord_store::{Changes, NamedChanges, Versioned};
 use pyo3::prelude::*;
 
-use super::keys::{self, DROPPED, DUE, FAILED, INDEX_ENTRY, LOCKED, LOST_CALL, OBJECT, SESSION};
+use super::keys::{
+    self, DROPPED, DUE, FAILED, INDEX_ENTRY, LOCKED, LOST_CALL, OBJECT, SESSION, TYPES,
+};
 use super::pairs;
 use super::saver::is_placeholder;
 use super::table::Objects;
@@ -19,27 +21,23 @@ use crate::driver::classes::{Class, Key};
 
 /// Applies the changes that make the last checkpoint the leader's. No step has run since.
 pub(crate) fn apply(py: Python<'_>, objects: &Objects, patch: &NamedChanges) -> PyResult<()> {
-    let mut mixed = Vec::new();
+    let mut has_changed = false;
     for (table, changes) in &patch.0 {
         let class = objects.classes().named(table)?;
         let kept = kept_names(objects, class, changes);
-        for (key, new) in changes.iter() {
+        // The leader's list of types may lack those of a kept record.
+        for (key, new) in changes.iter().filter(|(key, _)| *key != TYPES) {
             let owner = if kept.is_empty() { None } else { owner(py, objects, class, key, new)? };
-            if owner.is_none_or(|owner| !kept.contains(&owner)) {
-                let version = new.map_or(0, |new| new.version);
-                objects.records().set(class, key.clone(), version, new.map(|it| it.value.clone()));
+            if owner.is_some_and(|owner| kept.contains(&owner)) {
+                continue;
             }
-        }
-        if !kept.is_empty() {
-            mixed.push(class);
+            let version = new.map_or(0, |new| new.version);
+            objects.records().set(class, key.clone(), version, new.map(|it| it.value.clone()));
+            objects.types().add_unknown(class);
+            has_changed = true;
         }
     }
-    objects.reload(py)?;
-    // The leader's list of types may lack those of a kept record.
-    for class in mixed {
-        objects.types().add_unknown(class);
-    }
-    Ok(())
+    if has_changed { objects.reload(py) } else { Ok(()) }
 }
 
 /// Drops the unsaved objects that the patch replaces. Returns the objects that must keep all their records:

@@ -192,6 +192,10 @@ impl Saver {
             }
         }
         self.hung.retain(|hung| objects.changed().get(&hung.object.key).is_some());
+        if first_failure.is_err() {
+            // Only some replicas fork for a failed checkpoint, and so end it later.
+            self.large.iter().for_each(|object| objects.changed().add(object));
+        }
         save_class_records(py, objects, rules)?;
         objects.records().forget_fetched();
         objects.backlog().clear(start, resident);
@@ -338,11 +342,21 @@ fn round_trip<'py>(
     let marked = class.format.dump_marked(py, name, &contents, LARGE)?;
     let pickled = Pickled(Bytes::from_owner(PyBackedBytes::from(marked.clone())));
     let values_max = VALUES_MAX + pickled.len() / CHARACTERS_PER_VALUE;
-    // A copy would take the memory of the object once more.
-    let stands_for_copy = pickled.len() > RESIDENT_BYTES
+    let is_sure_to_load = pickled.len() > RESIDENT_BYTES
         && matches!(data_only_parts(py, objects, object, values_max), Ok(Some(_)))
-        && class.format.equals_its_copy(py, &contents)?;
-    let copy = if stands_for_copy { contents } else { class.format.load(py, name, marked)? };
+        && class.format.is_stored_as_it_is(py, &contents)?;
+    if !is_sure_to_load {
+        return Ok(RoundTrip { pickled, copy: class.format.load(py, name, marked)? });
+    }
+    // The copy can use the memory of the instance.
+    drop(contents);
+    object.set_instance(Some(py.None()));
+    let copy = class.format.load(py, name, marked).unwrap_or_else(|error| {
+        // Only the memory can have run out. The next worker has the object again.
+        error.display(py);
+        std::process::exit(1)
+    });
+    object.set_contents(&copy)?;
     Ok(RoundTrip { pickled, copy })
 }
 

@@ -85,7 +85,6 @@ impl Objects {
     /// Forgets all that was loaded from the records, except the changed objects.
     pub(super) fn reload(&self, py: Python<'_>) -> PyResult<()> {
         self.headers.reload(py, &self.host, &self.classes, &self.records)?;
-        self.types.reload(&self.classes.as_loaded, &self.headers, &self.records);
         self.wait_indexes.forget_loaded();
         self.cache.retain(|key| self.changed.get(key).is_some());
         Ok(())

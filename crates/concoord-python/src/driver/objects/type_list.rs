@@ -48,11 +48,6 @@ impl TypeLists {
         Self(Exclusive::new(lists))
     }
 
-    pub(super) fn reload(&self, classes: &[Arc<Class>], headers: &Headers, records: &Records) {
-        let loaded = Self::load(classes, headers, records).0.with(std::mem::take);
-        self.0.with(|lists| *lists = loaded);
-    }
-
     /// Adds a data-only value, and the signatures of its timers.
     pub(super) fn add(&self, class: &Class, parts: &Parts, timers: &[String]) {
         self.of(class, |list| list.add(parts, timers));

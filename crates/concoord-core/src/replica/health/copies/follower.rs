@@ -74,8 +74,7 @@ pub(super) struct Follower {
     proposed_at: Option<Duration>,
     /// Whether no comparison was applied since.
     awaits_comparison: bool,
-    /// Whether the last offer was a partial checkpoint.
-    is_leader_unsaved: bool,
+    is_last_offer_partial: bool,
     pacing: Pacing,
     repair_count: u64,
 }
@@ -123,8 +122,8 @@ impl Follower {
         self.awaits_comparison
     }
 
-    pub(super) const fn is_leader_unsaved(&self) -> bool {
-        self.is_leader_unsaved
+    pub(super) const fn is_last_offer_partial(&self) -> bool {
+        self.is_last_offer_partial
     }
 
     pub(super) const fn is_visiting(&self) -> bool {
@@ -188,7 +187,7 @@ impl Follower {
         summaries: Summaries,
         now: Duration,
     ) {
-        self.is_leader_unsaved = is_partial(&summaries);
+        self.is_last_offer_partial = is_partial(&summaries);
         if let Some(visit) = self.visit_at(index).filter(|visit| visit.leader == from) {
             visit.set_offer(summaries, now);
         }
@@ -353,8 +352,9 @@ impl Follower {
         let cause = self.repair_cause(divergence, circumstances, facts);
         self.repair = cause.map(|cause| PlannedRepair { cause, since: None });
         // Only a comparison shows whether the leader's worker is ahead.
-        let may_lag =
-            circumstances.strain > Strain::Low && self.visit.is_none() && !self.is_leader_unsaved;
+        let may_lag = circumstances.strain > Strain::Low
+            && self.visit.is_none()
+            && !self.is_last_offer_partial;
         let is_proposed = self.proposed_at.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT);
         let is_due = (cause.is_some() || may_lag) && !is_proposed;
         if is_due {
@@ -381,7 +381,7 @@ impl Follower {
             return Some(RepairCause::Diverged);
         }
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
-        if still_lags && !self.is_leader_unsaved { Some(RepairCause::Lag) } else { None }
+        if still_lags && !self.is_last_offer_partial { Some(RepairCause::Lag) } else { None }
     }
 
     /// Decides how a visit continues that waits for the checkpoints.
@@ -400,7 +400,13 @@ impl Follower {
         let since_offer = visit.offered_at().map(|at| now.saturating_sub(at));
         if let Some(PlannedRepair { cause, since: Some(since) }) = self.repair {
             let may_compare = cause == RepairCause::Diverged && is_coming;
-            let patience = if may_compare { OWN_CHECKPOINT_TIMEOUT } else { Duration::ZERO };
+            let patience = if !may_compare {
+                Duration::ZERO
+            } else if visit.can_repair() {
+                OWN_CHECKPOINT_TIMEOUT
+            } else {
+                LAG_MAX
+            };
             let is_due =
                 visit.lacks_checkpoint() && since_offer.is_some_and(|waited| waited >= patience);
             let lacks_offer = since_offer.is_none() && now > since + facts.config.worker_timeout;

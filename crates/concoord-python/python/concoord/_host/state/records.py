@@ -92,13 +92,10 @@ class RecordFormat:
         file.write(mark)
         return file.getvalue()
 
-    def equals_its_copy(self, contents: Contents) -> bool:
-        """Return whether nothing can tell a data-only object from what its record loads as."""
-        if self._serializer.has_hooks or self.has_sets(contents):
-            return False
-        # This raises an error if the class of the instance has changed, as loading would.
-        self._serializer.from_value(contents.instance)
-        return True
+    def is_stored_as_it_is(self, contents: Contents) -> bool:
+        """Return whether an instance has its hosted class, and that has no hooks for its record."""
+        serializer = self._serializer
+        return not serializer.has_hooks and serializer.is_instance(contents.instance)
 
     def unpicklable_attribute(self, name: str, contents: Contents) -> str | None:
         """Return the part of an object because of which saving has failed, if it is known."""

@@ -51,6 +51,10 @@ class ObjectSerializer:
             raise TypeError(message)
         return value
 
+    def is_instance(self, value: Any) -> bool:
+        """Return whether a value has exactly the class."""
+        return type(value) is self._class
+
     def check(self, name: str, instance: Any) -> None:
         """Raise `LoadError` if a new object can't be pickled, and name the part that can't.
 
