@@ -7,7 +7,6 @@ import ssl
 
 import concoord
 
-
 UNSAVED = "LOCKERS_UNSAVED"
 """With this variable, no `Fragile` can be saved."""
 

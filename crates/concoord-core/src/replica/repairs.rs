@@ -25,6 +25,7 @@ impl Replica {
                 stored_index: snapshots.stored_index(),
                 unstored_index: snapshots.unstored_index(),
                 is_disk_nearly_full: snapshots.disks().is_own_nearly_full(),
+                cannot_save: snapshots.failure().is_some(),
                 is_writing: snapshots.is_writing(),
             };
             let Some(action) = copies.next(circumstances, base.facts(), actions) else { break };

@@ -152,6 +152,24 @@ fn others_are_compared_and_repaired_beside_an_object_that_cannot_be_saved() {
 }
 
 #[test]
+fn leader_that_repeats_a_call_otherwise_hands_over_to_a_patched_follower() {
+    for seed in seeds(20) {
+        let mut world = noisy_cluster(seed, 3);
+        let leader = world.leader();
+        world.has_unsaved_object = true;
+        set_noise(&mut world, Noise::Answered);
+        run_calls(&mut world, 5);
+        world.run_for(30 * SECOND);
+        let answered = world.noise_in_worker(leader);
+        world.restart_worker(leader);
+        world.run_for(30 * SECOND);
+        for node in 0..3 {
+            assert_eq!(world.noise_in_worker(node), answered, "{}", world.dump());
+        }
+    }
+}
+
+#[test]
 fn follower_without_a_worker_keeps_its_vote_beside_an_object_that_cannot_be_saved() {
     let mut world = noisy_cluster(3, 3);
     let members = ids(&world);

@@ -77,7 +77,7 @@ use self::visit::VisitEnd;
 use super::divergence::Divergence;
 use crate::format::durable::Snapshot;
 use crate::format::entry::Command;
-use crate::peer::{CopyMessage, HealthProblem};
+use crate::peer::{CopyMessage, HealthProblem, PeerMessage};
 use crate::raft::Pace;
 use crate::reconcile::{FinishedJob, PartialCheckpoint, TaskResult, WrittenKeys};
 use crate::replica::base::{Actions, Facts, Phase};
@@ -127,6 +127,8 @@ pub(crate) struct Circumstances<'a> {
     /// The index of the first checkpoint that is under way.
     pub(crate) unstored_index: Option<u64>,
     pub(crate) is_disk_nearly_full: bool,
+    /// Whether the last checkpoint has failed.
+    pub(crate) cannot_save: bool,
     /// Whether the store is writing a checkpoint or a snapshot.
     pub(crate) is_writing: bool,
 }
@@ -359,7 +361,7 @@ impl Copies {
             );
         }
         self.differences.forget_old(facts);
-        if let Some(action) = self.settle_leadership(circumstances.reported, facts, actions) {
+        if let Some(action) = self.settle_leadership(circumstances, facts, actions) {
             return Some(action);
         }
         let must_stop = self.divergence.has_diverged() || self.is_repairing();
@@ -381,7 +383,7 @@ impl Copies {
     /// Decides whose copy wins if this replica leads although it has diverged.
     fn settle_leadership(
         &mut self,
-        reported: &ReportedProblems,
+        Circumstances { reported, cannot_save, .. }: Circumstances<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<CopyAction> {
@@ -393,11 +395,23 @@ impl Copies {
             return None;
         }
         let has_no_problem = |id: &ReplicaId| reported.of(*id, facts.now()).is_none();
-        let others = facts.other_voters_with_objects().filter(has_no_problem);
-        match self.handover.doubt(others, facts) {
+        let sound: Vec<_> = facts.other_voters_with_objects().filter(has_no_problem).collect();
+        // Such a follower still counts as diverged, but it has the objects that this replica had.
+        let mut patched = None;
+        if sound.is_empty() && cannot_save {
+            let had_objects = |id: &ReplicaId| self.offers.was_equal_since(*id, 0);
+            patched = facts.other_voters_with_objects().find(had_objects);
+        }
+        match self.handover.doubt(sound.into_iter().chain(patched), facts) {
             handover::Doubt::Wait => None,
-            handover::Doubt::HandOver => Some(CopyAction::HandOver),
+            handover::Doubt::HandOver => {
+                let Some(patched) = patched else { return Some(CopyAction::HandOver) };
+                // It would otherwise take this replica for a sound one, and hand the role back.
+                actions.send(patched, PeerMessage::Unhealthy(HealthProblem::NeedsRepair));
+                Some(CopyAction::CarryOut(PlannedChange::Lead(patched)))
+            }
             handover::Doubt::Keep => {
+                self.offers.forget_equal();
                 let problem = self.divergence.forget()?;
                 let text = format!(
                     "{problem}, but no other voter has a better copy: this one counts from now on, \

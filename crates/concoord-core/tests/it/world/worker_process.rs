@@ -135,16 +135,7 @@ impl World {
                 let done = notes_of(&call).into_iter().chain(noise).chain([ended]).collect();
                 Some(FromWorker::Done { done, wake_at: None })
             }
-            ToWorker::Read { calls, .. } => {
-                let outcome = |HostedCall { number, step, .. }: &HostedCall| {
-                    let outcome = manage(&mut process.objects, step).unwrap_or_else(|| {
-                        let value = list.read(step.label().1, &Arguments::default()).unwrap();
-                        Outcome::Returned(value.encode().unwrap())
-                    });
-                    StepProgress::Ended(*number, outcome)
-                };
-                Some(FromWorker::Done { done: calls.iter().map(outcome).collect(), wake_at: None })
-            }
+            ToWorker::Read { calls, .. } => Some(read_all(&mut process.objects, &list, &calls)),
             ToWorker::Snapshot(id) | ToWorker::Checkpoint(id, _) => {
                 let bytes = process.objects.dump(&list.0.lock().unwrap());
                 let dump = SavedState { bytes, has_sets: self.has_sets };
@@ -177,12 +168,8 @@ impl World {
                 process.compared = Some(number);
                 None
             }
-            ToWorker::Patch(piece) if piece.is_empty() => {
-                self.patch_objects(node);
-                None
-            }
             ToWorker::Patch(piece) => {
-                process.patch.extend(piece);
+                self.patch_objects(node, piece);
                 None
             }
             other => unreachable!("the simulation has no request {other:?}"),
@@ -284,8 +271,11 @@ impl World {
         self.record(what);
     }
 
-    fn patch_objects(&mut self, node: usize) {
+    fn patch_objects(&mut self, node: usize, piece: Bytes) {
         let process = &mut self.nodes[node].worker.process;
+        if !piece.is_empty() {
+            return process.patch.extend(piece);
+        }
         let patch = NamedChanges::decode(&std::mem::take(&mut process.patch)).unwrap();
         for (table, changes) in &patch.0 {
             for (key, record) in changes.iter() {
@@ -358,6 +348,17 @@ impl World {
             self.dump()
         );
     }
+}
+
+fn read_all(objects: &mut HostedObjects, list: &List, calls: &[HostedCall]) -> FromWorker {
+    let outcome = |HostedCall { number, step, .. }: &HostedCall| {
+        let outcome = manage(objects, step).unwrap_or_else(|| {
+            let value = list.read(step.label().1, &Arguments::default()).unwrap();
+            Outcome::Returned(value.encode().unwrap())
+        });
+        StepProgress::Ended(*number, outcome)
+    };
+    FromWorker::Done { done: calls.iter().map(outcome).collect(), wake_at: None }
 }
 
 /// Returns the event of a step that appends an item.

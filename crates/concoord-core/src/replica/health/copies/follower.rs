@@ -281,7 +281,8 @@ impl Follower {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        if has_changes && let Some(visit) = &self.visit {
+        let Some(visit) = self.visit.take() else { return };
+        if has_changes {
             let text = format!(
                 "this replica has taken the leader's objects at entry {}, except those that can't be \
                  saved: it serves no clients until they can",
@@ -291,6 +292,7 @@ impl Follower {
             self.tolerated = Tolerated::default();
             self.repair_count += 1;
         }
+        visit.end(true, actions);
         self.give_up(facts, actions);
     }
 

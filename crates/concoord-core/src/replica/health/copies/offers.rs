@@ -216,6 +216,11 @@ impl Offers {
         self.equal.get(&id).is_some_and(|compared| compared.index >= index)
     }
 
+    /// The copy of this replica counts from now on, although it is not the one that was compared.
+    pub(super) fn forget_equal(&mut self) {
+        self.equal.clear();
+    }
+
     /// A follower that restarts repeats calls, and numbers its questions anew. So the offers end for it.
     pub(super) fn peer_lost(&mut self, id: ReplicaId) {
         self.equal.remove(&id);
@@ -240,7 +245,10 @@ impl Offers {
         let now = facts.now();
         let last_begun = *self.last_begun.get_or_insert(now);
         if !is_sound || !facts.is_serving_leader() {
-            *self = Self { last_begun: Some(last_begun), ..Self::default() };
+            // A leader that has diverged may have to hand over to one of these.
+            let leads = facts.is_serving_leader();
+            let equal = if leads { std::mem::take(&mut self.equal) } else { BTreeMap::new() };
+            *self = Self { last_begun: Some(last_begun), equal, ..Self::default() };
             return false;
         }
         self.visitors.retain(|_, visitor| {
