@@ -123,6 +123,24 @@ def test_fixture_finds_state_in_a_global(tmp_path: Path) -> None:
     assert "of orders.Orders differs from the leader's in numbers, after calls of add" in output
 
 
+@pytest.mark.cluster
+def test_fixture_names_an_object_that_cannot_be_loaded_again(tmp_path: Path) -> None:
+    hook = """
+    def __setstate__(self, state):
+        if state["numbers"]:
+            raise ValueError("no numbers")
+        vars(self).update(state)
+"""
+    (tmp_path / "orders.py").write_text(ORDERS + hook)
+    until_logged = ORDER_TESTS.replace(
+        'cluster.status()["differences"]', '"saved" in cluster.leader.log'
+    )
+    (tmp_path / "test_orders.py").write_text(until_logged)
+    output = python(tmp_path, "-m", "pytest", "-q").stdout
+    assert "concoord could not save some objects" in output
+    assert "ValueError: no numbers (in its __setstate__" in output
+
+
 def test_dev_prints_a_difference_that_a_global_causes(tmp_path: Path) -> None:
     (tmp_path / "orders.py").write_text(ORDERS)
     with Dev(tmp_path, "orders.Orders") as dev:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 TITLE = "the copies of concoord's objects have differed"
+UNSAVED_TITLE = "concoord could not save some objects"
 
 _INTERVAL_SECONDS = 0.25
 _FORGETFUL_REPLICA = 1
@@ -25,6 +26,7 @@ _LOGGED = re.compile(
     r"difference at entry \d+: (?P<difference>.*)"
     r"|objects diverged from the other replicas at entry \d+, (?P<call>a call of \S+)"
 )
+_UNSAVED = re.compile(r"the state can't be saved: (.*)")
 
 
 def options(chosen: Sequence[str], replica_index: int) -> list[str]:
@@ -40,8 +42,10 @@ def report(classes: Sequence[str], read_logs: Callable[[], str]) -> None:
     if all(name.startswith("concoord.") for name in classes):
         return
     time.sleep(3 * _INTERVAL_SECONDS)
-    found = map(_describe, _LOGGED.finditer(read_logs()))
+    logs = read_logs()
+    found = map(_describe, _LOGGED.finditer(logs))
     _findings.report(TITLE, list(dict.fromkeys(found)))
+    _findings.report(UNSAVED_TITLE, list(dict.fromkeys(_UNSAVED.findall(logs))))
 
 
 def _describe(match: re.Match[str]) -> str:

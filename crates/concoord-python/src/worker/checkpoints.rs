@@ -61,9 +61,9 @@ impl Checkpoints {
         let must_fork = needs_large && self.saver.has_large();
         let saver = &mut self.saver;
         let write = || {
-            let saved = if needs_large { saved.and(saver.save_large(py, objects)) } else { saved };
+            let large_saved = if needs_large { saver.save_large(py, objects) } else { Ok(()) };
             let changes = Pickled::Changes(objects.records());
-            let Err(unsaved) = saved else { return saving::write(pipe, changes) };
+            let Err(unsaved) = saved.and(large_saved) else { return saving::write(pipe, changes) };
             if is_compared {
                 // After a failed write, the replica can't decode the changes.
                 drop(saver.with_placeholders(objects, || saving::write(pipe, changes)));

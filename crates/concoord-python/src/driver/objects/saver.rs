@@ -351,11 +351,9 @@ fn round_trip<'py>(
     // The copy can use the memory of the instance.
     drop(contents);
     object.set_instance(Some(py.None()));
-    let copy = class.format.load(py, name, marked).unwrap_or_else(|error| {
-        // Only the memory can have run out. The next worker has the object again.
-        error.display(py);
-        std::process::exit(1)
-    });
+    // Only the memory can run out now. That ends this process, and the next one has the object again.
+    let copy = class.format.load(py, name, marked);
+    let copy = copy.map_err(|error| PyMemoryError::new_err(describe(py, &error)))?;
     object.set_contents(&copy)?;
     Ok(RoundTrip { pickled, copy })
 }

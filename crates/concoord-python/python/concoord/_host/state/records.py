@@ -108,7 +108,7 @@ class RecordFormat:
                 is_in_waits = contents.waits and not can_pickle(contents.waits.state())
                 return "the arguments of a timer" if is_in_waits else None
             if not self._serializer.has_hooks:
-                return unpicklable_attribute(value)
+                return unpicklable_attribute(value) or _failing_hook(value)
             return f"the result of {SNAPSHOT}"
 
     def check_arguments(self, name: str, instance: Any, args: Any, kwargs: Any) -> None:
@@ -154,3 +154,12 @@ class RecordFormat:
         """Load such a pickle into the same instance. Return the copies of the other values."""
         with Apart(), Separate(name):
             return Undone(*undo.load_whole(instance, pickled))
+
+
+def _failing_hook(instance: Any) -> str | None:
+    """Return the hook to blame for an instance whose attributes can all be saved."""
+    try:
+        pickling.dumps(instance)
+    except Exception:
+        return None
+    return "its __setstate__ or another hook for loading, which each save tries"
