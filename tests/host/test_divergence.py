@@ -247,6 +247,17 @@ def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
         assert state() == expected
 
 
+def test_follower_that_serves_no_clients_is_not_forced_beside_a_leader():
+    with Cluster(3, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as unsaved:
+        follower = next(it for it in cluster.replicas if it is not cluster.leader)
+        unsaved.open_counter()
+        unsaved.scramble()
+        until(lambda: "has taken the leader's objects" in follower.log)
+        command = [sys.executable, "-m", "concoord", "force-solo", "--yes", "-b", follower.address]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+        assert (done.returncode, "answers, and has a leader" in done.stderr) == (8, True)
+
+
 def test_save_that_fails_only_at_the_leader_is_no_difference(monkeypatch):
     with Cluster(2, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as locker:
         other, unable = cluster.replicas

@@ -101,7 +101,7 @@ fn why(error: &Error) -> String {
 }
 
 /// Requests the status of all members in parallel, so that this takes only one timeout.
-fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<Answered<'a>> {
+pub(crate) fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<Answered<'a>> {
     thread::scope(|scope| {
         let mut requests = Vec::new();
         for (member, role) in &view.members {

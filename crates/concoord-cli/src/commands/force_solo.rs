@@ -9,10 +9,13 @@ use concoord_protocol::view::View;
 
 use crate::admin;
 use crate::exit::{EXIT_CODES, Exit, Failure};
-use crate::member_statuses::{first, reason};
+use crate::member_statuses::{ask_all, first, reason};
 use crate::options::cluster::{ClusterOptions, with_address};
 use crate::options::parse::{addresses, seconds};
 use crate::output::{note, say};
+
+/// How long the other members have to answer. They are usually gone.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
@@ -54,7 +57,22 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Refused, text));
     }
+    let answers = ask_all(&boot, view, options.timeout.min(OTHERS_TIMEOUT));
+    let answered = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
+    let others: Vec<_> = answered.filter(|other| is_other_member(other, &status, view)).collect();
+    if let Some(other) = others.iter().find(|other| has_serving_leader(other, &status)) {
+        let text = format!(
+            "{} answers, and has a leader. Forcing would lose what they have acknowledged: repair the \
+             connection of {} to them instead",
+            other.replica.address, status.replica.address
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
     note(warning(&status, view));
+    for other in others.iter().filter(|it| !it.replica.witness && it.applied > status.applied) {
+        let address = &other.replica.address;
+        note(format!("{address} has entries up to {}: better force that one.", other.applied));
+    }
     if !options.yes {
         confirm()?;
     }
@@ -65,6 +83,17 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         |text| note(text),
     )?);
     Ok(())
+}
+
+fn is_other_member(other: &Status, forced: &Status, view: &View) -> bool {
+    let is_of_cluster = other.view.as_ref().is_some_and(|it| it.cluster == view.cluster);
+    is_of_cluster && other.replica.id != forced.replica.id
+}
+
+/// A witness leads only until a replica with objects can, and forcing may be the way to that.
+fn has_serving_leader(member: &Status, forced: &Status) -> bool {
+    let leader = member.leader.and_then(|id| member.view.as_ref()?.member(id));
+    leader.is_some_and(|leader| !leader.witness && leader.id != forced.replica.id)
 }
 
 fn warning(status: &Status, view: &View) -> String {
