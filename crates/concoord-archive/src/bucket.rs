@@ -1,38 +1,53 @@
 //! An archive in a bucket of S3, at Amazon or another provider.
 
-use std::env;
+mod settings;
+
 use std::error::Error;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use concoord_aws::SystemAccess;
 use futures_util::TryStreamExt;
-use ini::Ini;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
 use tokio::runtime::Runtime;
 
-use crate::files::{Files, Interrupt};
+use self::settings::{Keys, NoKeys};
+use crate::files::{Files, Interrupt, POLL};
+use crate::listing::is_folder_of_archive;
 
 /// A request may take so long with its retries, and a further second for each [`SLOWEST_BYTES`].
 const TIMEOUT: Duration = Duration::from_secs(20);
 const SLOWEST_BYTES: u64 = 64 << 10;
 
-/// How often a request looks for an interrupt.
-const POLL: Duration = Duration::from_millis(100);
+const EXPIRED_CODE: &str = "ExpiredToken";
+
+/// Answers with these codes are no fault of the request, although their status says so.
+const PASSING_CODES: [&str; 3] = [EXPIRED_CODE, "RequestTimeout", "OperationAborted"];
 
 pub(crate) struct Bucket {
     store: PrefixStore<AmazonS3>,
+    /// The same, with a checksum for each upload. Object Lock needs one, but some providers refuse it.
+    summing_store: PrefixStore<AmazonS3>,
+    needs_checksums: AtomicBool,
+    keys: Arc<Keys>,
     runtime: Runtime,
     interrupt: Interrupt,
 }
 
 impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str, interrupt: Interrupt) -> io::Result<Self> {
-        let builder = settings()?
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let system = SystemAccess::new().map_err(io::Error::other)?;
+        let keys = Arc::new(Keys::new(&system));
+        let builder = runtime
+            .block_on(settings::builder(&system))?
+            .with_credentials(Arc::<Keys>::clone(&keys))
             .with_bucket_name(bucket)
             .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
             // Only an endpoint that names `http://` is used without TLS.
@@ -42,9 +57,16 @@ impl Bucket {
             // `run` has a limit that depends on the size.
             .with_config(Setting::Client(ClientConfigKey::Timeout), "86400s");
         let prefix = Path::parse(prefix).map_err(io::Error::other)?;
+        let build = |builder: AmazonS3Builder| {
+            let store = builder.build().map_err(|error| io::Error::other(brief(&error)))?;
+            io::Result::Ok(PrefixStore::new(store, prefix.clone()))
+        };
         Ok(Self {
-            store: PrefixStore::new(builder.build().map_err(|error| brief(&error))?, prefix),
-            runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
+            store: build(builder.clone())?,
+            summing_store: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
+            needs_checksums: AtomicBool::new(false),
+            keys,
+            runtime,
             interrupt,
         })
     }
@@ -56,7 +78,7 @@ impl Bucket {
         request: impl Future<Output = object_store::Result<T>>,
     ) -> io::Result<T> {
         let deadline = Instant::now() + TIMEOUT + Duration::from_secs(bytes / SLOWEST_BYTES);
-        self.runtime.block_on(async {
+        let result = self.runtime.block_on(async {
             let mut request = std::pin::pin!(request);
             while Instant::now() < deadline {
                 if let Ok(result) = tokio::time::timeout(POLL, &mut request).await {
@@ -64,14 +86,37 @@ impl Bucket {
                 }
                 (self.interrupt)()?;
             }
-            Err(io::Error::new(ErrorKind::TimedOut, "the server did not answer in time"))
-        })
+            Err(io::Error::new(ErrorKind::ResourceBusy, "the server did not answer in time"))
+        });
+        if result.as_ref().is_err_and(may_be_due_to_keys) {
+            self.keys.forget();
+        }
+        result
+    }
+
+    fn list_into(&self, folder: &Path, files: &mut Vec<(String, u64)>) -> io::Result<()> {
+        let mut found = self.store.list(Some(folder));
+        while let Some(file) = self.run(0, found.try_next())? {
+            files.push((file.location.into(), file.size));
+        }
+        Ok(())
     }
 }
 
 impl Files for Bucket {
     fn put(&self, name: &str, content: Bytes) -> io::Result<()> {
-        self.run(content.len() as u64, self.store.put(&name.into(), content.into())).map(drop)
+        let put_with = |store: &PrefixStore<AmazonS3>| {
+            self.run(content.len() as u64, store.put(&name.into(), content.clone().into()))
+        };
+        if !self.needs_checksums.load(Ordering::Relaxed) {
+            match put_with(&self.store) {
+                Err(error) if error.kind() == ErrorKind::InvalidInput => {}
+                other => return other.map(drop),
+            }
+        }
+        put_with(&self.summing_store)?;
+        self.needs_checksums.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     fn get(&self, name: &str, bytes: u64) -> io::Result<Bytes> {
@@ -79,9 +124,19 @@ impl Files for Bucket {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        let (mut found, mut files) = (self.store.list(Some(&folder.into())), Vec::new());
-        while let Some(file) = self.run(0, found.try_next())? {
-            files.push((file.location.into(), file.size));
+        let mut files = Vec::new();
+        if !folder.is_empty() {
+            self.list_into(&folder.into(), &mut files)?;
+            return Ok(files);
+        }
+        // One key that is no valid path ends a listing. That must not matter outside of our folders.
+        for folder in self.run(0, self.store.list_with_delimiter(None))?.common_prefixes {
+            match self.list_into(&folder, &mut files) {
+                Err(error)
+                    if error.kind() == ErrorKind::InvalidFilename
+                        && !is_folder_of_archive(folder.as_ref()) => {}
+                other => other?,
+            }
         }
         Ok(files)
     }
@@ -94,84 +149,53 @@ impl Files for Bucket {
     }
 }
 
-/// Reads the environment, and then the files of the AWS command line.
-fn settings() -> io::Result<AmazonS3Builder> {
-    let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-    let mut builder = AmazonS3Builder::new();
-    let mut set = |name: &str, value: &str| {
-        // Compose passes variables that are not set as empty ones.
-        if let Some(setting) =
-            name.to_ascii_lowercase().parse().ok().filter(|_| !value.trim().is_empty())
-        {
-            builder = std::mem::take(&mut builder).with_config(setting, value.trim());
-        }
-    };
-    let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".into());
-    for (name, file) in
-        [("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials")]
-    {
-        let path = variable(name)
-            .map(PathBuf::from)
-            .or_else(|| Some(env::home_dir()?.join(".aws").join(file)));
-        let file =
-            path.and_then(|path| Ini::load_from_file_noescape(path).ok()).unwrap_or_default();
-        let sections = [format!("profile {profile}"), profile.clone()];
-        for (name, value) in
-            sections.iter().filter_map(|it| file.section(Some(it))).flat_map(|it| it.iter())
-        {
-            // The parts of a key must come from one place.
-            if !(name.starts_with("aws_") && variable("AWS_ACCESS_KEY_ID").is_some()) {
-                set(name, value);
-            }
-        }
-    }
-    for (name, value) in
-        env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("AWS_"))
-    {
-        set(&name.to_string_lossy(), &value.to_string_lossy());
-    }
-    let endpoints =
-        [Setting::Endpoint, Setting::S3Endpoint].map(|it| builder.get_config_value(&it));
-    let is_url = |it: &String| {
-        (it.starts_with("http://") || it.starts_with("https://")) && !it.contains([' ', '@'])
-    };
-    if !endpoints.iter().flatten().all(is_url) {
-        return Err(io::Error::other(
-            "write AWS_ENDPOINT_URL as https://HOST, or http://HOST:PORT",
-        ));
-    }
-    let sources = [
-        Setting::AccessKeyId,
-        Setting::WebIdentityTokenFile,
-        Setting::ContainerCredentialsRelativeUri,
-        Setting::ContainerCredentialsFullUri,
-    ];
-    if sources.iter().all(|it| builder.get_config_value(it).is_none())
-        && variable("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"))
-    {
-        return Err(io::Error::other(NO_CREDENTIALS));
-    }
-    Ok(builder)
-}
-
-const NO_CREDENTIALS: &str =
-    "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-
 /// Returns the cause of an error. Of an answer it keeps only the code: the rest may quote the credentials.
 fn brief(error: &object_store::Error) -> io::Error {
     let causes = std::iter::successors(Some(error as &dyn Error), |it| (*it).source());
-    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-    let code = cause.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
-    let status = cause.split_once("status code: ").and_then(|(_, rest)| rest.split(':').next());
-    let text = match (status, code) {
-        // The last place to ask is the metadata service of EC2.
-        _ if error.to_string().contains("/latest/") => {
-            format!("{NO_CREDENTIALS}, or give this host a role")
-        }
-        (Some(status), Some((code, _))) => format!("the server answers {status}: {code:.60}"),
-        (Some(status), None) => format!("the server answers {status}"),
-        (None, _) => cause.split('<').next().unwrap_or_default().into(),
+    let cause = causes.last().expect("it begins with the error");
+    let text = cause.to_string();
+    if cause.is::<NoKeys>() {
+        // Their source may be a server, too.
+        return io::Error::new(ErrorKind::ResourceBusy, text);
+    }
+    let Some((_, answer)) = text.split_once("status code: ") else {
+        let is_foreign = matches!(error, object_store::Error::InvalidPath { .. });
+        let kind = if is_foreign { ErrorKind::InvalidFilename } else { kind_without_answer(error) };
+        return io::Error::new(kind, text.split('<').next().unwrap_or_default());
     };
-    let is_missing = matches!(error, object_store::Error::NotFound { .. });
-    io::Error::new(if is_missing { ErrorKind::NotFound } else { ErrorKind::Other }, text)
+    let status = answer.split(':').next().unwrap_or_default();
+    let code = answer.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
+    match code {
+        Some((code, _)) => io::Error::new(
+            kind_of(status, code),
+            format!("the server answers {status}: {code:.60}"),
+        ),
+        None => io::Error::new(kind_of(status, ""), format!("the server answers {status}")),
+    }
+}
+
+fn may_be_due_to_keys(error: &io::Error) -> bool {
+    let is_refused = matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput);
+    is_refused || error.to_string().ends_with(EXPIRED_CODE)
+}
+
+fn kind_of(status: &str, code: &str) -> ErrorKind {
+    match status.get(..3).and_then(|digits| digits.parse().ok()) {
+        _ if PASSING_CODES.contains(&code) => ErrorKind::ResourceBusy,
+        Some(408 | 429 | 500 | 502..=504) => ErrorKind::ResourceBusy,
+        Some(400) => ErrorKind::InvalidInput,
+        Some(403) => ErrorKind::PermissionDenied,
+        Some(404) => ErrorKind::NotFound,
+        Some(_) | None => ErrorKind::Other,
+    }
+}
+
+/// A broken connection may work again.
+fn kind_without_answer(error: &object_store::Error) -> ErrorKind {
+    let mut causes = std::iter::successors(Some(error as &dyn Error), |it| (*it).source());
+    if causes.any(<dyn Error>::is::<object_store::client::HttpError>) {
+        ErrorKind::ResourceBusy
+    } else {
+        ErrorKind::Other
+    }
 }

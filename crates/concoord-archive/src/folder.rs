@@ -1,14 +1,15 @@
 //! An archive in a folder. Only the owner can read what it adds.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tempfile::NamedTempFile;
-
-use crate::files::Files;
 
 /// The archive leaves so much space free, or a tenth of a smaller disk. A data folder may share it.
 const RESERVED_BYTES: u64 = 1 << 30;
@@ -16,41 +17,98 @@ const RESERVED_BYTES: u64 = 1 << 30;
 /// The levels of folders below the root: clusters and chains.
 const DEPTH: usize = 2;
 
-pub(crate) struct Folder(pub(crate) PathBuf);
+/// Files are written and read in such pieces. Each of them counts as progress.
+const PIECE_BYTES: usize = 1 << 20;
 
-impl Files for Folder {
-    fn put(&self, name: &str, content: Bytes) -> io::Result<()> {
+/// The methods are those of [`Files`](crate::Files). They may block for ever.
+pub(crate) struct Folder {
+    root: PathBuf,
+    progress: AtomicU64,
+    /// The folders in the root that this process has found or written files in.
+    known: Mutex<BTreeSet<PathBuf>>,
+}
+
+impl Folder {
+    pub(crate) fn new(root: PathBuf) -> Self {
+        Self { root, progress: AtomicU64::new(0), known: Mutex::default() }
+    }
+
+    /// Returns a number that grows while an operation advances.
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress.load(Ordering::Relaxed)
+    }
+
+    fn advance(&self) {
+        self.progress.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if a known folder has gone. After the loss of a mount, its mount point would get the files.
+    fn check_known(&self, name: &str) -> io::Result<()> {
+        let first = first_part(name);
+        let is_known = self.known().contains(&first);
+        if is_known && !fs::exists(self.root.join(&first))? {
+            return Err(io::Error::other(format!(
+                "{} has vanished: mount it again, or create this folder for a new full backup",
+                self.root.join(first).display()
+            )));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn create(&self) -> io::Result<()> {
+        create(&self.root)
+    }
+
+    pub(crate) fn put(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        self.check_known(name)?;
         // This also fails without the root, as after the loss of a mount.
-        let disk = rustix::fs::statvfs(&self.0)?;
+        let disk = rustix::fs::statvfs(&self.root)?;
         let (size, free) = (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize);
         // Some network file systems have no figures.
         if size > 0 && free < content.len() as u64 + RESERVED_BYTES.min(size / 10) {
             return Err(io::Error::new(ErrorKind::StorageFull, "its disk is nearly full"));
         }
-        let mut folder = self.0.clone();
+        let mut folder = self.root.clone();
         for part in Path::new(name).parent().into_iter().flatten() {
             folder.push(part);
             create(&folder)?;
         }
         let mut file = NamedTempFile::new_in(&folder)?;
-        file.write_all(&content)?;
-        file.as_file().sync_all()?;
-        file.persist(self.0.join(name))?;
+        for piece in content.chunks(PIECE_BYTES) {
+            file.write_all(piece)?;
+            file.as_file().sync_all()?;
+            self.advance();
+        }
+        file.persist(self.root.join(name))?;
+        self.known().insert(first_part(name));
         File::open(folder)?.sync_all()
     }
 
-    fn get(&self, name: &str, _: u64) -> io::Result<Bytes> {
-        fs::read(self.0.join(name)).map(Bytes::from)
+    pub(crate) fn get(&self, name: &str) -> io::Result<Bytes> {
+        let file = File::open(self.root.join(name))?;
+        let mut content = Vec::new();
+        while (&file).take(PIECE_BYTES as u64).read_to_end(&mut content)? > 0 {
+            self.advance();
+        }
+        Ok(content.into())
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        fs::read_dir(&self.0)?;
+    pub(crate) fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        fs::read_dir(&self.root)?;
+        let first = first_part(folder);
         let (mut files, mut folders) = (Vec::new(), vec![PathBuf::from(folder)]);
         while let Some(folder) = folders.pop() {
             // The leader may prune meanwhile.
-            for entry in unless_missing(fs::read_dir(self.0.join(&folder)))?.into_iter().flatten() {
+            for entry in
+                unless_missing(fs::read_dir(self.root.join(&folder)))?.into_iter().flatten()
+            {
+                self.advance();
                 let name = folder.join(entry?.file_name());
-                let Some(found) = unless_missing(fs::metadata(self.0.join(&name)))? else {
+                let Some(found) = unless_missing(fs::metadata(self.root.join(&name)))? else {
                     continue;
                 };
                 if found.is_file() {
@@ -63,21 +121,28 @@ impl Files for Folder {
                 }
             }
         }
+        if !files.is_empty() {
+            self.known().insert(first);
+        }
         Ok(files)
     }
 
-    fn delete(&self, name: &str) -> io::Result<()> {
-        unless_missing(fs::remove_file(self.0.join(name)))?;
+    pub(crate) fn delete(&self, name: &str) -> io::Result<()> {
+        unless_missing(fs::remove_file(self.root.join(name)))?;
         if let Some((folder, _)) = name.rsplit_once('/') {
             // This fails unless the folder is empty.
-            drop(fs::remove_dir(self.0.join(folder)));
+            drop(fs::remove_dir(self.root.join(folder)));
         }
         Ok(())
     }
 }
 
+fn first_part(name: &str) -> PathBuf {
+    Path::new(name).iter().take(1).collect()
+}
+
 /// Persists a folder, unless it exists. Its parent must exist.
-pub(crate) fn create(folder: &Path) -> io::Result<()> {
+fn create(folder: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(folder) {
         Ok(()) => File::open(folder.join(".."))?.sync_all(),
         Err(_) if folder.is_dir() => Ok(()),

@@ -10,8 +10,8 @@
 //!
 //! # Invariants
 //!
-//! - One process writes a chain, and no name is used twice. So writers need no lock, and can't damage
-//!   the work of each other. A new leader starts a new chain.
+//! - No name is used twice. So writers need no lock, and can't damage the work of each other. A new leader
+//!   may continue a chain, with numbers that only its term has.
 //! - The file of a point is written after its parts. Its name tells its parent and the bytes of all its
 //!   files, so a list of the files shows whether any is missing or cut.
 //! - Each file has a checksum and a signature, which also cover its name.
@@ -29,14 +29,19 @@ mod folder;
 mod format;
 mod listing;
 mod location;
+mod patient;
+mod probe;
 mod reader;
 #[cfg(test)]
 mod tests;
+mod watched_folder;
 mod writer;
 
 pub use self::error::ArchiveError;
 pub use self::files::{Files, Interrupt};
 pub use self::listing::{Chain, Listing, Point};
 pub use self::location::Location;
+pub use self::patient::{DelayReport, Patient};
+pub use self::probe::{Access, probe, probe_cluster};
 pub use self::reader::{Reader, Restored};
 pub use self::writer::{StateFacts, Writer};

@@ -11,7 +11,7 @@ use crate::files::Files;
 #[derive(Debug)]
 pub struct Listing(pub Vec<Chain>);
 
-/// The points that one process has written since a full one.
+/// A full point, and the points that continue it.
 #[derive(Debug, Default)]
 pub struct Chain {
     /// Its folder within the archive.
@@ -22,7 +22,7 @@ pub struct Chain {
     pub files: BTreeMap<String, u64>,
     /// The recovery epoch of its writer.
     pub recovery_epoch: u64,
-    start_ms: u64,
+    pub(crate) start_ms: u64,
 }
 
 /// The state at one checkpoint.
@@ -60,6 +60,13 @@ impl Point {
     pub(crate) fn part_file(&self, chain: &str, part: usize) -> String {
         format!("{chain}/{:06}-{part:06}.part", self.number)
     }
+}
+
+/// Whether a folder has the name of a cluster or of a chain.
+#[cfg(feature = "s3")]
+pub(crate) fn is_folder_of_archive(name: &str) -> bool {
+    let is_cluster = name.len() == 16 && name.bytes().all(|it| it.is_ascii_hexdigit());
+    is_cluster || numbers::<3>(name, "").is_some()
 }
 
 /// Parses the last part of a name.

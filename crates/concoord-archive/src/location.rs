@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::{fmt, io};
 
-use bytes::Bytes;
-
 use crate::files::{Files, Interrupt};
-use crate::folder::{self, Folder};
+use crate::folder::Folder;
+use crate::watched_folder::WatchedFolder;
 
 /// Where an archive is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,36 +60,18 @@ impl Location {
     ///
     /// # Errors
     /// If the settings for S3 are invalid.
-    pub fn open(&self, interrupt: Interrupt) -> io::Result<Box<dyn Files>> {
+    pub fn open(&self, interrupt: Interrupt) -> io::Result<Arc<dyn Files>> {
         match self {
-            Self::Folder(path) => Ok(Box::new(Folder(path.clone()))),
+            Self::Folder(path) => {
+                Ok(Arc::new(WatchedFolder::new(Folder::new(path.clone()), interrupt)))
+            }
             #[cfg(feature = "s3")]
             Self::S3(bucket, path) => {
-                Ok(Box::new(crate::bucket::Bucket::open(bucket, path, interrupt)?))
+                Ok(Arc::new(crate::bucket::Bucket::open(bucket, path, interrupt)?))
             }
             #[cfg(not(feature = "s3"))]
-            Self::S3(..) => {
-                drop(interrupt);
-                Err(io::Error::other("this program was built without the feature s3"))
-            }
+            Self::S3(..) => Err(io::Error::other("this program was built without the feature s3")),
         }
-    }
-
-    /// Checks that files can be written and listed. It creates a folder, but not its parent.
-    ///
-    /// # Errors
-    /// If they can't.
-    pub fn probe(&self, interrupt: Interrupt) -> io::Result<()> {
-        if let Self::Folder(path) = self {
-            folder::create(path)?;
-        }
-        let (files, folder) = (self.open(interrupt)?, format!("probe-{:016x}", random()?));
-        let name = format!("{folder}/probe");
-        files.put(&name, Bytes::from_static(b"probe"))?;
-        let listed = files.list(&folder);
-        // A bucket may forbid it on purpose.
-        drop(files.delete(&name));
-        listed.map(drop)
     }
 }
 

@@ -1,18 +1,18 @@
 //! Writes the points of one replica, and prunes those of its cluster.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_auth::{ClusterKey, PublicKey};
+use concoord_auth::{ClusterKey, KeyRing, PublicKey};
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::view::ClusterId;
-use concoord_store::{Head, NamedChanges, Store, Tracker, Versioned};
+use concoord_store::{Head, NamedChanges, Store, StoreError, Summaries, Tracker, Versioned};
 
 use crate::error::ArchiveError;
 use crate::files::{Files, Interrupt};
 use crate::format::{self, Manifest, SEAL_BYTES};
-use crate::listing::{Listing, Point, chain_folder};
+use crate::listing::{Chain, Listing, Point, chain_folder};
 use crate::location::random;
 
 /// A part ends with the record that exceeds so many bytes.
@@ -28,6 +28,9 @@ const CHAINS: u64 = 7;
 /// That limits the time of a restore.
 const GROWTH_MAX: u64 = 5;
 const SMALL_BYTES: u64 = 16 << 20;
+
+/// A leader that continues a chain numbers its points from its term times this.
+const NUMBERS_PER_TERM: u64 = 1_000_000_000;
 
 /// While only the clock of the timers advances, so much time passes between two points.
 const IDLE_MS: u64 = 3_600_000;
@@ -60,6 +63,8 @@ pub struct Writer {
     chain: Option<OpenChain>,
     /// The parts of failed uploads.
     leftovers: Vec<String>,
+    /// The term of a new leader, until it has looked for a chain to continue.
+    new_term: Option<u64>,
 }
 
 struct OpenChain {
@@ -70,7 +75,8 @@ struct OpenChain {
     /// The last point that is known to be written. Before the first one, its number is 0.
     last: Point,
     state: Bytes,
-    calls: u64,
+    /// The number of calls at that point; `None` if another replica has written it.
+    calls: Option<u64>,
     /// By how many bytes it may still grow.
     room: u64,
 }
@@ -88,6 +94,7 @@ impl Writer {
             tracker: Tracker::default(),
             chain: None,
             leftovers: Vec::new(),
+            new_term: None,
         }
     }
 
@@ -97,9 +104,78 @@ impl Writer {
         Self { part_bytes, ..self }
     }
 
-    /// Continues with another connection to the same archive.
-    pub fn replace_files(&mut self, files: Box<dyn Files>) {
-        self.files = files;
+    /// Follows the store while another replica writes the archive. Call it once in each interval.
+    ///
+    /// # Errors
+    /// If the store can't be read.
+    pub fn stand_by(&mut self, store: &Store) -> Result<(), StoreError> {
+        if self.chain.is_some() {
+            self.end_chain();
+        }
+        self.tracker.head(store).map(drop)
+    }
+
+    /// This replica leads in that term. Its first point continues the last one of the archive, for each table
+    /// that it has had in the same state while it stood by.
+    pub fn take_over(&mut self, term: u64) {
+        if self.chain.is_some() {
+            self.end_chain();
+        }
+        self.new_term = Some(term);
+    }
+
+    /// Opens the chain with the last point of the cluster, if this writer can continue it.
+    fn continue_chain(
+        &mut self,
+        term: u64,
+        facts: &StateFacts,
+        key: &ClusterKey,
+    ) -> io::Result<()> {
+        let listing = Listing::read(&*self.files, &facts.cluster.to_string())?;
+        let Some((chain, last)) = listing.points().pop() else { return Ok(()) };
+        let first_number = term.saturating_mul(NUMBERS_PER_TERM);
+        let is_usable = last.is_complete
+            && chain.recovery_epoch == facts.recovery_epoch
+            && chain.points.keys().all(|number| *number < first_number);
+        if !is_usable {
+            return Ok(());
+        }
+        let Some(tables) = self.signed_tables(chain, last, key)? else { return Ok(()) };
+        if !self.tracker.continue_from(&tables) {
+            // A full point has only new tables.
+            self.tracker.forget();
+            return Ok(());
+        }
+        let sizes = Vec::from_iter(chain.path_to(last).iter().map(|point| point.bytes));
+        let room = room_after_full_point(sizes.first().copied().unwrap_or(0));
+        self.chain = Some(OpenChain {
+            folder: chain.folder.clone(),
+            owner: (facts.cluster, facts.recovery_epoch, key.public()),
+            start_ms: chain.start_ms,
+            attempts: first_number,
+            last,
+            // Without it, the next point has its whole state.
+            state: Bytes::new(),
+            calls: None,
+            room: room.saturating_sub(sizes.iter().sum()),
+        });
+        Ok(())
+    }
+
+    /// Returns the summaries of a point, if it is sound and this key has signed it.
+    fn signed_tables(
+        &self,
+        chain: &Chain,
+        point: Point,
+        key: &ClusterKey,
+    ) -> io::Result<Option<Summaries>> {
+        let name = point.file(&chain.folder);
+        let file = self.files.get(&name, chain.files.get(&name).copied().unwrap_or(0))?;
+        let keys = KeyRing::new(key.clone(), Vec::new());
+        Ok(match format::open::<Manifest>(&name, &file, Some(&keys)) {
+            Ok((manifest, Some(_))) => Some(Summaries(manifest.tables)),
+            Ok((_, None)) | Err(_) => None,
+        })
     }
 
     fn end_chain(&mut self) {
@@ -123,10 +199,17 @@ impl Writer {
         if facts.is_paused {
             return Ok(None);
         }
+        if let Some(term) = self.new_term {
+            match self.continue_chain(term, &facts, key) {
+                Err(error) if is_passing(&error) => return Err(error.into()),
+                // A replica may lack the right to read, on purpose. It then begins a new chain.
+                Ok(()) | Err(_) => self.new_term = None,
+            }
+        }
         let owner = (facts.cluster, facts.recovery_epoch, key.public());
         if let Some(chain) = &self.chain {
             let has_changed = self.tracker.has_changes()
-                || facts.calls != chain.calls
+                || Some(facts.calls) != chain.calls
                 || facts.time_ms >= chain.last.time_ms + IDLE_MS;
             let is_long =
                 chain.room == 0 || now_ms.saturating_sub(chain.start_ms) > self.keep_ms / CHAINS;
@@ -200,9 +283,9 @@ impl Writer {
         let name = point.file(&chain.folder);
         files.put(&name, format::seal(&name, &encoded, key)?)?;
         tracker.confirm();
-        let room = if parent == 0 { GROWTH_MAX * point.bytes.max(SMALL_BYTES) } else { chain.room };
+        let room = if parent == 0 { room_after_full_point(point.bytes) } else { chain.room };
         chain.room = room.saturating_sub(point.bytes);
-        (chain.last, chain.state, chain.calls) = (point, head.state.clone(), calls);
+        (chain.last, chain.state, chain.calls) = (point, head.state.clone(), Some(calls));
         Ok(())
     }
 
@@ -248,10 +331,18 @@ impl Writer {
     }
 }
 
+fn is_passing(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::ResourceBusy | ErrorKind::TimedOut)
+}
+
+fn room_after_full_point(bytes: u64) -> u64 {
+    GROWTH_MAX.saturating_mul(bytes.max(SMALL_BYTES))
+}
+
 impl OpenChain {
     fn new(owner: (ClusterId, u64, PublicKey), start_ms: u64) -> io::Result<Self> {
         let folder = chain_folder(owner.0, owner.1, start_ms, random()?);
         let (last, state) = Default::default();
-        Ok(Self { folder, owner, start_ms, attempts: 0, last, state, calls: 0, room: u64::MAX })
+        Ok(Self { folder, owner, start_ms, attempts: 0, last, state, calls: None, room: u64::MAX })
     }
 }

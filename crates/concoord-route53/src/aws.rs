@@ -1,8 +1,7 @@
 //! Signed requests to Amazon Route 53.
 
-use std::time::Duration;
-
 use bytes::Bytes;
+use concoord_aws::{KeySources, Service, Settings, SystemAccess, with_causes};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
 use percent_encoding::utf8_percent_encode;
@@ -10,16 +9,9 @@ use reqsign_aws_v4::constants::{AWS_QUERY_ENCODE_SET, X_AMZ_CONTENT_SHA_256};
 use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::Signer;
 use reqsign_core::hash::hex_sha256;
-use tokio::time::timeout;
 
 use crate::endpoint::Endpoint;
-use crate::key_sources::KeySources;
-use crate::refusal::{RequestError, refusal, with_causes};
-use crate::settings::Settings;
-use crate::system_access::SystemAccess;
-
-/// How long finding keys may take: by programs, or by several requests.
-const KEYS_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::refusal::{RequestError, refusal};
 
 /// A client of Route 53 for this account's partition of AWS.
 #[derive(Debug)]
@@ -35,7 +27,7 @@ impl Aws {
         let system = SystemAccess::new()?;
         let context = system.context();
         let Endpoint { url, signing_region } = Endpoint::new(&Settings::load(&context).await);
-        let keys = KeySources { direct: system.without_proxies().context() };
+        let keys = KeySources::new(&system, Service::Route53);
         let signer = Signer::new(context, keys, RequestSigner::new("route53", signing_region));
         Ok(Self { url, system, signer })
     }
@@ -82,10 +74,7 @@ impl Aws {
             .map_err(|error| format!("AWS_ENDPOINT_URL or --hosted-zone is wrong: {error}"))?;
         let (mut head, body) = request.into_parts();
         // This also finds the keys, which may take long.
-        timeout(KEYS_TIMEOUT, self.signer.sign(&mut head, None))
-            .await
-            .map_err(|_| format!("the source of the AWS keys gave none in {KEYS_TIMEOUT:?}"))?
-            .map_err(|error| with_causes(&error))?;
+        self.signer.sign(&mut head, None).await.map_err(|error| with_causes(&error))?;
         Ok(Request::from_parts(head, body))
     }
 }

@@ -2,9 +2,8 @@
 //!
 //! Source: the endpoint rules of botocore 1.45.
 
+use concoord_aws::Settings;
 use http::Uri;
-
-use crate::settings::Settings;
 
 /// The address of Route 53, and the region that its signatures name.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,8 +1,6 @@
 //! Converts errors of AWS to messages with advice.
 
-use std::error::Error;
-use std::iter::successors;
-
+use concoord_aws::excerpt;
 use http::StatusCode;
 use quick_xml::de::from_str;
 use serde::Deserialize;
@@ -48,19 +46,6 @@ struct ErrorDetails {
 #[serde(rename_all = "PascalCase")]
 struct Messages {
     message: Vec<String>,
-}
-
-/// The beginning of a text from AWS, as one line: a proxy may answer with a whole page.
-pub(crate) fn excerpt(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(300).collect()
-}
-
-/// Formats an error with all its causes.
-pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
-    successors(Some(error), |&error| error.source())
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
 }
 
 /// Interprets an error response.

@@ -2,7 +2,11 @@
 //!
 //! Once in each interval a *round* begins. It waits until the store has a checkpoint with all entries that
 //! were applied by then, and passes that to a thread. No call waits for any of this.
+//!
+//! A follower *stands by*: it notes what its store writes, so that it can continue the leader's chain, and
+//! checks that it could write there.
 
+mod problem;
 mod uploader;
 
 use std::io;
@@ -31,7 +35,8 @@ pub(crate) struct Archiver {
     /// The index that the archive is known to have, and since when a later entry is applied.
     archived: u64,
     lags_since: Option<Instant>,
-    problem: Option<String>,
+    /// When a follower next stands by.
+    stand_by_at: Instant,
 }
 
 #[derive(Clone, Copy)]
@@ -58,7 +63,7 @@ impl Archiver {
             leads: false,
             archived: 0,
             lags_since: None,
-            problem: None,
+            stand_by_at: Instant::now(),
         })
     }
 
@@ -69,15 +74,24 @@ impl Archiver {
         while let Some(report) = self.uploader.take_report() {
             self.handle(report, replica.applied());
         }
-        if replica.leader_term().is_some() && replica.leads() != self.is_on_duty {
+        if let Some(term) = replica.leader_term()
+            && replica.leads() != self.is_on_duty
+        {
             (self.is_on_duty, self.lags_since) = (replica.leads(), None);
-            self.uploader.end_chain();
+            if self.is_on_duty {
+                self.uploader.take_over(term);
+            }
+            self.stand_by_at = now;
             // An upload continues, or a cluster with many elections would never finish one.
             if !matches!(self.round, Round::Uploads { .. }) {
                 self.round = Round::Begins(now);
             }
         }
         if !self.is_on_duty {
+            if now >= self.stand_by_at {
+                self.uploader.stand_by(replica.cluster());
+                self.stand_by_at = now + self.spec.interval;
+            }
             return None;
         }
         if replica.applied() > self.archived {
@@ -103,7 +117,6 @@ impl Archiver {
     fn handle(&mut self, report: Report, applied: u64) {
         let interval = self.spec.interval;
         match (report, self.round) {
-            (Report::Problem(problem), _) => self.problem = problem,
             (Report::Archived(index), Round::Uploads { began, .. }) => {
                 (self.archived, self.lags_since) = (index, (applied > index).then_some(began));
                 self.round = Round::Begins(began + interval);
@@ -121,7 +134,7 @@ impl Archiver {
             url: self.spec.location.to_string(),
             interval: self.spec.interval,
             lag: self.leads.then(|| self.lags_since.map(|it| it.elapsed()).unwrap_or_default()),
-            problem: self.problem.clone(),
+            problem: self.uploader.problem(),
         }
     }
 }

@@ -25,16 +25,28 @@ pub struct Table(pub(crate) Arc<TableState>);
 pub(crate) struct TableState {
     pub(crate) id: OnceLock<TableId>,
     pub(crate) summary: Mutex<Summary>,
-    pub(crate) followers: Mutex<Vec<Weak<Mutex<BTreeSet<Bytes>>>>>,
+    pub(crate) followers: Mutex<Vec<Weak<Mutex<Writes>>>>,
 }
 
 /// Collects the keys that the store writes or deletes in a table, as long as it exists.
-pub struct Follower(Arc<Mutex<BTreeSet<Bytes>>>);
+pub struct Follower(Arc<Mutex<Writes>>);
+
+/// What the store has written to a table within some time.
+#[derive(Default)]
+pub(crate) struct Writes {
+    pub(crate) keys: BTreeSet<Bytes>,
+    /// The summaries that the table has had after these writes.
+    pub(crate) summaries: Vec<Summary>,
+}
 
 impl Follower {
     /// Returns the keys since the last call. Each is collected after its write has become visible.
     #[must_use]
     pub fn take(&self) -> BTreeSet<Bytes> {
+        self.take_writes().keys
+    }
+
+    pub(crate) fn take_writes(&self) -> Writes {
         std::mem::take(&mut lock(&self.0))
     }
 }
@@ -43,9 +55,9 @@ impl Table {
     /// Starts to collect the keys that are written.
     #[must_use]
     pub fn follow(&self) -> Follower {
-        let keys = Arc::default();
-        lock(&self.0.followers).push(Arc::downgrade(&keys));
-        Follower(keys)
+        let writes = Arc::default();
+        lock(&self.0.followers).push(Arc::downgrade(&writes));
+        Follower(writes)
     }
 
     /// Passes keys to the followers.
@@ -53,7 +65,12 @@ impl Table {
         let mut followers = lock(&self.0.followers);
         followers.retain(|follower| follower.strong_count() > 0);
         for follower in followers.iter().filter_map(Weak::upgrade) {
-            lock(&follower).extend(keys.clone().cloned());
+            let mut writes = lock(&follower);
+            writes.keys.extend(keys.clone().cloned());
+            let summary = self.summary();
+            if writes.summaries.last() != Some(&summary) {
+                writes.summaries.push(summary);
+            }
         }
     }
 

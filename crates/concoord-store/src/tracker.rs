@@ -1,6 +1,6 @@
 //! Finds the records in which the head differs from an earlier one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -8,11 +8,14 @@ use bytes::Bytes;
 use crate::backend::StoreError;
 use crate::changes::Versioned;
 use crate::reader::View;
-use crate::store::{Head, Store};
-use crate::table::{Follower, Summary, TableState};
+use crate::store::{Head, Store, Summaries};
+use crate::table::{Follower, Summary, TableState, Writes};
 
 /// Beyond so many changed keys, a table counts as new. That limits the memory.
 const KEYS_MAX: usize = 2_000_000;
+
+/// A new table remembers what was written between so many of the last heads.
+const RECENT_HEADS: usize = 4;
 
 /// Knows what has changed since the last head that was [confirmed](Tracker::confirm). Before the first
 /// one, all tables are new. It keeps no table from being deleted.
@@ -24,6 +27,24 @@ struct Tracked {
     follower: Follower,
     /// `None` for a new table.
     changed: Option<BTreeSet<Bytes>>,
+    /// For a new table: its writes up to each of the last heads, with its summary at that head.
+    recent: VecDeque<Writes>,
+}
+
+impl Tracked {
+    fn add(&mut self, mut writes: Writes) {
+        if let Some(changed) = &mut self.changed {
+            changed.append(&mut writes.keys);
+            self.changed.take_if(|changed| changed.len() > KEYS_MAX);
+            return;
+        }
+        self.recent.push_back(writes);
+        while self.recent.len() > RECENT_HEADS
+            || self.recent.iter().map(|writes| writes.keys.len()).sum::<usize>() > KEYS_MAX
+        {
+            self.recent.pop_front();
+        }
+    }
 }
 
 impl Tracker {
@@ -42,17 +63,35 @@ impl Tracker {
                     table: Arc::downgrade(&table.0),
                     follower: table.follow(),
                     changed: None,
+                    recent: VecDeque::new(),
                 };
-                written.push(self.0.entry(name.clone()).or_insert_with(new).follower.take());
+                let mut writes =
+                    self.0.entry(name.clone()).or_insert_with(new).follower.take_writes();
+                writes.summaries.push(table.summary());
+                written.push(writes);
             }
         });
-        for (tracked, mut written) in self.0.values_mut().zip(written) {
-            if let Some(changed) = &mut tracked.changed {
-                changed.append(&mut written);
-            }
-            tracked.changed.take_if(|changed| changed.len() > KEYS_MAX);
+        for (tracked, writes) in self.0.values_mut().zip(written) {
+            tracked.add(writes);
         }
         head
+    }
+
+    /// Continues from a state of another store. If a new table has recently been equal to the one of that
+    /// state, only its changes since then count. Returns whether that holds for any table with records.
+    pub fn continue_from(&mut self, other: &Summaries) -> bool {
+        let mut has_continued = false;
+        for (name, tracked) in &mut self.0 {
+            let Some(summary) = other.0.get(name) else { continue };
+            let recent = &mut tracked.recent;
+            let Some(at) = recent.iter().rposition(|it| it.summaries.contains(summary)) else {
+                continue;
+            };
+            // These may include keys that were written just before. They do no harm.
+            tracked.changed = Some(recent.drain(..).skip(at).flat_map(|it| it.keys).collect());
+            has_continued |= summary.records > 0;
+        }
+        has_continued
     }
 
     /// Returns the names of the new tables. They replace earlier ones with these names.
@@ -95,10 +134,18 @@ impl Tracker {
         Ok(())
     }
 
+    /// Makes all tables new.
+    pub fn forget(&mut self) {
+        for tracked in self.0.values_mut() {
+            tracked.changed = None;
+        }
+    }
+
     /// Forgets the changes up to the head.
     pub fn confirm(&mut self) {
         for tracked in self.0.values_mut() {
             tracked.changed = Some(BTreeSet::new());
+            tracked.recent.clear();
         }
     }
 }

@@ -222,6 +222,60 @@ fn each_kept_point_restores_despite_two_writers_outages_and_interrupted_pruning(
 }
 
 #[test]
+fn each_point_restores_although_leaders_continue_the_chains_of_each_other() {
+    let mut continued = 0;
+    for seed in 0..20 {
+        let mut world = World::new(seed);
+        let mut writers = [world.writer(), world.writer(), world.writer()];
+        world.files.lock().failing_percent = 10;
+        for term in 1..12 {
+            writers.rotate_left(1);
+            let [leader, follower, deposed] = &mut writers;
+            leader.take_over(term);
+            for _ in 0..world.files.below(6) {
+                (0..=world.files.below(3)).for_each(|_| world.change());
+                drop(world.write(leader));
+                follower.stand_by(&world.store).unwrap();
+                // The last leader may not know of its successor yet.
+                if world.files.below(4) == 0 {
+                    drop(world.write(deposed));
+                }
+                if world.files.below(8) == 0 {
+                    drop(leader.prune(world.now, || true));
+                }
+            }
+        }
+        for (chain, point) in world.listing().points() {
+            assert!(world.restore((chain, point), &drop).unwrap(), "seed {seed}");
+            continued += u64::from(point.parent > 0 && point.number > 1000 + point.parent);
+        }
+    }
+    assert!(continued > 40, "{continued}");
+}
+
+#[test]
+fn new_leader_continues_only_the_points_of_earlier_terms() {
+    let mut world = World::new(5);
+    let mut first = world.writer();
+    world.advance(&mut first, 3);
+    let mut next = world.writer();
+    next.stand_by(&world.store).unwrap();
+    let mut late = world.writer();
+    world.change();
+    for (term, writer) in [(2, &mut late), (3, &mut next)] {
+        writer.take_over(term);
+    }
+    world.write(&mut next).unwrap();
+    let listing = world.listing();
+    let (chain, last) = listing.points().pop().unwrap();
+    assert_eq!((listing.0.len(), last.parent), (1, 3));
+    assert!(world.restore((chain, last), &drop).unwrap());
+    // Its numbers would be less than those of its parent.
+    world.write(&mut late).unwrap();
+    assert_eq!(world.listing().0.len(), 2);
+}
+
+#[test]
 fn a_missing_cut_changed_or_swapped_file_is_an_error() {
     let mut world = World::new(1);
     world.advance(&mut world.writer(), 6);

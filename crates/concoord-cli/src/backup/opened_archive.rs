@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::BufWriter;
+use std::io::{self, BufWriter};
 use std::path::Path;
 use std::sync::Arc;
 
-use concoord_archive::{ArchiveError, Chain, Files, Listing, Location, Point, Reader, Restored};
-use concoord_auth::KeyStore;
+use concoord_archive::{
+    ArchiveError, Chain, Interrupt, Listing, Location, Patient, Point, Reader, Restored,
+};
+use concoord_auth::{KeyRing, KeyStore};
 use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::format::snapshot_file;
 use concoord_server::date::timestamp;
@@ -23,8 +25,8 @@ use crate::text::time::ago;
 
 pub(crate) struct Opened {
     location: Location,
-    files: Box<dyn Files>,
-    keys: Option<KeyStore>,
+    files: Patient,
+    keys: Option<KeyRing>,
     /// It has a point.
     pub(crate) listing: Listing,
 }
@@ -34,28 +36,50 @@ pub(crate) fn time_of(point: Point) -> String {
     format!("{:.3}", timestamp(point.time_ms))
 }
 
+fn keys_in(file: &Path) -> Option<KeyRing> {
+    Some(KeyStore::load(file).ok()?.ring().clone())
+}
+
+fn note_delay(error: Option<&io::Error>) {
+    if let Some(error) = error {
+        note(format!("Trying again: {}", escape::line(&error.to_string())));
+    }
+}
+
 impl Opened {
     pub(crate) fn new(url: &Path, key_file: Option<&Path>) -> Result<Self, Failure> {
         let location = location(url)?;
         let unread =
             |error| Failure::failed(format!("the archive {location} can't be read: {error}"));
-        let files = location.open(Arc::new(|| Ok(()))).map_err(unread)?;
+        let interrupt: Interrupt = Arc::new(|| Ok(()));
+        let files = location.open(Arc::clone(&interrupt)).map_err(unread)?;
+        // A wrong address must fail at once. So only the later requests are repeated.
         let listing = Listing::read(&*files, "").map_err(unread)?;
+        let files = Patient { files, interrupt, report: Box::new(note_delay) };
         if listing.points().is_empty() {
             return Err(Failure::failed(format!(
                 "{location} can't be read: it is no backup file, and has no point of an archive"
             )));
         }
-        Ok(Self { location, files, keys: key_file.and_then(|it| KeyStore::load(it).ok()), listing })
+        Ok(Self { location, files, keys: key_file.and_then(keys_in), listing })
+    }
+
+    /// Also accepts the signatures of the keys in this file, if it exists.
+    pub(crate) fn add_keys(&mut self, file: &Path) {
+        let Some(added) = keys_in(file) else { return };
+        let all = self.keys.iter().chain([&added]).flat_map(KeyRing::keys);
+        self.keys = Some(KeyRing::new(added.primary().clone(), all.cloned().collect()));
+    }
+
+    pub(crate) fn unreadable(&self, error: &io::Error) -> Failure {
+        let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+        let is_bucket = matches!(self.location, Location::S3(..));
+        let advice = if is_denied && is_bucket { ". The keys need s3:GetObject" } else { "" };
+        Failure::failed(format!("{} can't be read: {error}{advice}", self.location))
     }
 
     pub(crate) fn reader<'a>(&'a self, store: &'a Store, progress: &'a dyn Fn(u64)) -> Reader<'a> {
-        Reader {
-            files: &*self.files,
-            keys: self.keys.as_ref().map(KeyStore::ring),
-            store,
-            progress,
-        }
+        Reader { files: &self.files, keys: self.keys.as_ref(), store, progress }
     }
 
     /// Returns a temporary backup of the last point at or before a time, and the key that has signed it.
@@ -69,17 +93,13 @@ impl Opened {
         ));
         let (scratch, bar) =
             (ScratchStore::new()?, progress(chain.path_to(point).iter().map(|it| it.bytes).sum()));
-        let Restored { metadata, term, state, tables, signer } = match self
-            .reader(&scratch.store, &|it| bar.inc(it))
-            .restore(chain, point)
-        {
-            Ok(restored) => restored,
-            Err((_, ArchiveError::Store(error))) => return Err(no_room(error)),
-            Err((_, ArchiveError::Files(error))) => {
-                return Err(Failure::failed(format!("{} can't be read: {error}", self.location)));
-            }
-            Err((bad, error)) => return Err(self.unusable(bad, &error.to_string())),
-        };
+        let Restored { metadata, term, state, tables, signer } =
+            match self.reader(&scratch.store, &|it| bar.inc(it)).restore(chain, point) {
+                Ok(restored) => restored,
+                Err((_, ArchiveError::Store(error))) => return Err(no_room(error)),
+                Err((_, ArchiveError::Files(error))) => return Err(self.unreadable(&error)),
+                Err((bad, error)) => return Err(self.unusable(bad, &error.to_string())),
+            };
         bar.reset();
         bar.set_length(tables.values().map(|table| table.summary().bytes).sum());
         let content = Content::Tables(scratch.store.view(tables).map_err(no_room)?);

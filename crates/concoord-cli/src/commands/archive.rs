@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use crate::backup::opened_archive::{Opened, time_of};
 use crate::backup::scratch_store::{ScratchStore, no_room};
 use crate::exit::{EXIT_CODES, Failure};
-use crate::options::cluster::KeyOption;
+use crate::options::cluster::{KeyOption, file_of_removed_keys};
 use crate::output::{grouped, say_result, table};
 
 #[derive(Debug, clap::Subcommand)]
@@ -49,7 +49,11 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
             Ok(())
         }
         Command::Verify { source, key } => {
-            verify(&Opened::new(&source.url, Some(&key.credentials().path()))?, source.json)
+            let key_file = key.credentials().path();
+            let mut archive = Opened::new(&source.url, Some(&key_file))?;
+            // This runs no code of a backup, so it may trust more keys than a restore does.
+            archive.add_keys(&file_of_removed_keys(&key_file));
+            verify(&archive, source.json)
         }
     }
 }
@@ -113,6 +117,7 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
     let points = archive.listing.points();
     let (progress, mut problems) =
         (crate::backup::transfer::progress(points.iter().map(|it| it.1.bytes).sum()), Vec::new());
+    let mut unsigned = 0;
     for chain in &archive.listing.0 {
         let (complete, others): (Vec<Point>, _) =
             chain.points.values().partition(|it| it.is_complete);
@@ -135,15 +140,18 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
             match reader.check(chain, end) {
                 Ok(()) => {}
                 Err(ArchiveError::Store(error)) => return Err(no_room(error)),
+                Err(ArchiveError::Files(error)) => return Err(archive.unreadable(&error)),
                 Err(error) => report(end, &error.to_string()),
             }
         }
         match reader.restore(chain, last) {
             Ok(restored) if restored.signer.is_some() => {}
             Ok(_) => {
+                unsigned += 1;
                 report(first, &format!("none of your keys has signed {}: use --key", chain.folder));
             }
             Err((_, ArchiveError::Store(error))) => return Err(no_room(error)),
+            Err((_, ArchiveError::Files(error))) => return Err(archive.unreadable(&error)),
             Err((point, error)) => report(point, &error.to_string()),
         }
     }
@@ -156,6 +164,8 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
     say_result(as_json, &json!({ "points": points.len(), "problems": problems }), &text);
     if problems.is_empty() {
         Ok(())
+    } else if problems.len() == unsigned {
+        Err(Failure::failed("no point is damaged, but those in these ranges may be forged"))
     } else {
         Err(Failure::failed(
             "these ranges have damaged points; all points outside them can be restored",

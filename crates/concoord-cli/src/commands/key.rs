@@ -25,7 +25,9 @@ use serde_json::json;
 use crate::admin;
 use crate::exit::{Exit, Failure};
 use crate::member_statuses;
-use crate::options::cluster::{ClusterOptions, KeyOption, with_address, with_key};
+use crate::options::cluster::{
+    ClusterOptions, KeyOption, file_of_removed_keys, with_address, with_key,
+};
 use crate::options::parse::file_or_stream;
 use crate::output::{note, say, say_result};
 
@@ -279,6 +281,7 @@ fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
     KeyStore::add(&path, &new, Place::First)?;
     send_to_all(&members, KeyChange::MakePrimary(new.to_text().to_string()))?;
     say(format!("key {} is now the primary key of all replicas", new.public().id()));
+    note("Renew your copy of the key outside the cluster: new backups need it.");
     note("Give your programs new tokens. Then remove the old keys:");
     for key in old.ring().keys() {
         note(format!("  concoord key remove {} -b '{}'", key.public().id(), cluster.bootstrap()));
@@ -309,19 +312,25 @@ fn remove(id: &str, cluster: &ClusterOptions) -> Result<(), Failure> {
             "{id} is the primary key: replace it first, with `concoord key rotate`"
         )));
     }
-    if keys.ring().keys().all(|key| key.public().id() != id) {
+    let Some(removed) = keys.ring().keys().find(|key| key.public().id() == id) else {
         let text = format!(
             "{} contains no key {id}: see `concoord key list`, and run this on a host that has the key",
             path.display()
         );
         return Err(Failure::usage(text));
-    }
+    };
     // `members` connects to each member with the primary key. If it succeeds, all of them accept
     // that key, and the old one can be removed.
     let members = members(cluster)?;
     send_to_all(&members, KeyChange::Remove(id.into()))?;
+    let kept = file_of_removed_keys(&path);
+    KeyStore::add(&kept, removed, Place::Last)?;
     KeyStore::remove(&path, id)?;
     say(format!("no replica accepts key {id} now"));
+    note(format!(
+        "It stays in {}, for the backups that it has signed. Delete it there if it was stolen.",
+        kept.display()
+    ));
     Ok(())
 }
 

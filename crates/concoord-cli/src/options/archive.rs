@@ -66,8 +66,8 @@ impl ArchiveOptions {
 
 /// Tries to write to an archive. Returns whether it has a point.
 fn probe(location: &Location) -> io::Result<bool> {
-    location.probe(Arc::new(|| Ok(())))?;
     let files = location.open(Arc::new(|| Ok(())))?;
+    concoord_archive::probe(&*files)?;
     Ok(!Listing::read(&*files, "")?.points().is_empty())
 }
 

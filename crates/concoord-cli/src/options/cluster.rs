@@ -68,3 +68,10 @@ pub(crate) fn with_address(boot: &str, address: &impl Display) -> String {
         None => address.to_string(),
     }
 }
+
+/// Returns the file that keeps what `concoord key remove` has taken out of this one.
+pub(crate) fn file_of_removed_keys(key_file: &Path) -> PathBuf {
+    let mut name = key_file.as_os_str().to_owned();
+    name.push(".removed");
+    name.into()
+}

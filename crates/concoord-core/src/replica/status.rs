@@ -13,6 +13,7 @@ use concoord_protocol::history::Position;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
+use concoord_protocol::view::ClusterId;
 
 use super::Replica;
 use crate::replica::base::Base;
@@ -29,6 +30,12 @@ impl Replica {
     #[must_use]
     pub fn leader_term(&self) -> Option<u64> {
         self.base.consensus.leader().map(|_| self.term())
+    }
+
+    /// Returns the id of the cluster, once this replica is a member.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.base.facts().joined_view().map(|view| view.cluster)
     }
 
     /// Returns the latest known term.

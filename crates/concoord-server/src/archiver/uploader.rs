@@ -4,14 +4,18 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use concoord_archive::{ArchiveError, Interrupt, StateFacts, Writer};
+use concoord_archive::{
+    Access, ArchiveError, Files, Interrupt, Patient, StateFacts, Writer, probe, probe_cluster,
+};
 use concoord_auth::ClusterKey;
 use concoord_core::format::durable::{Snapshot, SnapshotSummary};
+use concoord_protocol::view::ClusterId;
 use concoord_store::Head;
 
+use super::problem::Problem;
 use crate::date::wall_ms;
 use crate::node::config::ArchiveSpec;
 use crate::storage::SharedStore;
@@ -19,22 +23,26 @@ use crate::storage::SharedStore;
 /// The chain is checked, and old ones are pruned, once in so many intervals.
 const UPKEEP_INTERVALS: u32 = 10;
 
+/// A follower waits for the first file of a leader for so many intervals, and at least so long.
+const FIRST_FILE_INTERVALS: u32 = 2;
+const FIRST_FILE_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// How long the end of a replica waits for the thread, which has its store open.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Request {
     Upload(ClusterKey),
-    EndChain,
+    TakeOver(u64),
+    StandBy(Option<ClusterId>),
     Stop,
 }
 
-/// One of the first three ends an upload.
+/// How an upload has ended.
 pub(super) enum Report {
     Archived(u64),
     /// The checkpoint is within the pause of an upgrade.
     Paused,
     Failed,
-    Problem(Option<String>),
 }
 
 /// The handle of the thread, which ends with it.
@@ -42,6 +50,7 @@ pub(super) struct Uploader {
     requests: Sender<Request>,
     reports: Receiver<Report>,
     is_stopping: Arc<AtomicBool>,
+    problem: Arc<Problem>,
 }
 
 impl Uploader {
@@ -60,25 +69,37 @@ impl Uploader {
             }
             Ok(())
         });
+        let problem = Arc::new(Problem::new(spec.location.clone()));
         let thread = Thread {
             spec,
             store,
             interrupt,
-            writer: None,
+            opened: None,
             upkeep_at: Instant::now(),
-            problem: None,
+            lacks_files_since: None,
+            was_busy: false,
+            problem: Arc::clone(&problem),
             reporter,
         };
         std::thread::Builder::new().name("archive".into()).spawn(move || thread.run(&requested))?;
-        Ok(Self { requests, reports, is_stopping })
+        Ok(Self { requests, reports, is_stopping, problem })
     }
 
     pub(super) fn upload(&self, key: ClusterKey) {
         drop(self.requests.send(Request::Upload(key)));
     }
 
-    pub(super) fn end_chain(&self) {
-        drop(self.requests.send(Request::EndChain));
+    pub(super) fn take_over(&self, term: u64) {
+        drop(self.requests.send(Request::TakeOver(term)));
+    }
+
+    /// The cluster is unknown while the replica joins.
+    pub(super) fn stand_by(&self, cluster: Option<ClusterId>) {
+        drop(self.requests.send(Request::StandBy(cluster)));
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.problem.get()
     }
 
     pub(super) fn take_report(&self) -> Option<Report> {
@@ -98,96 +119,147 @@ struct Thread {
     spec: ArchiveSpec,
     store: SharedStore,
     interrupt: Interrupt,
-    /// `None` while this replica does not upload.
-    writer: Option<Writer>,
+    /// `None` while the settings are invalid.
+    opened: Option<Opened>,
     upkeep_at: Instant,
-    problem: Option<String>,
+    /// Since when this follower finds no file of its cluster.
+    lacks_files_since: Option<Instant>,
+    /// Whether its last probe has met a passing error.
+    was_busy: bool,
+    problem: Arc<Problem>,
     /// The last field: its end tells that the store is released.
     reporter: Sender<Report>,
+}
+
+struct Opened {
+    files: Arc<dyn Files>,
+    writer: Writer,
 }
 
 impl Thread {
     fn run(mut self, requests: &Receiver<Request>) {
         self.attempt(Self::probe);
-        loop {
-            match requests.recv_timeout(self.spec.interval) {
-                Ok(Request::Upload(key)) => {
+        let mut waiting = requests.recv().ok();
+        while let Some(request) = waiting {
+            let next = requests.try_recv().ok();
+            match request {
+                Request::Upload(key) => {
                     let mut report = Report::Failed;
                     self.attempt(|this| this.upload(&key, &mut report));
                     drop(self.reporter.send(report));
                 }
-                Ok(Request::EndChain) => self.writer = None,
-                Err(RecvTimeoutError::Timeout)
-                    if self.writer.is_none() && self.problem.is_some() =>
-                {
-                    self.attempt(Self::probe);
+                Request::TakeOver(term) => {
+                    self.upkeep_at = Instant::now();
+                    if let Some(opened) = &mut self.opened {
+                        opened.writer.take_over(term);
+                    }
                 }
-                Err(RecvTimeoutError::Timeout) => {}
-                Ok(Request::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                // These requests collect while a probe is slow.
+                Request::StandBy(_) if next.is_some() => {}
+                Request::StandBy(cluster) => self.attempt(|this| this.stand_by(cluster)),
+                Request::Stop => return,
+            }
+            waiting = next.or_else(|| requests.recv().ok());
+        }
+    }
+
+    /// Records the outcome of some work.
+    fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ArchiveError>) {
+        match catch_unwind(AssertUnwindSafe(|| work(self))) {
+            Ok(Ok(())) => self.problem.set(None),
+            Ok(Err(ArchiveError::Files(error))) if error.kind() == io::ErrorKind::Interrupted => {}
+            Ok(Err(ArchiveError::Store(error))) => self.store.report(&error),
+            Ok(Err(error)) => self.problem.set(Some(error.to_string())),
+            Err(_) => {
+                self.opened = None;
+                self.problem.set(Some("its thread has panicked".into()));
             }
         }
     }
 
-    /// Reports the outcome of some work, if that differs from the last one.
-    fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ArchiveError>) {
-        let problem = match catch_unwind(AssertUnwindSafe(|| work(self))) {
-            Ok(Ok(())) => None,
-            Ok(Err(ArchiveError::Files(error))) if error.kind() == io::ErrorKind::Interrupted => {
-                return;
-            }
-            Ok(Err(ArchiveError::Store(error))) => return self.store.report(&error),
-            Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => {
-                self.writer = None;
-                Some("its thread has panicked".into())
-            }
-        };
-        let url = &self.spec.location;
-        match &problem {
-            _ if problem == self.problem => return,
-            Some(problem) => tracing::error!("the archive {url} fails: {problem}"),
-            None => tracing::info!("the archive {url} works again"),
+    fn open(&mut self) -> io::Result<&mut Opened> {
+        if let Some(opened) = self.opened.take() {
+            return Ok(self.opened.insert(opened));
         }
-        self.problem.clone_from(&problem);
-        drop(self.reporter.send(Report::Problem(problem)));
+        let files = self.spec.location.open(Arc::clone(&self.interrupt))?;
+        let problem = Arc::clone(&self.problem);
+        let patient = Patient {
+            files: Arc::clone(&files),
+            interrupt: Arc::clone(&self.interrupt),
+            report: Box::new(move |error| problem.set(error.map(ToString::to_string))),
+        };
+        let writer = Writer::new(Box::new(patient), Arc::clone(&self.interrupt), self.spec.keep);
+        Ok(self.opened.insert(Opened { files, writer }))
     }
 
     fn probe(&mut self) -> Result<(), ArchiveError> {
-        Ok(self.spec.location.probe(Arc::clone(&self.interrupt))?)
+        if let Access::WriteOnly(error) = probe(&*self.open()?.files)? {
+            tracing::warn!(
+                "the archive {} can't be read with these keys ({error}): a restore needs others, and \
+                 each new leader uploads a full backup",
+                self.spec.location
+            );
+        }
+        Ok(())
+    }
+
+    /// Follows the store, and now and then checks that this replica could continue the leader's work.
+    fn stand_by(&mut self, cluster: Option<ClusterId>) -> Result<(), ArchiveError> {
+        let store = self.store.store.clone();
+        self.open()?.writer.stand_by(&store)?;
+        let now = Instant::now();
+        let has_problem = self.problem.get().is_some();
+        let Some(cluster) = cluster else { return if has_problem { self.probe() } else { Ok(()) } };
+        if now < self.upkeep_at && !has_problem {
+            return Ok(());
+        }
+        let probed = probe_cluster(&*self.open()?.files, cluster);
+        let is_busy = probed.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::ResourceBusy);
+        // One error of the provider is normal.
+        let was_busy = std::mem::replace(&mut self.was_busy, is_busy);
+        if is_busy && !was_busy && !has_problem {
+            return Ok(());
+        }
+        if probed?.is_some() {
+            self.lacks_files_since = None;
+            self.upkeep_at = now + UPKEEP_INTERVALS * self.spec.interval;
+            return Ok(());
+        }
+        let patience = FIRST_FILE_TIMEOUT.max(FIRST_FILE_INTERVALS * self.spec.interval);
+        if now < *self.lacks_files_since.get_or_insert(now) + patience {
+            return if has_problem { self.probe() } else { Ok(()) };
+        }
+        Err(io::Error::other("this host sees none of the leader's files: is it mounted?").into())
     }
 
     /// Sets the report before the upkeep, whose failure does not undo the upload.
     fn upload(&mut self, key: &ClusterKey, report: &mut Report) -> Result<(), ArchiveError> {
-        let (ArchiveSpec { location, interval, keep, .. }, began) = (&self.spec, Instant::now());
-        let open = || location.open(Arc::clone(&self.interrupt));
-        let writer = match &mut self.writer {
-            Some(writer) => writer,
-            None => self.writer.insert(Writer::new(open()?, Arc::clone(&self.interrupt), *keep)),
-        };
-        if self.problem.is_some() {
-            // The credentials in a file may have changed.
-            writer.replace_files(open()?);
-        }
+        let began = Instant::now();
+        let had_problem = self.problem.get().is_some();
+        let is_upkeep_due = began >= self.upkeep_at;
+        let ArchiveSpec { location, interval, .. } = self.spec.clone();
+        let store = self.store.store.clone();
+        let writer = &mut self.open()?.writer;
         let mut write = |writer: &mut Writer| {
             *report = Report::Failed;
-            let index = writer.write(&self.store.store, key, wall_ms(), facts_of)?;
+            let index = writer.write(&store, key, wall_ms(), facts_of)?;
             *report = index.map_or(Report::Paused, Report::Archived);
             Ok(())
         };
         let mut written = write(writer);
         // After a failure, the next round does the upkeep in any case: the archive may be full.
-        if self.problem.is_none() && (began < self.upkeep_at || written.is_err()) {
+        if !had_problem && (!is_upkeep_due || written.is_err()) {
             return written;
         }
         if written.is_ok() && !writer.check_chain()? {
             tracing::warn!("the archive {location} has lost a file, so it gets a full backup");
             written = write(writer);
         }
-        let deadline = Instant::now() + *interval / 4;
+        let deadline = Instant::now() + interval / 4;
         let pruned = writer.prune(wall_ms(), || Instant::now() < deadline);
         written?;
         if pruned.map_err(|it| io::Error::new(it.kind(), format!("it can't be pruned: {it}")))? {
-            self.upkeep_at = began + UPKEEP_INTERVALS * *interval;
+            self.upkeep_at = began + UPKEEP_INTERVALS * interval;
         }
         Ok(())
     }

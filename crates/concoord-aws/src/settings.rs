@@ -3,42 +3,51 @@
 use reqsign_aws_v4::{Profile, SharedConfig};
 use reqsign_core::Context;
 
+/// The settings of this process.
 #[derive(Debug)]
-pub(crate) struct Settings {
+pub struct Settings {
     context: Context,
     /// `None` if its files are invalid. That is an error only if the keys would come from them.
     profile: Option<Profile>,
 }
 
 impl Settings {
-    pub(crate) async fn load(context: &Context) -> Self {
+    /// Reads the profile.
+    pub async fn load(context: &Context) -> Self {
         Self { context: context.clone(), profile: SharedConfig::new().load(context).await.ok() }
     }
 
-    /// Settings of these variables alone.
-    #[cfg(test)]
-    pub(crate) fn of(variables: &[(&str, &str)]) -> Self {
+    /// Returns the settings of these variables alone, for tests.
+    #[must_use]
+    pub fn of(variables: &[(&str, &str)]) -> Self {
         let envs = variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         let env = reqsign_core::StaticEnv { home_dir: None, envs };
         Self { context: Context::new().with_env(env), profile: None }
     }
 
-    pub(crate) fn variable(&self, name: &str) -> Option<String> {
+    /// Returns an environment variable, unless it is empty.
+    #[must_use]
+    pub fn variable(&self, name: &str) -> Option<String> {
         self.context.env_var(name)
     }
 
     /// Returns the setting with this name in a profile. Its variable is `AWS_` and the name in
     /// upper case.
-    pub(crate) fn get(&self, name: &str) -> Option<String> {
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<String> {
         self.variable(&format!("AWS_{}", name.to_uppercase()))
             .or_else(|| Some(self.profile.as_ref()?.get(name)?.to_owned()))
     }
 
-    pub(crate) fn is_on(&self, name: &str) -> bool {
+    /// Whether that setting is `true`.
+    #[must_use]
+    pub fn is_on(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
-    pub(crate) fn region(&self) -> Option<String> {
+    /// Returns the region, if one is set.
+    #[must_use]
+    pub fn region(&self) -> Option<String> {
         self.variable("AWS_REGION")
             .or_else(|| self.variable("AWS_DEFAULT_REGION"))
             .or_else(|| self.get("region"))

@@ -18,13 +18,15 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
-use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
 use tokio::process::Command;
 use tokio::time::timeout;
 use tower_service::Service;
 
+use crate::error_text::with_causes;
 use crate::proxy::Proxy;
-use crate::refusal::with_causes;
 
 /// Maximum size of a response. A page of 300 records with a hundred values each is smaller.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -37,22 +39,30 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 type Exchanged = Result<Response<Bytes>, Box<dyn Error + Send + Sync>>;
 
+/// The access of this process to the network, its files and other programs.
 #[derive(Clone, Debug)]
-pub(crate) struct SystemAccess {
+pub struct SystemAccess {
     tls: Arc<ClientConfig>,
     uses_proxies: bool,
 }
 
 impl SystemAccess {
-    pub(crate) fn new() -> Result<Self, String> {
+    /// Loads the certificate authorities: those of `AWS_CA_BUNDLE`, or else those of the host.
+    ///
+    /// # Errors
+    /// If there are none.
+    pub fn new() -> Result<Self, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("the default provider supports the default versions")
-            .with_native_roots()
-            .map_err(|error| format!("{error}: install ca-certificates"))?
-            .with_no_client_auth();
-        Ok(Self { tls: Arc::new(tls), uses_proxies: true })
+            .expect("the default provider supports the default versions");
+        let builder = match variable("AWS_CA_BUNDLE") {
+            Some(path) => builder.with_root_certificates(authorities_in(&path)?),
+            None => builder
+                .with_native_roots()
+                .map_err(|error| format!("{error}: install ca-certificates"))?,
+        };
+        Ok(Self { tls: Arc::new(builder.with_no_client_auth()), uses_proxies: true })
     }
 
     pub(crate) fn without_proxies(&self) -> Self {
@@ -60,10 +70,12 @@ impl SystemAccess {
     }
 
     /// Returns a context with this access and the environment of the process.
-    pub(crate) fn context(&self) -> Context {
-        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-        let envs: HashMap<_, _> =
-            names.filter_map(|it| Some((it.clone(), variable(&it)?))).collect();
+    #[must_use]
+    pub fn context(&self) -> Context {
+        self.context_with(variables())
+    }
+
+    pub(crate) fn context_with(&self, envs: HashMap<String, String>) -> Context {
         Context::new()
             .with_env(StaticEnv { home_dir: std::env::home_dir(), envs })
             .with_crypto(self.clone())
@@ -74,7 +86,10 @@ impl SystemAccess {
 
     /// Sends a request over a new connection. Minutes pass between requests, and an open connection
     /// could break unnoticed.
-    pub(crate) async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
+    ///
+    /// # Errors
+    /// If no response arrives.
+    pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
         let proxy = if self.uses_proxies { Proxy::find(request.uri(), variable)? } else { None };
         // The URL may contain a password, which must not be logged.
         let host = request.uri().host().unwrap_or_default().to_owned();
@@ -121,6 +136,17 @@ impl SystemAccess {
     }
 }
 
+fn authorities_in(path: &str) -> Result<RootCertStore, String> {
+    let certificates = CertificateDer::pem_file_iter(path);
+    let certificates = certificates.map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?;
+    let mut authorities = RootCertStore::empty();
+    authorities.add_parsable_certificates(certificates.flatten());
+    if authorities.is_empty() {
+        return Err(format!("AWS_CA_BUNDLE: {path} has no certificate"));
+    }
+    Ok(authorities)
+}
+
 /// Sends a request with `target` in its first line, and reads the response.
 async fn exchange(
     stream: impl Read + Write + Unpin + Send + 'static,
@@ -134,6 +160,11 @@ async fn exchange(
     let (head, body) = sender.send_request(request.map(Full::new)).await?.into_parts();
     let body = Limited::new(body, BODY_BYTES_MAX).collect().await?.to_bytes();
     Ok(Response::from_parts(head, body))
+}
+
+pub(crate) fn variables() -> HashMap<String, String> {
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names.filter_map(|it| Some((it.clone(), variable(&it)?))).collect()
 }
 
 /// Reads an environment variable. AWS's tools ignore empty ones, too.

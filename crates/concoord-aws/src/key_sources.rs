@@ -4,25 +4,46 @@
 //! later source would give another identity, such as the role of the host. The chain of `reqsign`
 //! would continue, and drop the error.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
 use reqsign_aws_v4::{
     AssumeRoleWithWebIdentityCredentialProvider, Credential, DefaultCredentialProvider,
     ECSCredentialProvider, EnvCredentialProvider, IMDSv2CredentialProvider,
     ProcessCredentialProvider, SharedConfig,
 };
-use reqsign_core::{Context, Error, ProvideCredential, Result};
+use reqsign_core::{Context, Error, ProvideCredential, SigningCredential};
+use tokio::time::timeout;
 
+use crate::error_text::{excerpt, with_causes};
 use crate::keys::{KEY_ID, KeyFile, SECRET_KEY};
-use crate::refusal::{excerpt, with_causes};
 use crate::settings::Settings;
+use crate::system_access::{SystemAccess, variables};
+
+type Result<T, E = Error> = std::result::Result<T, E>;
 
 const PROFILE: &str = "AWS_PROFILE";
 
+/// How long finding keys may take: by programs, or by several requests.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 /// All sources of keys. Its errors are sentences for operators.
 #[derive(Debug)]
-pub(crate) struct KeySources {
+pub struct KeySources {
+    context: Context,
     /// A context without proxies. A proxy would ask the agent or the metadata service of its own
     /// host.
-    pub(crate) direct: Context,
+    direct: Context,
+    service: Service,
+}
+
+/// What the keys are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    /// Only this one uses the [`KeyFile`].
+    Route53,
+    /// The archive.
+    S3,
 }
 
 #[derive(Clone, Copy)]
@@ -40,8 +61,48 @@ impl ProvideCredential for KeySources {
     type Credential = Credential;
 
     async fn provide_credential(&self, context: &Context) -> Result<Option<Credential>> {
-        const ADVICE: &str = "store some with `concoord route53id` and `concoord route53key` as \
-                              this user, or see what `aws sts get-caller-identity` says";
+        self.find(context).await.map(Some).map_err(Error::credential_invalid)
+    }
+}
+
+impl KeySources {
+    /// Returns the sources of this process.
+    #[must_use]
+    pub fn new(system: &SystemAccess, service: Service) -> Self {
+        let variables = match service {
+            Service::Route53 => variables(),
+            Service::S3 => variables_for_s3(),
+        };
+        let direct = system.without_proxies().context_with(variables.clone());
+        Self { context: system.context_with(variables), direct, service }
+    }
+
+    /// Returns the earlier keys, or new ones if those expire soon.
+    ///
+    /// # Errors
+    /// If the first source that is configured fails, or there is none.
+    pub async fn renew(&self, earlier: Option<Credential>) -> Result<Credential, String> {
+        match earlier {
+            Some(keys) if keys.is_valid() => Ok(keys),
+            Some(_) | None => self.find(&self.context).await,
+        }
+    }
+
+    async fn find(&self, context: &Context) -> Result<Credential, String> {
+        let found = timeout(TIMEOUT, Box::pin(self.ask_each(context))).await;
+        found.map_err(|_| format!("the source of the AWS keys gave none in {TIMEOUT:?}"))?
+    }
+
+    async fn ask_each(&self, context: &Context) -> Result<Credential, String> {
+        let advice = match self.service {
+            Service::Route53 => {
+                "store some with `concoord route53id` and `concoord route53key` as this user, or see \
+                 what `aws sts get-caller-identity` says"
+            }
+            Service::S3 => {
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give this host a role"
+            }
+        };
         for (source, name) in [
             (Source::Environment, "the environment"),
             (Source::Stored, "the file of `concoord route53id`"),
@@ -53,24 +114,22 @@ impl ProvideCredential for KeySources {
         ] {
             let why = match self.ask(source, context).await {
                 Ok(None) => continue,
-                Ok(Some(keys)) if is_malformed(&keys) => {
+                Ok(Some(keys)) if self.service == Service::Route53 && is_malformed(&keys) => {
                     "the id or the secret key is empty, or has quotes, blanks or a comment".into()
                 }
-                Ok(keys) => return Ok(keys),
+                Ok(Some(keys)) => return Ok(keys),
                 Err(error) => excerpt(&with_causes(&error)),
             };
             // Nothing says whether a host has a metadata service, so its failure is the usual end.
-            return Err(Error::credential_invalid(if matches!(source, Source::Host) {
-                format!("no AWS keys are found ({name}: {why}): {ADVICE}")
+            return Err(if matches!(source, Source::Host) {
+                format!("no AWS keys are found ({name}: {why}): {advice}")
             } else {
                 format!("{name} gives no AWS keys: {why}")
-            }));
+            });
         }
-        Err(Error::credential_invalid(format!("no AWS keys are found: {ADVICE}")))
+        Err(format!("no AWS keys are found: {advice}"))
     }
-}
 
-impl KeySources {
     /// Returns `None` if the source is not configured.
     async fn ask(&self, source: Source, context: &Context) -> Result<Option<Credential>> {
         match source {
@@ -78,6 +137,7 @@ impl KeySources {
                 check_pair(context, KEY_ID, SECRET_KEY)?;
                 EnvCredentialProvider::new().provide_credential(context).await
             }
+            Source::Stored if self.service != Service::Route53 => Ok(None),
             Source::Stored if context.env_var(PROFILE).is_some() => Ok(None),
             Source::Stored => KeyFile::of_user().map_or(Ok(None), |file| stored_keys(&file)),
             Source::Profile => Box::pin(keys_of_profile(context)).await,
@@ -91,7 +151,21 @@ impl KeySources {
     }
 }
 
-/// Whether the keys have characters that no keys of AWS have.
+/// Returns the environment as the archive reads it.
+fn variables_for_s3() -> HashMap<String, String> {
+    let mut all = variables();
+    // A secret of Kubernetes often ends with a newline.
+    all.values_mut().for_each(|value| *value = value.trim().into());
+    all.retain(|_, value| !value.is_empty());
+    // It names the provider of the bucket, which must not get a token for STS.
+    all.remove("AWS_ENDPOINT_URL");
+    if let Some(endpoint) = all.remove("AWS_METADATA_ENDPOINT") {
+        all.insert("AWS_EC2_METADATA_SERVICE_ENDPOINT".into(), endpoint);
+    }
+    all
+}
+
+/// Whether the keys have characters that no keys of AWS have. Those of other providers of S3 may.
 fn is_malformed(keys: &Credential) -> bool {
     let is_foreign = |c: char| !c.is_ascii_graphic() || matches!(c, '"' | '\'');
     let parts = [&keys.access_key_id, &keys.secret_access_key];

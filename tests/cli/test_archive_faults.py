@@ -1,0 +1,198 @@
+"""The archive beside a provider, a mount or a key that is not as it should be."""
+
+import collections
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from support import bucket as fake
+from support.bank import ACCOUNT, Bank
+
+URL = "s3://bucket/shop"
+BALLAST = 3 << 20
+
+
+@pytest.fixture
+def bucket(monkeypatch, tmp_path):
+    for name in [it for it in os.environ if it.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+    with fake.serving() as server:
+        monkeypatch.setenv("AWS_ENDPOINT_URL_S3", server.url)
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
+        monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+        monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
+        monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+        monkeypatch.setenv("NO_PROXY", "127.0.0.1")
+        yield server
+
+
+def is_download(request):
+    return request.command == "GET" and bool(request.key)
+
+
+def test_errors_of_the_provider_cost_no_finished_part(bucket, tmp_path):
+    attempts = collections.Counter()
+
+    def refuse_each_file_at_first(request):
+        if request.key.endswith((".part", ".point")):
+            attempts[request.command, request.key] += 1
+            # The library gives up after four attempts.
+            if attempts[request.command, request.key] <= 5:
+                return 503, "SlowDown"
+        return None
+
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.open()
+        bank.archived()
+        bucket.refusal = refuse_each_file_at_first
+        bank["a"].book(1, "x" * BALLAST)
+        bank["b"].book(1, "y" * BALLAST)
+        bank.archived()
+        assert bank.saved("b", "--path=balance") == 101
+    assert not any(command == "DELETE" for command, _ in attempts)
+
+
+def test_bucket_with_object_lock_gets_checksums(bucket, tmp_path):
+    def refuse_without_checksum(request):
+        if request.command == "PUT" and "x-amz-checksum-sha256" not in request.headers:
+            return 400, "InvalidRequest"
+        return None
+
+    bucket.refusal = refuse_without_checksum
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.open()
+        bank["a"].book(1)
+        bank.archived()
+        assert bank.saved("a", "--path=balance") == 101
+
+
+def test_file_that_cannot_be_read_is_not_called_damaged(bucket, tmp_path):
+    bucket.refusal = lambda request: is_download(request) and (403, "AccessDenied")
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.open()
+        bank.archived()
+        assert "can't be read with these keys" in bank.log(0)
+        assert bank.metrics(0)["concoord_archive_failing"] == 0
+        verified = bank.run("archive", "verify", URL)
+        assert verified.returncode == 1
+        assert "s3:GetObject" in verified.stderr
+        assert "damaged" not in verified.stdout + verified.stderr
+
+
+def test_keys_of_another_provider_may_have_any_form(bucket, tmp_path):
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.environment |= {"AWS_ACCESS_KEY_ID": "id\n", "AWS_SECRET_ACCESS_KEY": "it's mine\n"}
+        bank.open()
+        bank.archived()
+    assert bucket.key_ids == {"id"}
+
+
+def test_new_leader_that_cannot_read_the_last_point_uploads_a_full_one(bucket, tmp_path):
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.open()
+        bank.archived()
+        bank.session.close()
+        bank.stop(0)
+        bucket.refusal = lambda request: is_download(request) and (401, "Unauthorized")
+        bank.open()
+        bank.archived()
+        assert [it["full"] for it in bank.points()].count(True) == 2
+
+
+def test_foreign_key_spoils_no_listing(bucket, tmp_path):
+    bucket.files["shop/notes//a.txt"] = b"a"
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.open()
+        assert bank.archived()
+
+
+@pytest.mark.usefixtures("bucket")
+def test_unknown_profile_is_refused(tmp_path):
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.environment |= {"AWS_ACCESS_KEY_ID": "", "AWS_PROFILE": "misspelt"}
+        assert bank.launch(0, "replica", "-o", ACCOUNT).wait(60) != 0
+        assert "AWS_PROFILE names misspelt, which does not exist" in bank.log(0)
+
+
+def test_profile_names_a_program_and_an_endpoint(bucket, tmp_path):
+    keys = {"Version": 1, "AccessKeyId": "of-program", "SecretAccessKey": "secret"}
+    (tmp_path / "keys.py").write_text(f"print({json.dumps(keys)!r})")
+    (tmp_path / "config").write_text(
+        f"[default]\ncredential_process = {sys.executable} {tmp_path / 'keys.py'}\nservices = own\n"
+        f"[services own]\nsts =\n  endpoint_url = http://127.0.0.1:1\n"
+        f"s3 =\n  endpoint_url = {bucket.url}\n"
+    )
+    with Bank(tmp_path / "bank", url=URL) as bank:
+        bank.environment |= {"AWS_ACCESS_KEY_ID": "", "AWS_ENDPOINT_URL_S3": ""}
+        # Should the endpoint be ignored, no request leaves this host.
+        bank.environment["HTTPS_PROXY"] = bank.environment["https_proxy"] = "http://127.0.0.1:1"
+        bank.open()
+        bank.archived()
+    assert bucket.key_ids == {"of-program"}
+
+
+def test_new_leader_continues_the_chain(tmp_path):
+    with Bank(tmp_path / "bank", size=3, interval=1) as bank:
+        bank.open()
+        bank["a"].book(1, "x" * BALLAST)
+        bank.archived()
+        bank["b"].book(1)
+        bank.archived()
+        before = bank.points()
+        bank.kill(bank.leader())
+        bank["b"].book(1)
+        bank.until(lambda: bank.saved("b", "--path=balance") == 102)
+        added = bank.points()[len(before) :]
+        assert {it["chain"] for it in added} == {before[-1]["chain"]}
+        assert sum(it["bytes"] for it in added) < BALLAST / 10
+        assert "can be restored" in bank.output("archive", "verify", bank.url)
+
+
+def test_follower_reports_a_folder_that_is_not_the_leaders(tmp_path):
+    with Bank(tmp_path / "bank", interval=0) as bank:
+        bank.open("--archive", bank.url, "--archive-interval=0.3")
+        bank.archived()
+        # The same path on another host, without its mount.
+        bank.serve([1], "--archive", tmp_path / "local", "--archive-interval=0.3")
+        bank.until(lambda: "sees none of the leader's files" in bank.ask("status"))
+        assert bank.metrics(1)["concoord_archive_failing"] == 1
+
+
+def test_mount_point_gets_no_backup_after_the_loss_of_its_mount(tmp_path):
+    with Bank(tmp_path / "bank") as bank:
+        bank.open()
+        bank.archived()
+        archive = Path(bank.url)
+        (cluster,) = archive.iterdir()
+        cluster.rename(tmp_path / "away")
+        bank["a"].book(1)
+        bank.until(lambda: "has vanished" in bank.ask("status"))
+        assert list(archive.iterdir()) == []
+        shutil.move(tmp_path / "away", cluster)
+        bank.archived()
+        assert bank.saved("a", "--path=balance") == 101
+
+
+def test_removed_key_verifies_old_points_but_restores_none(tmp_path):
+    with Bank(tmp_path / "bank") as bank:
+        bank.open()
+        old_point = bank.archived()
+        bank["a"].book(1)
+        bank.archived()
+        key = "--key", tmp_path / "key"
+        old_id = (tmp_path / "key").read_text().split("concoord-key-")[1].split("-")[0]
+        bank.ask("key", "rotate", *key)
+        bank.ask("key", "remove", old_id, *key)
+        assert "can be restored" in bank.output("archive", "verify", bank.url)
+        with Bank(tmp_path / "new", interval=0) as new:
+            assert new.launch(0, "snapshot", "restore", bank.url, "--at", old_point).wait(60) != 0
+            assert "--trust" in new.log(0)
+
+        (tmp_path / "key.removed").unlink()
+        verified = bank.run("archive", "verify", bank.url)
+        assert verified.returncode == 1
+        assert "no point is damaged" in verified.stderr
