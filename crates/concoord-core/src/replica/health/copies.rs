@@ -35,7 +35,8 @@
 //!
 //! - Nothing here changes the members or the log.
 //! - The leader's copy wins, since clients have its answers. A leader that knows that it has diverged
-//!   offers nothing. It hands over to a voter without a problem, and if there is none, its copy counts.
+//!   offers nothing. It hands over to a voter without a problem, or else to a patched one. If there is
+//!   none, its copy counts.
 //! - A follower that has diverged, or is being repaired, serves no client.
 //! - A repair replaces the state at an index by another state at the same index. So the follower keeps
 //!   knowing which steps it has run until the leader has run or skipped them, too.
@@ -281,7 +282,10 @@ impl Copies {
             CopyMessage::Answer { index, number, answer } => {
                 follower.handle_answer(from, (index, number), answer, actions);
             }
-            CopyMessage::Found(difference) => differences.add(*difference, facts),
+            CopyMessage::Found(difference) => {
+                offers.handle_difference(from);
+                differences.add(*difference, facts);
+            }
         }
     }
 
@@ -396,11 +400,14 @@ impl Copies {
         }
         let has_no_problem = |id: &ReplicaId| reported.of(*id, facts.now()).is_none();
         let sound: Vec<_> = facts.other_voters_with_objects().filter(has_no_problem).collect();
-        // Such a follower still counts as diverged, but it has the objects that this replica had.
+        // A patched follower still counts as diverged, but it has the objects that this replica had.
         let mut patched = None;
         if sound.is_empty() && cannot_save {
-            let had_objects = |id: &ReplicaId| self.offers.was_equal_since(*id, 0);
-            patched = facts.other_voters_with_objects().find(had_objects);
+            let is_able = |id: &ReplicaId| {
+                let problem = reported.of(*id, facts.now());
+                facts.heard_within(*id, 2 * facts.config.heartbeat) && !has_no_usable_copy(problem)
+            };
+            patched = self.offers.last_equal(facts.other_voters_with_objects().filter(is_able));
         }
         match self.handover.doubt(sound.into_iter().chain(patched), facts) {
             handover::Doubt::Wait => None,

@@ -216,6 +216,17 @@ impl Offers {
         self.equal.get(&id).is_some_and(|compared| compared.index >= index)
     }
 
+    /// Returns the one of these followers that has had the copy of this replica last.
+    pub(super) fn last_equal(&self, ids: impl Iterator<Item = ReplicaId>) -> Option<ReplicaId> {
+        let equal = ids.filter(|id| self.equal.contains_key(id));
+        equal.max_by_key(|id| self.equal.get(id).map(|compared| compared.index))
+    }
+
+    /// That follower has found that its copy differs.
+    pub(super) fn handle_difference(&mut self, id: ReplicaId) {
+        self.equal.remove(&id);
+    }
+
     /// The copy of this replica counts from now on, although it is not the one that was compared.
     pub(super) fn forget_equal(&mut self) {
         self.equal.clear();
