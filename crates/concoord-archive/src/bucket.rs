@@ -184,7 +184,7 @@ fn kind_of(status: &str, code: &str) -> ErrorKind {
         _ if PASSING_CODES.contains(&code) => ErrorKind::ResourceBusy,
         Some(408 | 429 | 500 | 502..=504) => ErrorKind::ResourceBusy,
         Some(400) => ErrorKind::InvalidInput,
-        Some(403) => ErrorKind::PermissionDenied,
+        Some(401 | 403) => ErrorKind::PermissionDenied,
         Some(404) => ErrorKind::NotFound,
         Some(_) | None => ErrorKind::Other,
     }

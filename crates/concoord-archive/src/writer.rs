@@ -332,7 +332,13 @@ impl Writer {
 }
 
 fn is_passing(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::ResourceBusy | ErrorKind::TimedOut)
+    matches!(
+        error.kind(),
+        ErrorKind::Interrupted
+            | ErrorKind::ResourceBusy
+            | ErrorKind::TimedOut
+            | ErrorKind::StorageFull
+    )
 }
 
 fn room_after_full_point(bytes: u64) -> u64 {

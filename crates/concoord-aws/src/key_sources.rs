@@ -157,8 +157,10 @@ fn variables_for_s3() -> HashMap<String, String> {
     // A secret of Kubernetes often ends with a newline.
     all.values_mut().for_each(|value| *value = value.trim().into());
     all.retain(|_, value| !value.is_empty());
-    // It names the provider of the bucket, which must not get a token for STS.
-    all.remove("AWS_ENDPOINT_URL");
+    // A general endpoint names the provider of the bucket, which must not get a token for STS.
+    if !all.contains_key("AWS_ENDPOINT_URL_STS") {
+        all.insert("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS".into(), "true".into());
+    }
     if let Some(endpoint) = all.remove("AWS_METADATA_ENDPOINT") {
         all.insert("AWS_EC2_METADATA_SERVICE_ENDPOINT".into(), endpoint);
     }

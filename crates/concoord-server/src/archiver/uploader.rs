@@ -63,7 +63,8 @@ impl Uploader {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             if watched.wal_fills_disk() {
-                return Err(io::Error::other(
+                return Err(io::Error::new(
+                    io::ErrorKind::StorageFull,
                     "the upload is too slow for the free space of the data folder",
                 ));
             }
