@@ -18,16 +18,13 @@ use bytes::Bytes;
 use concoord_pickle::Outline;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::reconcile::{self, ReconcileError};
-use concoord_store::{
-    Checkpoint, Head, NamedChanges, Store, StoreError, Summaries, Summary, Tables, View,
-};
+use concoord_store::{Checkpoint, Head, NamedChanges, Store, StoreError, Summary, Tables, View};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::comparison::{Comparison, DifferentRecord, Tolerated};
 pub(crate) use self::reference::Reference;
 pub(crate) use self::repair::Repair;
 pub(crate) use self::written_keys::WrittenKeys;
-use crate::machine::TABLE;
 
 /// What a follower asks about the state of the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,11 +71,6 @@ pub struct PartialCheckpoint {
     pub tables: Tables,
     /// What has changed since the last complete checkpoint.
     pub changes: NamedChanges,
-}
-
-/// Whether these are the summaries of a [`PartialCheckpoint`].
-pub(crate) fn is_partial(summaries: &Summaries) -> bool {
-    !summaries.0.contains_key(TABLE)
 }
 
 /// Work for the thread of the store, about the checkpoint at an index.

@@ -5,7 +5,7 @@
 use concoord_store::reconcile::{Patch, Patching, ReconcileError};
 use concoord_store::{Checkpoint, Store, Summaries, View};
 
-use super::{CopyAnswer, CopyQuestion, Walk, WalkStep, is_partial};
+use super::{CopyAnswer, CopyQuestion, Walk, WalkStep};
 
 #[derive(Debug)]
 pub(crate) struct Repair {
@@ -18,8 +18,13 @@ pub(crate) struct Repair {
 
 impl Repair {
     /// Starts with the tables of this replica, for the leader's checkpoint with that index and term.
-    pub(crate) fn new(own: View, index: u64, term: u64, leader: Summaries) -> Self {
-        let is_partial = is_partial(&leader);
+    pub(crate) fn new(
+        own: View,
+        index: u64,
+        term: u64,
+        leader: Summaries,
+        is_partial: bool,
+    ) -> Self {
         let patch = Patch::new(own, leader);
         Self {
             patch: if is_partial { patch.in_memory() } else { patch },

@@ -8,12 +8,10 @@ use concoord_store::reconcile::ReconcileError;
 use concoord_store::{Summaries, View};
 use tracing::Level;
 
-use super::visit::{Visit, VisitEnd};
+use super::visit::{Visit, VisitEnd, is_partial};
 use super::{Circumstances, has_no_usable_copy};
 use crate::raft::Pace;
-use crate::reconcile::{
-    CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys, is_partial,
-};
+use crate::reconcile::{CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys};
 use crate::replica::base::{Actions, Facts, Phase};
 use crate::replica::health::divergence::Divergence;
 

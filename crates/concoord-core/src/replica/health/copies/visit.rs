@@ -12,7 +12,7 @@ use crate::machine::TABLE;
 use crate::peer::{CopyMessage, PeerMessage};
 use crate::reconcile::{
     Comparison, CopyAnswer, CopyQuestion, DifferentRecord, Job, PartialCheckpoint, Repair, Task,
-    Tolerated, Walk, WalkStep, WrittenKeys, is_partial,
+    Tolerated, Walk, WalkStep, WrittenKeys,
 };
 use crate::replica::base::Actions;
 use crate::replica::events::{Action, StoreAction};
@@ -168,7 +168,8 @@ impl Visit {
 
     fn repair(&mut self, own: View, actions: &mut Actions) {
         let (leader, _) = self.offer.clone().expect("a repair begins after the offer");
-        let repair = Repair::new(own, self.index, self.term, leader);
+        let is_partial = is_partial(&leader);
+        let repair = Repair::new(own, self.index, self.term, leader, is_partial);
         self.stage = VisitStage::Repairing(Walking::InStore);
         self.run(Task::Advance(Walk::Repair(Box::new(repair)), None), actions);
     }
@@ -282,4 +283,9 @@ impl Visit {
         let end = CopyMessage::End { index: self.index, is_equal };
         actions.send(self.leader, PeerMessage::Copies(end));
     }
+}
+
+/// Whether these are the summaries of a [`PartialCheckpoint`].
+pub(super) fn is_partial(summaries: &Summaries) -> bool {
+    !summaries.0.contains_key(TABLE)
 }
