@@ -155,7 +155,8 @@ def test_dev_leaves_nothing_behind(tmp_path: Path, end: signal.Signals) -> None:
     (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
     with Dev(tmp_path, "invoices.Invoices") as dev:
         dev.ask("POST", f"members/{dev.leader()}/pause")
-        assert len(processes_in(tmp_path)) == 7
+        # One replica may be starting its next worker, or ending the last one.
+        assert len(processes_in(tmp_path)) in {7, 8}
         dev.process.send_signal(end)
         # A killed process can't delete its folder.
         if end != signal.SIGKILL:
