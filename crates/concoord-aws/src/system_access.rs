@@ -18,9 +18,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use tokio::process::Command;
 use tokio::time::timeout;
 use tower_service::Service;
@@ -47,22 +45,19 @@ pub struct SystemAccess {
 }
 
 impl SystemAccess {
-    /// Loads the certificate authorities: those of `AWS_CA_BUNDLE`, or else those of the host.
+    /// Loads the certificate authorities of the host.
     ///
     /// # Errors
     /// If there are none.
     pub fn new() -> Result<Self, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
+        let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("the default provider supports the default versions");
-        let builder = match variable("AWS_CA_BUNDLE") {
-            Some(path) => builder.with_root_certificates(authorities_in(&path)?),
-            None => builder
-                .with_native_roots()
-                .map_err(|error| format!("{error}: install ca-certificates"))?,
-        };
-        Ok(Self { tls: Arc::new(builder.with_no_client_auth()), uses_proxies: true })
+            .expect("the default provider supports the default versions")
+            .with_native_roots()
+            .map_err(|error| format!("{error}: install ca-certificates"))?
+            .with_no_client_auth();
+        Ok(Self { tls: Arc::new(tls), uses_proxies: true })
     }
 
     pub(crate) fn without_proxies(&self) -> Self {
@@ -134,17 +129,6 @@ impl SystemAccess {
             }
         }
     }
-}
-
-fn authorities_in(path: &str) -> Result<RootCertStore, String> {
-    let certificates = CertificateDer::pem_file_iter(path);
-    let certificates = certificates.map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?;
-    let mut authorities = RootCertStore::empty();
-    authorities.add_parsable_certificates(certificates.flatten());
-    if authorities.is_empty() {
-        return Err(format!("AWS_CA_BUNDLE: {path} has no certificate"));
-    }
-    Ok(authorities)
 }
 
 /// Sends a request with `target` in its first line, and reads the response.
