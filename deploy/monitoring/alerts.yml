@@ -7,6 +7,16 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} serves no calls: see its log and /readyz"
+      - alert: ConcoordNoReplica
+        expr: absent(up{job="concoord"})
+        for: 1m
+        annotations:
+          summary: "Prometheus finds no replica at all"
+      - alert: ConcoordHostFault
+        expr: max_over_time(concoord_host_fault[1m]) == 1
+        for: 2m
+        annotations:
+          summary: "{{ $labels.instance }} has the fault {{ $labels.cause }}: see `concoord status`"
       - alert: ConcoordReplicaMissing
         expr: min(concoord_voters) < 3
         for: 5m

@@ -184,15 +184,19 @@ def _calls(calls, of: str, *, notes: bool = False) -> bytes:
     return out
 
 
+_NOT_REWOUND = b"\0"
+"""The last field of some requests. Workers of earlier releases ignore it."""
+
+
 def apply(
     index: int, time_ms: int, calls, clock_ms=0, version=VERSION, of=COUNTER, *, notes=False
 ) -> bytes:
     times = varint(index) + varint(time_ms) + varint(clock_ms)
-    return frame(varint(1) + times + bytes([version]) + _calls(calls, of, notes=notes))
+    return frame(varint(1) + times + bytes([version]) + _calls(calls, of, notes=notes) + _NOT_REWOUND)
 
 
 def read(calls, time_ms=0, version=VERSION, of=COUNTER) -> bytes:
-    return frame(varint(2) + varint(time_ms) + bytes([version]) + _calls(calls, of))
+    return frame(varint(2) + varint(time_ms) + bytes([version]) + _calls(calls, of) + _NOT_REWOUND)
 
 
 class Restore(bytes):

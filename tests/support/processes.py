@@ -5,8 +5,10 @@ import ctypes
 import os
 import re
 import shutil
+import signal
 import subprocess
-from collections.abc import Iterable
+import threading
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 MIB = 1 << 20
@@ -68,3 +70,29 @@ def runs(process: int) -> bool:
     except (FileNotFoundError, ProcessLookupError):
         return False
     return status.rpartition(")")[2].split()[0] != "Z"
+
+
+@contextlib.contextmanager
+def slowed_children(pid: int) -> Iterator[None]:
+    """Let the children of a process run for a tenth of the time, also those that it starts later."""
+    is_over = threading.Event()
+
+    def signal_all(children: list[int], number: signal.Signals) -> None:
+        for child in children:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(child, number)
+
+    def throttle() -> None:
+        while not is_over.wait(0.01):
+            children = children_of(pid)
+            signal_all(children, signal.SIGSTOP)
+            is_over.wait(0.09)
+            signal_all(children, signal.SIGCONT)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()

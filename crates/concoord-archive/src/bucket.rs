@@ -43,7 +43,8 @@ pub(crate) struct Bucket {
 impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str, interrupt: Interrupt) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let system = SystemAccess::new().map_err(io::Error::other)?;
+        // A bucket at an `http://` endpoint works on a host without certificates.
+        let system = SystemAccess::new().unwrap_or_else(|_| SystemAccess::without_authorities());
         let keys = Arc::new(Keys::new(&system));
         let builder = runtime
             .block_on(settings::builder(&system))?

@@ -115,6 +115,21 @@ impl Chain {
     }
 }
 
+/// A point with the time that orders it. That is no later than the time of any later point: an operator may
+/// have set the cluster's time back.
+struct Dated<'a> {
+    chain: &'a Chain,
+    point: Point,
+    time_ms: u64,
+}
+
+impl<'a> Dated<'a> {
+    /// Returns the cluster and the recovery epoch, within which indexes only grow.
+    fn log(&self) -> (&'a str, u64) {
+        (self.chain.cluster(), self.chain.recovery_epoch)
+    }
+}
+
 impl Listing {
     /// Lists the folder of a cluster. The empty name lists all.
     ///
@@ -148,22 +163,39 @@ impl Listing {
     /// the abandoned replicas may write on, so the later recovery epoch always counts as newer.
     #[must_use]
     pub fn points(&self) -> Vec<(&Chain, Point)> {
+        self.timeline().into_iter().map(|it| (it.chain, it.point)).collect()
+    }
+
+    fn timeline(&self) -> Vec<Dated<'_>> {
+        let dated = |chain, point: &Point| Dated { chain, point: *point, time_ms: point.time_ms };
         let all =
-            self.0.iter().flat_map(|chain| chain.points.values().map(move |point| (chain, *point)));
+            self.0.iter().flat_map(|chain| chain.points.values().map(move |it| dated(chain, it)));
         let mut all = Vec::from_iter(all);
-        all.sort_by_key(|(chain, point)| {
-            (chain.recovery_epoch, point.time_ms, point.index, point.is_complete)
+        all.sort_by_key(|it| (it.log(), it.point.index, it.time_ms));
+        for of_log in all.chunk_by_mut(|one, other| one.log() == other.log()) {
+            let mut next_ms = u64::MAX;
+            for dated in of_log.iter_mut().rev() {
+                dated.time_ms = dated.time_ms.min(next_ms);
+                next_ms = dated.time_ms;
+            }
+        }
+        all.sort_by_key(|it| {
+            (it.chain.recovery_epoch, it.time_ms, it.point.index, it.point.is_complete)
         });
         all
     }
 
     /// Returns the chains of one cluster that no restore to this time, or to a later one, needs.
     pub(crate) fn expired(&self, time_ms: u64) -> Vec<&Chain> {
+        let timeline = self.timeline();
+        // A restore chooses by the time in the name.
         let last_before =
-            self.points().into_iter().rfind(|(_, it)| it.is_complete && it.time_ms <= time_ms);
-        let Some((kept, _)) = last_before else { return Vec::new() };
+            timeline.iter().rfind(|it| it.point.is_complete && it.point.time_ms <= time_ms);
+        let Some(Dated { chain: kept, .. }) = last_before else { return Vec::new() };
         let is_old = |chain: &&Chain| {
-            chain.start_ms <= time_ms && chain.points.values().all(|it| it.time_ms <= time_ms)
+            let own = || timeline.iter().filter(|it| it.chain.folder == chain.folder);
+            let was_ahead = own().any(|it| it.time_ms < it.point.time_ms);
+            (chain.start_ms <= time_ms || was_ahead) && own().all(|it| it.time_ms <= time_ms)
         };
         self.0.iter().filter(is_old).filter(|chain| chain.folder != kept.folder).collect()
     }

@@ -210,9 +210,9 @@ impl Writer {
         if let Some(chain) = &self.chain {
             let has_changed = self.tracker.has_changes()
                 || Some(facts.calls) != chain.calls
-                || facts.time_ms >= chain.last.time_ms + IDLE_MS;
+                || facts.time_ms.abs_diff(chain.last.time_ms) >= IDLE_MS;
             let is_long =
-                chain.room == 0 || now_ms.saturating_sub(chain.start_ms) > self.keep_ms / CHAINS;
+                chain.room == 0 || now_ms.abs_diff(chain.start_ms) > self.keep_ms / CHAINS;
             // An idle cluster ends its chain once, so that deleted data can be pruned.
             if chain.owner != owner || is_long && (has_changed || chain.last.parent > 0) {
                 drop(head);

@@ -18,7 +18,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
-use rustls::ClientConfig;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tokio::process::Command;
 use tokio::time::timeout;
 use tower_service::Service;
@@ -44,20 +44,31 @@ pub struct SystemAccess {
     uses_proxies: bool,
 }
 
+fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the default provider supports the default versions")
+}
+
 impl SystemAccess {
     /// Loads the certificate authorities of the host.
     ///
     /// # Errors
     /// If there are none.
     pub fn new() -> Result<Self, String> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("the default provider supports the default versions")
+        let tls = tls_builder()
             .with_native_roots()
             .map_err(|error| format!("{error}: install ca-certificates"))?
             .with_no_client_auth();
         Ok(Self { tls: Arc::new(tls), uses_proxies: true })
+    }
+
+    /// Returns an access that trusts no server. Keys from files and from the host need none.
+    #[must_use]
+    pub fn without_authorities() -> Self {
+        let tls =
+            tls_builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+        Self { tls: Arc::new(tls), uses_proxies: true }
     }
 
     pub(crate) fn without_proxies(&self) -> Self {

@@ -10,6 +10,7 @@ pub(crate) mod call;
 pub(crate) mod calls;
 pub(crate) mod check;
 pub(crate) mod classes;
+pub(crate) mod clock;
 #[cfg(feature = "gateway")]
 pub(crate) mod dev;
 #[cfg(feature = "dns")]

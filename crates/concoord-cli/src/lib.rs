@@ -30,7 +30,7 @@ use commands::dns;
 #[cfg(feature = "etcd")]
 use commands::etcd;
 use commands::{
-    archive, bench, call, calls, check, classes, export, force_solo, jobs, key, lock, locks,
+    archive, bench, call, calls, check, classes, clock, export, force_solo, jobs, key, lock, locks,
     logger, members, object, objects, quota, rebuild, replica, snapshot, status, supervise, timers,
     top, upgrade, worker,
 };
@@ -104,6 +104,8 @@ enum Command {
     ///
     /// A change needs the right `admin *`.
     Quota(quota::Options),
+    /// Compare the clocks of the members, or set the cluster's time back to them
+    Clock(clock::Options),
     /// Show which methods take the time of the worker, and the largest objects
     ///
     /// `BUSY %` and `CALLS/S` cover --interval, other times count from the start of the replica,
@@ -294,6 +296,7 @@ fn run(
         Some(Command::Top(options)) => top::run(&options),
         Some(Command::Calls(options)) => calls::run(&options),
         Some(Command::Timers(options)) => timers::run(&options),
+        Some(Command::Clock(options)) => clock::run(&options),
         Some(Command::Quota(options)) => quota::run(&options),
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
         Some(Command::Archive(command)) => archive::run(&command),

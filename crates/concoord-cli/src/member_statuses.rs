@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use concoord::{Attempts, Error, Status, status_of};
+use concoord_protocol::host::FORCE_SOLO_ADVICE;
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role, View};
@@ -28,7 +29,8 @@ pub(crate) fn show_cluster(
     let Some(view) = first.view.clone() else {
         return Err(Failure::new(Exit::NotReady, reason(&first)));
     };
-    let answers = ask_all(boot, &view, timeout);
+    let mut answers = ask_all(boot, &view, timeout);
+    remove_needless_advice(&mut answers);
     show(&view, class_names(boot, &answers, timeout).as_deref(), &answers);
     for (member, _, answer) in &answers {
         // A witness may be ready, too, but it serves no calls.
@@ -37,6 +39,15 @@ pub(crate) fn show_cluster(
         }
     }
     Err(Failure::new(Exit::NotReady, reason(&first)))
+}
+
+/// A replica that is cut off advises `force-solo`. That would lose calls if the others have a leader.
+fn remove_needless_advice(answers: &mut [Answered<'_>]) {
+    if answers.iter().any(|(.., answer)| answer.as_ref().is_ok_and(|status| status.ready)) {
+        for status in answers.iter_mut().filter_map(|(.., answer)| answer.as_mut().ok()) {
+            status.reason = status.reason.replace(FORCE_SOLO_ADVICE, "");
+        }
+    }
 }
 
 /// Asks a member for the classes that are not built in. It opens no session, so that looking at a

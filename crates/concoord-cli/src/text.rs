@@ -5,5 +5,6 @@ pub(crate) mod differences;
 pub(crate) mod disk_status;
 pub(crate) mod history_status;
 pub(crate) mod holders;
+pub(crate) mod host_status;
 pub(crate) mod state;
 pub(crate) mod time;

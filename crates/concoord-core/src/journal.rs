@@ -185,12 +185,19 @@ impl Journal {
     /// Adds a request of the replica. Returns an event for the replica if there is one at once.
     pub fn add(&mut self, action: WorkerAction) -> Option<Event> {
         match action {
-            WorkerAction::Apply { index, time_ms, clock_ms, version, calls } => {
-                self.requests.push(ToWorker::Apply { index, time_ms, clock_ms, version, calls });
+            WorkerAction::Apply { index, time_ms, rewound_ms, clock_ms, version, calls } => {
+                self.requests.push(ToWorker::Apply {
+                    index,
+                    time_ms,
+                    rewound_ms,
+                    clock_ms,
+                    version,
+                    calls,
+                });
                 return self.dumps.request_if_due(version, &mut self.requests);
             }
-            WorkerAction::Read { time_ms, version, calls } => {
-                self.requests.push(ToWorker::Read { time_ms, version, calls });
+            WorkerAction::Read { time_ms, rewound_ms, version, calls } => {
+                self.requests.push(ToWorker::Read { time_ms, rewound_ms, version, calls });
             }
             WorkerAction::Snapshot(id) => self.requests.push(ToWorker::Snapshot(id)),
             WorkerAction::Checkpoint(id, version) => {

@@ -267,7 +267,7 @@ impl Machine {
         if term >= self.state.view.fork.term && !version1::reuses_lost_steps(&self.state) {
             self.state.skip_steps_lost_by_force();
         }
-        self.state.events.advance(self.state.time_ms);
+        self.state.events.advance(self.state.monotonic_ms());
         self.state.idempotency_keys.expire(self.state.clock_ms);
         let Self { state, objects, steps, recorder, .. } = self;
         recorder.begin(state, index);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, Outcome, SessionId};
 use concoord_protocol::code::UpgradeId;
 use concoord_protocol::difference::Difference;
@@ -87,6 +88,68 @@ pub enum PeerMessage {
     /// As [`PeerMessage::StoreDigest`], for the table of the state machine alone. The last number is the
     /// digest of the hosted answers, on which some of its keys depend.
     MachineDigest((u64, u64), u64, u64),
+    /// How the host of the sender is doing.
+    Pulse(Box<Pulse>),
+    /// It was sent right before the pulse with this time, but is not urgent.
+    Mark(Duration),
+    /// The next bytes of the frames that have waited for the link. The server joins them, so the core
+    /// never gets this.
+    Piece(Bytes),
+}
+
+impl PeerMessage {
+    /// Whether this may overtake other messages that wait for a slow link. Elections and sessions depend
+    /// on these, and they on no other message.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        if let Self::Consensus(envelope) = self {
+            return envelope.is_urgent();
+        }
+        matches!(self, Self::Pulse(_) | Self::ActiveSessions(_))
+    }
+}
+
+/// What each member tells each other one about its host, as often as a leader sends heartbeats.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pulse {
+    /// Its local time.
+    pub sent_at: Duration,
+    /// The time by its own clock, milliseconds since 1970.
+    pub wall_ms: u64,
+    /// The members whose pulses it gets.
+    pub heard: Vec<ReplicaId>,
+    /// How far the marks of the receiver are behind its pulses there.
+    pub backlog: Duration,
+    /// Its leader, if it has contact with one.
+    pub leader: Option<ReplicaId>,
+    /// Its commit index.
+    pub committed: u64,
+    /// The longest time of its last writes to the log.
+    pub write_time: Duration,
+    /// What its disk has no space for.
+    pub disk_needs: Refusing,
+    /// `None` if it has no worker, or that waits for a repair.
+    pub worker: Option<WorkerPulse>,
+}
+
+/// How the worker of a member is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerPulse {
+    /// It has run all steps up to this entry.
+    pub finished: u64,
+    /// How long ago the member has learned that another worker had run the next one.
+    pub behind: Duration,
+    /// The share of the last seconds that it has spent on steps.
+    pub load_percent: u16,
+    /// The read that it is running.
+    pub reading: Option<CallId>,
+}
+
+impl WorkerPulse {
+    /// Whether it is behind by no more than batches and scheduling explain.
+    pub(crate) fn keeps_up(&self) -> bool {
+        self.behind < Duration::from_millis(200)
+    }
 }
 
 /// Messages by which a follower compares its copy with the leader's, and repairs it. Each index is that
@@ -145,6 +208,8 @@ pub enum HealthProblem {
     NoSpace,
     /// Its hosted objects are not the leader's, and wait for their repair. From version 4 on.
     NeedsRepair,
+    /// Its disk is full, unlike that of another voter. From version 4 on.
+    FullDisk,
 }
 
 impl HealthProblem {
@@ -153,10 +218,11 @@ impl HealthProblem {
         match problem {
             None => 0,
             Some(Self::Slow) => 1,
-            Some(Self::NeedsRepair) => 2,
-            Some(Self::NoWorker) => 3,
-            Some(Self::Diverged) => 4,
-            Some(Self::NoSpace) => 5,
+            Some(Self::FullDisk) => 2,
+            Some(Self::NeedsRepair) => 3,
+            Some(Self::NoWorker) => 4,
+            Some(Self::Diverged) => 5,
+            Some(Self::NoSpace) => 6,
         }
     }
 }

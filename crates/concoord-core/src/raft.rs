@@ -20,8 +20,8 @@
 //!
 //! # Known problems of the library
 //!
-//! - Messages between two replicas must stay in order (raft-rs #555). The server keeps one stream
-//!   in each direction.
+//! - Appends and their answers must stay in order (raft-rs #555). The server keeps one stream in each
+//!   direction, on which only [urgent](crate::peer::PeerMessage::is_urgent) messages overtake others.
 //! - The context of a read must not be used twice (etcd #20418). `Consensus::read` numbers them,
 //!   from a random start in each process.
 //! - The library draws election timeouts from a random number generator of the thread. They are
@@ -44,6 +44,7 @@
 
 mod elections;
 mod envelope;
+mod large_probes;
 mod logging;
 mod memory;
 mod persistence;
@@ -59,9 +60,11 @@ use concoord_protocol::view::{Change, ReplicaId, View};
 use raft_rs::eraftpb::{ConfState, Entry, Message, MessageType};
 use raft_rs::{ProgressState, RawNode, SnapshotStatus, StateRole, Storage};
 
-use self::elections::EarlyElection;
+pub(crate) use self::elections::Candidacy;
+use self::elections::{EarlyElection, TIMEOUTS_MAX};
 pub use self::envelope::Envelope;
 use self::envelope::{change_entry, change_of, conf_change, is_well_formed, record_of};
+use self::large_probes::LargeProbes;
 use self::logging::ToTracing;
 use self::memory::MemoryLog;
 use self::persistence::Persistence;
@@ -110,6 +113,8 @@ pub(crate) struct Consensus {
     /// reported.
     replicated_index: u64,
     is_witness: bool,
+    candidacy: Candidacy,
+    large_probes: LargeProbes,
 }
 
 /// How many committed entries one output has.
@@ -223,8 +228,7 @@ impl Consensus {
         let config = raft_rs::Config {
             id: id.0,
             election_tick: timing.election,
-            // A witness waits up to three election timeouts, see `reset_election_timeout`.
-            max_election_tick: 3 * timing.election,
+            max_election_tick: TIMEOUTS_MAX * timing.election,
             heartbeat_tick: timing.heartbeat,
             applied,
             max_size_per_msg: 4 * ENTRY_FULL_BYTES as u64,
@@ -262,6 +266,8 @@ impl Consensus {
             received_snapshot: None,
             replicated_index: 0,
             is_witness: false,
+            candidacy: Candidacy::default(),
+            large_probes: LargeProbes::default(),
         };
         this.reset_election_timeout();
         this
@@ -403,6 +409,7 @@ impl Consensus {
 
     /// Messages to that peer were lost.
     pub(crate) fn unreachable(&mut self, id: ReplicaId) {
+        self.large_probes.forget(id.0);
         self.node.report_unreachable(id.0);
     }
 
@@ -568,6 +575,9 @@ impl Consensus {
         if !self.is_plausible(&message) {
             tracing::warn!(from = message.from, "dropped an invalid message");
             return;
+        }
+        if message.get_msg_type() == MessageType::MsgAppendResponse {
+            self.large_probes.forget(message.from);
         }
         // A replica votes even if it does not know yet that it was promoted: the others may need
         // its vote. Only a replica without any log can't judge candidates.
@@ -806,7 +816,8 @@ impl Consensus {
 
     /// Encodes a message and adds the state to a snapshot. Returns the receiver as the error if
     /// that snapshot is no longer offered.
-    fn pack(&self, message: Message) -> Result<Envelope, u64> {
+    fn pack(&mut self, mut message: Message) -> Result<Envelope, u64> {
+        self.large_probes.empty_if_repeated(&mut message);
         let to = message.to;
         let snapshot_index = message.get_snapshot().get_metadata().index;
         let mut envelope = Envelope::pack(message);

@@ -201,7 +201,11 @@ impl Replica {
             }
             Event::WorkerStuck => health.handle_stuck_worker(base.now()),
             Event::AnswerChanged(step) => self.handle_changed_answer(*step),
-            Event::WorkerReport(report) => requests.learn_costs(&report),
+            Event::WorkerReport(report) => {
+                requests.learn_costs(&report);
+                health.add_step_time(report.stepping);
+            }
+            Event::Reading(read) => health.set_reading(read),
             Event::Snapshot(id, result) => {
                 snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
             }
@@ -249,6 +253,9 @@ impl Replica {
             Request::Disk => self.actions.answer(connection, Answer::Disk(self.disk_status())),
             Request::Differences => {
                 self.actions.answer(connection, Answer::Differences(Ok(self.differences())));
+            }
+            Request::Host => {
+                self.actions.answer(connection, Answer::Host(self.host_report().into()))
             }
             Request::Admin(request) => self.handle_admin_request(connection, &request),
             // A client also sends this to a witness that it asks for its status.
@@ -317,8 +324,13 @@ impl Replica {
             return;
         }
         let now = base.now();
-        base.liveness.heard(from, now);
+        if !matches!(message, PeerMessage::Pulse(_) | PeerMessage::Mark(_)) {
+            base.liveness.heard(from, now);
+        }
         match message {
+            PeerMessage::Pulse(pulse) => base.pulses.add(from, *pulse),
+            PeerMessage::Mark(sent_at) => base.pulses.add_mark(from, sent_at),
+            PeerMessage::Piece(_) => {}
             PeerMessage::Consensus(envelope) => self.handle_envelope(from, envelope),
             PeerMessage::ReplicatedIndex(index) => {
                 if base.is_witness() && base.consensus.leader() == Some(from) {
@@ -524,6 +536,7 @@ impl Replica {
 
     fn handle_persisted(&mut self, number: u64) {
         let solo = self.base.consensus.persisted(number);
+        self.health.handle_persisted(self.base.facts());
         self.snapshots.persisted(number);
         self.membership.persisted(number, self.base.facts(), &mut self.actions);
         if let Some(view) = solo {
@@ -537,12 +550,15 @@ impl Replica {
         base.consensus.tick();
         health.measure(requests.oldest_hosted_read(), upgrades.has_missed_last(), base.facts());
         health.measure_store(self.snapshots.stalled_at(), base.now());
+        let disk_needs = self.snapshots.disks().own_needs();
+        health.compare_hosts(disk_needs, base.facts(), actions);
         copies.divergence_mut().tick(base.facts(), actions);
         if let Some(problem) =
             self.health.report_problem(&self.copies, self.base.facts(), &mut self.actions)
         {
             self.transfer_leadership(&problem.to_string());
         }
+        self.base.consensus.set_candidacy(self.health.candidacy(self.base.facts()));
         // Followers learn the last commit index at the next tick, if no append has carried it
         // before.
         self.base.consensus.broadcast_commit_index();
@@ -554,6 +570,12 @@ impl Replica {
     }
 
     fn tick_member(&mut self) {
+        if self.base.clock.is_every(self.base.timing().heartbeat as u64) {
+            for (member, _) in &self.base.view().members {
+                self.health.want_pulse(member.id);
+            }
+        }
+        self.requests.follow_majority(self.base.facts());
         self.requests.choose_read_members(self.health.reported(), self.base.facts());
         self.requests.grant_reply_turn(&self.base.machine, &mut self.actions);
         self.requests.end_waits_of_readers(self.base.now());
@@ -583,7 +605,11 @@ impl Replica {
             }
             self.check_admin_requests();
             if self.base.facts().is_established_serving_leader()
-                && self.base.machine.has_old_events(self.base.clock.wall_ms())
+                && self
+                    .base
+                    .clock
+                    .agreed_ms()
+                    .is_some_and(|now| self.base.machine.has_old_events(now))
             {
                 self.requests.enqueue(Command::DropOldEvents);
             }
@@ -634,7 +660,9 @@ impl Replica {
     /// of the consensus, and returns the actions. Calls go into as few log entries as possible.
     /// `now` is monotonic time from any start, `wall_ms` is milliseconds since 1970.
     pub fn turn(&mut self, now: Duration, wall_ms: u64, actions: &mut Vec<Action>) {
-        if self.base.clock.advance(now, wall_ms, self.base.config().election_timeout) {
+        let was_paused = self.base.clock.advance(now, wall_ms, self.base.config().election_timeout);
+        self.base.agree_on_time();
+        if was_paused {
             // Disk and worker were not slow during the pause.
             self.health.reset(self.base.now());
             let now = self.base.now();
@@ -644,6 +672,8 @@ impl Replica {
                 self.reset_liveness();
             }
         }
+        // They come before any vote, so that a new leader knows the clocks.
+        self.health.send_pulses(&self.copies, self.base.facts(), &mut self.actions);
         if self.base.phase() != Phase::Stopped {
             self.handle_fenced();
         }
@@ -658,6 +688,11 @@ impl Replica {
         actions
             .extend(self.base.machine.take_history(self.base.applied_index).map(Action::History));
         self.actions.move_to(actions);
+    }
+
+    /// A test has moved the time of the whole cluster by so many milliseconds.
+    pub const fn set_test_offset(&mut self, offset_ms: i64) {
+        self.base.clock.set_test_offset(offset_ms);
     }
 
     /// Returns the local time at which this leader needs a turn to fire the next timer of an
@@ -731,7 +766,7 @@ impl Replica {
             }
             if requests.dispatch_reads(
                 applied,
-                (base.now(), base.clock.wall_ms()),
+                (base.now(), base.clock.agreed_ms().unwrap_or(0)),
                 &mut base.machine,
                 actions,
             ) {
@@ -919,6 +954,8 @@ impl Replica {
                     PeerMessage::Consensus(_)
                         | PeerMessage::Forward(_)
                         | PeerMessage::ActiveSessions(_)
+                        | PeerMessage::Pulse(_)
+                        | PeerMessage::Mark(_)
                 )
                 | Event::Done(..)
                 | Event::Drained(_)
@@ -965,6 +1002,7 @@ impl Replica {
             return;
         }
         self.base.liveness.heard(id, self.base.now());
+        self.health.want_pulse(id);
         if !self.peers.code().is_loading() {
             self.membership.peer_reached(id, self.base.facts(), &mut self.actions);
         }
@@ -978,6 +1016,7 @@ impl Replica {
     fn peer_lost(&mut self, id: ReplicaId) {
         let base = &mut self.base;
         base.consensus.unreachable(id);
+        base.pulses.forget(id);
         self.requests.take_back_reads(id);
         self.copies.peer_lost(id);
         if base.consensus.leader() == Some(id) && base.phase().has_joined() {

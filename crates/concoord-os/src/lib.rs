@@ -21,6 +21,8 @@
 //! | [`preallocate`] | `fallocate` | does nothing |
 //! | [`set_pipe_size`] | `F_SETPIPE_SZ` | does nothing |
 //! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing; a replica probes its peers instead |
+//! | [`limit_unsent`] | `TCP_NOTSENT_LOWAT` | does nothing |
+//! | [`overwrite_in_place`] | `FS_NOCOW_FL` | does nothing |
 //! | [`set_thread_priority`] | `setpriority` | does nothing |
 //! | [`kill_first_without_memory`] | `oom_score_adj` | does nothing |
 //! | [`disable_address_randomization`], [`without_address_randomization`] | `personality` | does nothing |
@@ -56,9 +58,10 @@ pub use self::shared_page::SharedPage;
 pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
     descendants, descendants_of_thread, disable_address_randomization, is_from_terminal,
-    kill_first_without_memory, listen_locally, memory_limit, open_direct, own_identity,
-    preallocate, resident_bytes, set_pipe_size, set_thread_priority, set_unacknowledged_timeout,
-    signal_on_parent_death, track_descendants, watch_exit, without_address_randomization,
+    kill_first_without_memory, limit_unsent, listen_locally, memory_limit, open_direct,
+    overwrite_in_place, own_identity, preallocate, resident_bytes, set_pipe_size,
+    set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death, track_descendants,
+    watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};

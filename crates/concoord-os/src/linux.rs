@@ -256,6 +256,24 @@ pub fn set_unacknowledged_timeout(socket: BorrowedFd<'_>, timeout: Duration) -> 
     SockRef::from(&socket).set_tcp_user_timeout(Some(timeout))
 }
 
+/// Lets a TCP socket take data only while it has less than this unsent. Data in flight does not count.
+///
+/// # Errors
+/// If this is no TCP socket.
+pub fn limit_unsent(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+    SockRef::from(&socket).set_tcp_notsent_lowat(bytes)
+}
+
+/// Lets btrfs overwrite the future files of a folder in place. Otherwise each write needs free space.
+///
+/// # Errors
+/// On other file systems.
+pub fn overwrite_in_place(folder: &Path) -> io::Result<()> {
+    let folder = File::open(folder)?;
+    let flags = rustix::fs::ioctl_getflags(&folder)? | rustix::fs::IFlags::NOCOW;
+    Ok(rustix::fs::ioctl_setflags(&folder, flags)?)
+}
+
 /// Sets the nice value of the calling thread alone.
 ///
 /// # Errors

@@ -124,6 +124,16 @@ pub const fn set_unacknowledged_timeout(_socket: BorrowedFd<'_>, _: Duration) ->
     Ok(())
 }
 
+/// Does nothing. The socket takes as much as its send buffer holds.
+pub const fn limit_unsent(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing. The file system decides where it writes.
+pub const fn overwrite_in_place(_folder: &Path) -> io::Result<()> {
+    Ok(())
+}
+
 /// Does nothing. `setpriority` would affect all threads of the process.
 pub const fn set_thread_priority(_nice: i32) -> io::Result<()> {
     Ok(())

@@ -55,6 +55,8 @@ pub struct WorkerReport {
     pub slow: Vec<(Unit, Duration)>,
     /// How many objects have failed timers now.
     pub failed_timers: u64,
+    /// The part of `busy` that went into steps, which all replicas run.
+    pub stepping: Duration,
 }
 
 /// What the workers of a replica do, and have done since its start.

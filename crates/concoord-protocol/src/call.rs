@@ -250,6 +250,8 @@ pub enum Access {
     Revoke,
     /// The call reads or replaces the code of the hosted classes.
     Code,
+    /// The call sets the cluster's time back.
+    Clock,
     /// The call changes the quotas.
     Quotas,
     /// The call blocks methods, or lists the failed timers of all objects.

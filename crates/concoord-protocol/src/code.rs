@@ -93,6 +93,9 @@ pub struct Migration {
     /// A state of version 3 encodes these after the rest.
     #[serde(skip)]
     pub options: UpgradeOptions,
+    /// By how much operators had set the time back. The state has this only once.
+    #[serde(skip)]
+    pub rewound_ms: u64,
 }
 
 /// How an upgrade runs. Anything but the default needs version 3.

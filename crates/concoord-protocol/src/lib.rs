@@ -15,6 +15,7 @@ pub mod events;
 pub mod fingerprint;
 pub mod history;
 pub mod history_query;
+pub mod host;
 pub mod interface;
 pub mod item_key;
 pub mod json_mark;

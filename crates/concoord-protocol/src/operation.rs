@@ -80,10 +80,13 @@ pub enum Operation {
     /// the cluster's code, the record of the object, and a list with the key and the record of each item.
     /// It returns whether the object existed.
     Restore,
+    /// Sets the time of the cluster back to the argument, in milliseconds since 1970. It returns by how many.
+    /// It needs version 4.
+    ResetClock,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 26] = [
+    pub(crate) const ALL: [Self; 27] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -110,6 +113,7 @@ impl Operation {
         Self::Find,
         Self::Erase,
         Self::Restore,
+        Self::ResetClock,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -151,6 +155,7 @@ impl Operation {
             Self::Find => "__concoordfind__",
             Self::Erase => "__concoorderase__",
             Self::Restore => "__concoordrestore__",
+            Self::ResetClock => "__concoordresetclock__",
         }
     }
 
@@ -160,6 +165,8 @@ impl Operation {
     pub const fn first_version(self) -> Version {
         if matches!(self, Self::SetQuotas | Self::Transaction) {
             Version::V2
+        } else if matches!(self, Self::ResetClock) {
+            Version::V4
         } else if self as u8 >= Self::Block as u8 {
             Version::V3
         } else {
@@ -185,6 +192,7 @@ impl Operation {
                 | Self::DeleteTimers
                 | Self::Erase
                 | Self::Restore
+                | Self::ResetClock
         )
     }
 
@@ -241,6 +249,7 @@ impl Operation {
                 Access::List
             }
             Self::Revoke => Access::Revoke,
+            Self::ResetClock => Access::Clock,
             Self::GetCode | Self::Upgrade | Self::Restore => Access::Code,
             Self::SetQuotas => Access::Quotas,
             Self::Transaction => Access::Inner,

@@ -16,9 +16,10 @@ use std::time::{Duration, Instant};
 use concoord_core::replica::{Event, Replica};
 use concoord_protocol::retention::ArchiveStatus;
 
-use self::uploader::{Report, Uploader};
+use self::uploader::{Report, Upload, Uploader};
 use crate::access::ReplicaKeys;
 use crate::node::config::ArchiveSpec;
+use crate::retention_clock::RetentionClock;
 use crate::storage::SharedStore;
 
 /// The pause after a failed round, unless the interval is shorter.
@@ -28,6 +29,7 @@ pub(crate) struct Archiver {
     spec: ArchiveSpec,
     keys: Rc<ReplicaKeys>,
     uploader: Uploader,
+    clock: RetentionClock,
     round: Round,
     /// Whether this replica is the last leader that it knows of.
     is_on_duty: bool,
@@ -55,6 +57,7 @@ impl Archiver {
         let (uploader, round) =
             (Uploader::start(spec.clone(), store)?, Round::Begins(Instant::now()));
         Ok(Self {
+            clock: RetentionClock::new(spec.keep),
             spec,
             keys,
             uploader,
@@ -71,6 +74,8 @@ impl Archiver {
     pub(crate) fn tick(&mut self, replica: &Replica) -> Option<Event> {
         let now = Instant::now();
         self.leads = replica.leads();
+        let agreed_ms = replica.agreed_ms();
+        let prune_ms = agreed_ms.map(|agreed_ms| self.clock.read(agreed_ms, now));
         while let Some(report) = self.uploader.take_report() {
             self.handle(report, replica.applied());
         }
@@ -106,7 +111,8 @@ impl Archiver {
                 else {
                     return Some(Event::CheckpointWanted(index));
                 };
-                self.uploader.upload(self.keys.ring().primary().clone());
+                let key = self.keys.ring().primary().clone();
+                self.uploader.upload(Upload { key, now_ms: agreed_ms?, prune_ms: prune_ms? });
                 self.round = Round::Uploads { began, index };
             }
             Round::Begins(_) | Round::Uploads { .. } => {}

@@ -85,6 +85,7 @@ pub mod node;
 #[doc(hidden)]
 pub mod observe;
 #[doc(hidden)]
+mod retention_clock;
 pub mod storage;
 
 /// The crate `concoord`, with the clients and their options and errors.

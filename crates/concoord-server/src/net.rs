@@ -7,6 +7,7 @@ pub mod dialer;
 pub(crate) mod endpoint;
 pub(crate) mod listener;
 pub mod own_address;
+mod peer_stream;
 pub(crate) mod peers;
 mod platforms;
 mod snapshot_bytes;

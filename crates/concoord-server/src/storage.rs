@@ -284,9 +284,15 @@ impl Threads {
         let allocator =
             SegmentAllocator::new(Arc::clone(folder), log_tx.clone(), Arc::clone(&stopping));
         let others = (snapshots_tx, segments_tx);
-        let log_writer =
-            LogWriter::new(Arc::clone(folder), identity.clone(), state, events_tx.clone(), others)
-                .map_err(|error| folder.failed(error))?;
+        let log_writer = LogWriter::new(
+            Arc::clone(folder),
+            identity.clone(),
+            state,
+            events_tx.clone(),
+            others,
+            Arc::clone(&stopping),
+        )
+        .map_err(|error| folder.failed(error))?;
 
         // Nothing is sent over this channel. It disconnects when the last thread drops its end.
         let (running, ended) = channel();

@@ -186,6 +186,7 @@ impl ClientConnection {
                 | Request::History
                 | Request::Activity
                 | Request::Differences
+                | Request::Host
                 | Request::Deadline(..)
                 | Request::Window
                 | Request::ReadAtFollowers

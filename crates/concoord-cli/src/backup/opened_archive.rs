@@ -138,7 +138,9 @@ impl Opened {
         let mut earlier = points.into_iter().filter(|(_, point)| point.time_ms <= at_ms);
         match earlier.next_back() {
             Some((chain, point))
-                if let Some((other, _)) = earlier.find(|it| it.1.time_ms > point.time_ms) =>
+                if let Some((other, _)) = earlier.find(|(other, it)| {
+                    other.recovery_epoch != chain.recovery_epoch && it.time_ms > point.time_ms
+                }) =>
             {
                 Err(Failure::usage(format!(
                     "both sides of a `force-solo` have used this archive. Move the folders of the \

@@ -19,6 +19,7 @@ use crate::text::archive_status;
 use crate::text::differences;
 use crate::text::disk_status;
 use crate::text::history_status;
+use crate::text::host_status::{self, Verdict};
 use crate::text::time::{ago, in_words, utc};
 
 /// Maximum number of classes in the first line.
@@ -48,11 +49,14 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         let disks = disk_status::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
         let archives = archive_status::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
         let differences = differences::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
+        let hosts = host_status::ask(&boot, statuses.clone().map(|(_, it)| &it.replica), timeout);
+        let verdict = Verdict::new(answers, &hosts);
         let histories = history_status::ask(&boot, statuses, timeout);
         let mut json = to_json(view, classes, answers);
         if let Json::Object(fields) = &mut json {
             fields
                 .insert("quotas".into(), quotas.as_ref().map(concoord_json::quotas_to_json).into());
+            fields.insert("health".into(), verdict.to_json());
             fields.insert("archive".into(), archive_status::to_json(&archives));
             fields.insert("differences".into(), differences::to_json(&differences));
             fields.insert("disks".into(), disk_status::to_json(&disks));
@@ -71,7 +75,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         say_result(
             options.json,
             &json,
-            &to_text(view, classes, &difference_lines, &lines, answers),
+            &to_text(view, classes, &verdict, &difference_lines, &lines, answers),
         );
     })?;
     if divergences.is_empty() {
@@ -185,6 +189,7 @@ pub(crate) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a
 fn to_text(
     view: &View,
     classes: Option<&[String]>,
+    verdict: &Verdict<'_>,
     difference_lines: &[String],
     usage_lines: &[String],
     answers: &[Answered<'_>],
@@ -234,9 +239,10 @@ fn to_text(
     // Without the list, a cluster that has no default class may still have others.
     let class = default_class(answers).filter(|class| classes.is_some() || !class.is_empty());
     let mut text = format!(
-        "{}  {}\n{summary}\n\n{}",
+        "{}  {}\n{}\n{summary}\n\n{}",
         escape::line(&classes_in_words(class.unwrap_or("?"), classes.unwrap_or_default())),
         title(view),
+        verdict.to_lines().join("\n"),
         table(&rows)
     );
     let dns = dns_statuses(answers);
@@ -388,6 +394,10 @@ mod tests {
         }
     }
 
+    fn text_of(view: &View, answers: &[Answered<'_>]) -> String {
+        to_text(view, None, &Verdict::new(answers, &Vec::new()), &[], &[], answers)
+    }
+
     fn view() -> View {
         View {
             cluster: ClusterId(0xc0ffee),
@@ -415,13 +425,15 @@ mod tests {
         ];
         let expected = "\
 concoord.object.counter.Counter  cluster 0000000000c0ffee  view 3  recovery epoch 0
+health: a majority needs all 2 voters
+FAULT  127.0.0.1:14002: nothing listens there
 divergence: none found
 
 REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS  CALLS/S  UP
 127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14001  leader         12  0000000000000abc         1        0  12 345        7  61 s
 127.0.0.1:14002  learner         -  -                        -        -       -        -  -     nothing listens there";
-        assert_eq!(to_text(&view, None, &[], &[], &answers), expected);
+        assert_eq!(text_of(&view, &answers), expected);
         let json = to_json(&view, None, &answers);
         assert_eq!(json["leader"], "127.0.0.1:14001");
         assert_eq!(json["members"][2]["unreachable"], "nothing listens there");
@@ -451,7 +463,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         let reported = answers("objects diverged", 0, 12);
         assert_eq!(found(&reported), "127.0.0.1:14000: objects diverged");
         let line = "\nDIVERGED  127.0.0.1:14000: objects diverged\n";
-        assert!(to_text(&view, None, &[], &[], &reported).contains(line));
+        assert!(text_of(&view, &reported).contains(line));
     }
 
     #[test]
@@ -468,7 +480,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
             removed(7, 2, RemovalReason::Silent),
             removed(8, 25, RemovalReason::Left),
         ];
-        let text = to_text(&view, None, &[], &[], &[]);
+        let text = text_of(&view, &[]);
         let rows: Vec<&str> = text.lines().filter(|line| line.contains("  removed")).collect();
         assert_eq!(rows.len(), 1, "{text}");
         assert!(rows[0].starts_with("127.0.0.1:14007  removed"), "{text}");
@@ -489,7 +501,7 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         view.members[1].0.witness = true;
         let witness = view.members[1].0.clone();
         let answers = [(&witness, Role::Voter, Ok(status(1, &view)))];
-        let text = to_text(&view, None, &[], &[], &answers);
+        let text = text_of(&view, &answers);
         let row: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(row, ["127.0.0.1:14001", "witness", "12", "-", "-", "0", "-", "-", "61", "s"]);
         let json = to_json(&view, None, &answers);

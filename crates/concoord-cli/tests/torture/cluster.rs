@@ -300,14 +300,14 @@ impl Replica {
         self.wait_for_exit();
     }
 
-    pub(crate) fn kill_workers(&self) {
+    pub(crate) fn signal_workers(&self, signal: Signal) {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.pid().as_raw_pid()));
         for task in tasks.expect("it lives").flatten() {
             let children = fs::read_to_string(task.path().join("children")).unwrap_or_default();
             for child in children.split_whitespace() {
                 let pid = child.parse().ok().and_then(Pid::from_raw).expect("it is a process id");
                 // It may end by itself at this moment.
-                kill_process(pid, Signal::KILL).unwrap_or_default();
+                kill_process(pid, signal).unwrap_or_default();
             }
         }
     }

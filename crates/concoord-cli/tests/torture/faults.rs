@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concoord_auth::{Credentials, KeyStore};
 use concoord_test::{Random, until};
@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::cluster::{Cluster, Replica};
 use crate::faulty_disk::{self, Disk, Syncs};
 use crate::load::grow_log;
-use crate::network::{CLIENTS, NetworkFault};
+use crate::network::{CLIENTS, NetworkFault, namespace, run};
 
 /// How long a fault lasts, in milliseconds. Short ones go unnoticed; long ones cause members to be
 /// removed. No fault lasts longer than the run.
@@ -47,10 +47,13 @@ pub(crate) enum Fault {
     KillWorker,
     Hang,
     Upgrade,
+    SlowWorker,
+    SlowLink,
+    LargePackets,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 26] = [
+    pub(crate) const ALL: [Self; 29] = [
         Self::None,
         Self::Kill,
         Self::KillLeader,
@@ -77,6 +80,9 @@ impl Fault {
         Self::KillWorker,
         Self::Hang,
         Self::Upgrade,
+        Self::SlowWorker,
+        Self::SlowLink,
+        Self::LargePackets,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -107,6 +113,9 @@ impl Fault {
             Self::KillWorker => "kill-worker",
             Self::Hang => "hang",
             Self::Upgrade => "upgrade",
+            Self::SlowWorker => "slow-worker",
+            Self::SlowLink => "slow-link",
+            Self::LargePackets => "large-packets",
         }
     }
 
@@ -126,7 +135,7 @@ impl Fault {
             Self::OneWay => "cut one direction between the leader and its peers",
             Self::Loss => "lose 10 to 30 % of all frames",
             Self::Delay => "delay each frame by a random time of up to 100 ms",
-            Self::Clock => "set a replica's clock forward or back by a second or an hour",
+            Self::Clock => "set a replica's clock forward or back by a second, an hour or 30 days",
             Self::Members => {
                 "a fourth replica joins, another one leaves and returns, the fourth leaves"
             }
@@ -140,12 +149,17 @@ impl Fault {
             Self::KillWorker => "kill -9 the worker of a replica",
             Self::Hang => "call a method that never ends",
             Self::Upgrade => "upgrade the class to a file with another comment",
+            Self::SlowWorker => "a worker runs a tenth of the time, and the leader is killed",
+            Self::SlowLink => "a replica sends at 4 Mbit/s, and the leader is killed",
+            Self::LargePackets => {
+                "a replica's packets above 1,200 bytes are lost, and the leader is killed"
+            }
         }
     }
 
     /// Whether this fault needs the classes in `transactions.py`.
     pub(crate) const fn needs_transactions(self) -> bool {
-        matches!(self, Self::KillWorker | Self::Hang | Self::Upgrade)
+        matches!(self, Self::KillWorker | Self::Hang | Self::Upgrade | Self::SlowWorker)
     }
 
     /// The kind of disk for this fault.
@@ -153,7 +167,13 @@ impl Fault {
         match self {
             Self::FullDisk => Disk::Tmpfs,
             Self::PowerLoss => Disk::Ext4,
-            Self::DiskError | Self::KillAll | Self::SlowDisk | Self::BitFlip => Disk::Folder,
+            Self::DiskError
+            | Self::KillAll
+            | Self::SlowDisk
+            | Self::BitFlip
+            | Self::SlowWorker
+            | Self::SlowLink
+            | Self::LargePackets => Disk::Folder,
             _ if durable => Disk::Folder,
             _ => Disk::None,
         }
@@ -204,11 +224,16 @@ impl Fault {
             Self::BitFlip => damage_store(cluster, random),
             Self::RotateKey => rotate_key(cluster),
             Self::KillWorker => {
-                cluster.replica(*random.choose(&cluster.hosts())).kill_workers();
+                cluster.replica(*random.choose(&cluster.hosts())).signal_workers(Signal::KILL);
                 sleep(hold);
             }
             Self::Hang => call_hanging_method(cluster),
             Self::Upgrade => upgrade(cluster, random),
+            Self::SlowWorker => slow_worker(cluster, *random.choose(&cluster.hosts()), hold),
+            Self::SlowLink => slow_link(cluster, *random.choose(&cluster.hosts()), hold),
+            Self::LargePackets => {
+                drop_large_packets(cluster, *random.choose(&cluster.hosts()), hold)
+            }
         }
     }
 
@@ -294,7 +319,7 @@ fn disturb_network(cluster: &mut Cluster, fault: &NetworkFault, hold: Duration) 
 
 fn jump(cluster: &mut Cluster, random: &mut Random, hold: Duration) {
     let host = *random.choose(&cluster.hosts());
-    let jump = *random.choose(&["+3600", "-3600", "+1", "-1"]);
+    let jump = *random.choose(&["+30d", "-30d", "+3600", "-3600", "+1", "-1"]);
     let set = |to| fs::write(cluster.setup.clock_file(host), to).expect("the folder exists");
     set(jump);
     sleep(hold);
@@ -409,6 +434,37 @@ fn slow_syncs(cluster: &mut Cluster, random: &mut Random, hold: Duration) {
     sleep(hold);
     drop(syncs);
     restart_if_ended(replica);
+}
+
+fn slow_worker(cluster: &mut Cluster, host: u8, hold: Duration) {
+    let (replica, end) = (cluster.replica(host), Instant::now() + hold);
+    while Instant::now() < end {
+        replica.signal_workers(Signal::STOP);
+        sleep(Duration::from_millis(90));
+        replica.signal_workers(Signal::CONT);
+        sleep(Duration::from_millis(10));
+    }
+    kill(cluster, cluster.leader(), Duration::ZERO);
+}
+
+fn slow_link(cluster: &mut Cluster, host: u8, hold: Duration) {
+    let shape = |words: &str| {
+        let words = format!("-n {} qdisc {words}", namespace(host));
+        run("tc", &words.split(' ').collect::<Vec<_>>());
+    };
+    shape("add dev eth0 root tbf rate 4mbit burst 64kb latency 50ms");
+    sleep(hold);
+    kill(cluster, cluster.leader(), Duration::ZERO);
+    shape("del dev eth0 root");
+}
+
+fn drop_large_packets(cluster: &mut Cluster, host: u8, hold: Duration) {
+    let leader = cluster.leader();
+    cluster.network.set_fault(&NetworkFault { narrow: Some(host), ..NetworkFault::default() });
+    sleep(hold);
+    cluster.replica(leader).kill();
+    cluster.network.heal();
+    restart_if_ended(cluster.replica(leader));
 }
 
 fn cut_power(cluster: &mut Cluster, random: &mut Random) {

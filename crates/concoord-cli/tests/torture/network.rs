@@ -16,6 +16,8 @@ pub(crate) struct NetworkFault {
     pub(crate) loss: u64,
     /// The shortest and longest delay of a frame, in milliseconds.
     pub(crate) delay_ms: Option<(u64, u64)>,
+    /// The host whose large frames are lost.
+    pub(crate) narrow: Option<u8>,
 }
 
 impl NetworkFault {
@@ -29,7 +31,8 @@ impl NetworkFault {
     fn to_json(&self) -> String {
         let cut: Vec<_> = self.cut.iter().map(|(from, to)| [from, to]).collect();
         let delay = self.delay_ms.map(|(shortest, longest)| [shortest, longest]);
-        serde_json::json!({ "cut": cut, "loss": self.loss, "delay": delay }).to_string()
+        serde_json::json!({ "cut": cut, "loss": self.loss, "delay": delay, "narrow": self.narrow })
+            .to_string()
     }
 }
 

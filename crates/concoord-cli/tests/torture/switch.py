@@ -5,11 +5,11 @@
 A cable is a network interface. Its name ends in the number of a host, and so does the hardware
 address of that host. Each line on standard input is a JSON object that replaces the settings:
 
-    {"cut": [[1, 2]], "loss": 20, "delay": [20, 80]}
+    {"cut": [[1, 2]], "loss": 20, "delay": [20, 80], "narrow": 3}
 
 With these settings host 1 can't reach host 2, but host 2 reaches host 1. 20 % of all frames are
-lost, and the others take 20 to 80 ms. The switch confirms each line once it is in effect, and ends
-with its input.
+lost, and the others take 20 to 80 ms. All large frames of host 3 are lost. The switch confirms each
+line once it is in effect, and ends with its input.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ PACKET_IGNORE_OUTGOING = 23
 HEADER_BYTES = 10
 FRAME_BYTES_MAX = 1 << 17
 ALL_PROTOCOLS = 3
+LARGE_FRAME_BYTES = 1200
 
 
 def plug(cable: str) -> socket.socket:
@@ -61,6 +62,7 @@ class Switch:
         self.cut = {tuple(pair) for pair in settings.get("cut", [])}
         self.loss = settings.get("loss", 0) / 100
         self.delay = settings.get("delay")
+        self.narrow = settings.get("narrow")
 
     def run(self) -> None:
         """Forward frames until standard input ends."""
@@ -88,6 +90,8 @@ class Switch:
         try:
             frame = self.ends[source].recv(FRAME_BYTES_MAX)
         except BlockingIOError:
+            return
+        if source == self.narrow and len(frame) > HEADER_BYTES + LARGE_FRAME_BYTES:
             return
         to_all = frame[HEADER_BYTES] & 1
         address = frame[HEADER_BYTES + 5]

@@ -214,6 +214,8 @@ pub struct SnapshotSummary {
     pub calls: u64,
     /// The time of the last entry, milliseconds since 1970.
     pub time_ms: u64,
+    /// By how much operators had set that time back.
+    pub rewound_ms: u64,
     /// Its log time.
     pub clock_ms: u64,
     /// The default class. A state of version 1 does not name it.

@@ -179,7 +179,9 @@ impl OpenBlock {
     /// Appends a record, of which `encoded` are the bytes.
     pub fn push(&mut self, record: &Record<'_>, encoded: &[u8]) {
         self.first_ms = self.first_ms.min(record.time_ms);
-        self.last_ms = record.time_ms;
+        // An operator may have set the time back.
+        let earlier_ms = if self.records.is_empty() { 0 } else { self.last_ms };
+        self.last_ms = earlier_ms.max(record.time_ms);
         append_part(&mut self.records, |to| to.extend_from_slice(encoded));
         let class = FilterKey::class(record.act.class);
         let token = record.act.caller.and_then(|caller| caller.token()).map(FilterKey::token);

@@ -185,8 +185,10 @@ impl RequestList {
     /// Returns the unanswered reads.
     pub(super) fn reads(&self) -> impl Iterator<Item = WorkerAction> {
         self.all.iter().filter_map(|request| {
-            let &ToWorker::Read { time_ms, version, ref calls } = request else { return None };
-            Some(WorkerAction::Read { time_ms, version, calls: calls.clone() })
+            let &ToWorker::Read { time_ms, rewound_ms, version, ref calls } = request else {
+                return None;
+            };
+            Some(WorkerAction::Read { time_ms, rewound_ms, version, calls: calls.clone() })
         })
     }
 
@@ -390,10 +392,10 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
 
 /// Returns a copy of the request with other calls.
 fn with_calls(request: &ToWorker, calls: Vec<HostedCall>) -> ToWorker {
-    if let ToWorker::Apply { index, time_ms, clock_ms, version, .. } = *request {
-        ToWorker::Apply { index, time_ms, clock_ms, version, calls }
-    } else if let ToWorker::Read { time_ms, version, .. } = *request {
-        ToWorker::Read { time_ms, version, calls }
+    if let ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, .. } = *request {
+        ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, calls }
+    } else if let ToWorker::Read { time_ms, rewound_ms, version, .. } = *request {
+        ToWorker::Read { time_ms, rewound_ms, version, calls }
     } else {
         unreachable!("other requests have no calls")
     }

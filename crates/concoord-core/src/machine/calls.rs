@@ -129,6 +129,7 @@ fn operate(
         }
         (Operation::RetryTimers | Operation::DeleteTimers, _) => Ok(Value::Int(0)),
         (Operation::Revoke, _) => revoke(at.state, &arguments),
+        (Operation::ResetClock, _) => reset_clock(at.state, &arguments),
         (Operation::SetQuotas, _) => set_quotas(at, steps, &arguments),
         _ if operation.must_bypass_log() => {
             Err(Exception::builtin("TypeError", "this read must bypass the log"))
@@ -550,7 +551,7 @@ fn set_quotas(
     };
     let result = at.state.quotas.change(arguments)?;
     if let Some(keep_ms) = keep_ms {
-        at.state.events.set_keep(keep_ms, at.state.time_ms);
+        at.state.events.set_keep(keep_ms, at.state.monotonic_ms());
         steps.wake(at);
     }
     if let Some(bytes) = limit {
@@ -558,6 +559,21 @@ fn set_quotas(
         steps.wake(at);
     }
     Ok(result)
+}
+
+/// Sets the time back. Returns by how many milliseconds.
+fn reset_clock(state: &mut State, arguments: &Arguments) -> Result<Value, Exception> {
+    let [Value::Int(time_ms @ 0..)] = arguments.positional.as_slice() else {
+        return Err(Exception::builtin("TypeError", "a reset of the clock needs a time"));
+    };
+    // The migration and the deferred steps have their times already.
+    if state.upgrade.is_some() {
+        return Err(Exception::builtin("RuntimeError", "an upgrade is under way: try again"));
+    }
+    let back_ms = state.time_ms.saturating_sub(time_ms.unsigned_abs());
+    state.time_ms -= back_ms;
+    state.rewound_ms = state.rewound_ms.saturating_add(back_ms);
+    Ok(back_ms.into())
 }
 
 /// Records a revocation.

@@ -31,6 +31,7 @@ impl Snapshot {
             sessions,
             calls: state.calls,
             time_ms: state.time_ms,
+            rewound_ms: state.rewound_ms,
             clock_ms: state.clock_ms,
             default_class: state.catalog.default_class.clone(),
             code: Arc::clone(&state.catalog.code),
@@ -86,11 +87,19 @@ impl CapturedState {
             let ((state, sessions, late), objects) = decode(encoded)?;
             return Ok(Self { state, sessions, objects, late });
         }
-        let (
-            (state, sessions, late, containment, disks, previous_code, options, erasures, age),
-            objects,
-        ) = decode(encoded)?;
-        let mut state = State { containment, previous_code, erasures, ..state };
+        let (version3, rewound_ms, objects) = if encoded.first() == Some(&Version::V3.0) {
+            let (version3, objects) = decode(encoded)?;
+            (version3, 0, objects)
+        } else {
+            let ((version3, rewound_ms), objects) = decode(encoded)?;
+            (version3, rewound_ms, objects)
+        };
+        let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
+            version3;
+        let mut state = State { containment, previous_code, erasures, rewound_ms, ..state };
+        if let Some(upgrade) = &mut state.upgrade {
+            upgrade.migration.rewound_ms = rewound_ms;
+        }
         if let (Some(upgrade), Some(options)) = (&mut state.upgrade, options) {
             upgrade.migration.options = options;
         }
@@ -103,20 +112,21 @@ impl CapturedState {
         if state.has_containment() {
             let State { containment, quotas, previous_code, upgrade, .. } = state;
             let options = upgrade.as_ref().map(|it| &it.migration.options);
-            return encode(
-                &(
-                    state,
-                    sessions,
-                    late,
-                    containment,
-                    quotas.disks,
-                    previous_code,
-                    options,
-                    state.erasures,
-                    state.events.rules.age,
-                ),
-                objects,
+            let version3 = (
+                state,
+                sessions,
+                late,
+                containment,
+                quotas.disks,
+                previous_code,
+                options,
+                state.erasures,
+                state.events.rules.age,
             );
+            if state.view.version == Version::V3 {
+                return encode(&version3, objects);
+            }
+            return encode(&(version3, state.rewound_ms), objects);
         }
         if state.has_store() {
             return encode(&(state, sessions, late), objects);

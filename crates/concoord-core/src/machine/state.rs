@@ -81,6 +81,9 @@ pub(crate) struct State {
     /// How many objects were erased.
     #[serde(skip)]
     pub(crate) erasures: u64,
+    /// By how much operators have set `time_ms` back so far. Only version 4 encodes this.
+    #[serde(skip)]
+    pub(crate) rewound_ms: u64,
 }
 
 impl State {
@@ -102,6 +105,16 @@ impl State {
         self.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_paused)
     }
 
+    /// Returns the size of the steps that wait for the end of an upgrade.
+    pub(crate) fn deferred_bytes(&self) -> usize {
+        self.upgrade.as_ref().map_or(0, |upgrade| upgrade.deferred_bytes)
+    }
+
+    /// Returns the time of the last entry on a scale that never goes back.
+    pub(super) const fn monotonic_ms(&self) -> u64 {
+        self.time_ms.saturating_add(self.rewound_ms)
+    }
+
     /// Returns the name in the token of a caller. Operators share the empty name.
     pub(crate) fn client_name(&self, call: &Call) -> &str {
         let origin = self.sessions.origin(call.session);
@@ -113,6 +126,7 @@ impl State {
         Migration {
             id: UpgradeId(self.step),
             time_ms: self.time_ms,
+            rewound_ms: self.rewound_ms,
             clock_ms: self.clock_ms,
             code,
             timeout,

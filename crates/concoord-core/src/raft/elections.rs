@@ -4,6 +4,9 @@
 //! to the leader breaks does not wait for that: it campaigns at once, or after a short delay that
 //! depends on its rank among the voters (`Consensus::leader_lost`). Pre-votes make this harmless
 //! if only one connection was cut.
+//!
+//! A *reluctant* replica comes after all others, since its host is slower. It still wins if only it has the
+//! whole log, and then hands over.
 
 use concoord_protocol::view::View;
 use raft_rs::StateRole;
@@ -13,6 +16,21 @@ use super::{Consensus, Pace, Random};
 /// How often a follower campaigns early after its stream to the leader broke. Then it waits for the
 /// normal election timeout.
 const EARLY_CAMPAIGNS_MAX: u32 = 12;
+
+/// Slow disks prolong an election by at most so many election timeouts.
+const WRITING_TIMEOUTS_MAX: usize = 4;
+
+/// No replica waits for more election timeouts before it campaigns.
+pub(super) const TIMEOUTS_MAX: usize = 3 + WRITING_TIMEOUTS_MAX;
+
+/// What the hosts mean for an election.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Candidacy {
+    /// Whether another voter should rather be elected.
+    pub(crate) is_reluctant: bool,
+    /// How long a quorum takes for a write.
+    pub(crate) write_ticks: usize,
+}
 
 /// Campaigns before the election timeout, since the stream to the leader broke.
 pub(super) struct EarlyElection {
@@ -36,7 +54,9 @@ impl Consensus {
         let me = (self.is_witness, self.id());
         let leader = self.leader();
         let candidates = view.voters().filter(|voter| Some(voter.id) != leader);
-        let earlier = candidates.filter(|voter| (voter.witness, voter.id) < me).count();
+        let earlier = candidates
+            .filter(|voter| self.candidacy.is_reluctant || (voter.witness, voter.id) < me)
+            .count();
         let rank = u32::try_from(earlier).unwrap_or(u32::MAX);
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, raft_rs::INVALID_ID);
@@ -48,6 +68,10 @@ impl Consensus {
             early_election.ticks = 4 * rank;
         }
         self.reset_election_timeout();
+    }
+
+    pub(crate) const fn set_candidacy(&mut self, candidacy: Candidacy) {
+        self.candidacy = candidacy;
     }
 
     fn campaign_early(&mut self) {
@@ -112,13 +136,17 @@ impl Consensus {
 
     /// Replaces the random election timeout of the library by one that depends only on the seed,
     /// the term and the time. So a simulation can be repeated, however often the library draws. A
-    /// witness waits longer, so that replicas with objects are elected first.
+    /// witness or a reluctant replica waits longer, so that the others are elected first.
     pub(super) fn reset_election_timeout(&mut self) {
         let election = self.timing.election;
         let epoch = self.ticks / (2 * election as u64);
         let mut random = Random(self.random.0 ^ self.node.raft.term.rotate_left(32) ^ epoch);
-        let minimum = if self.is_witness { 2 * election } else { election };
-        let timeout = minimum + random.below(election);
+        let minimum =
+            if self.is_witness || self.candidacy.is_reluctant { 2 * election } else { election };
+        // A vote waits for the present write, and then for its own. A new campaign would make it void.
+        let writing = if self.leader().is_none() { 2 * self.candidacy.write_ticks } else { 0 };
+        let timeout =
+            minimum + writing.min(WRITING_TIMEOUTS_MAX * election) + random.below(election);
         self.node.raft.set_randomized_election_timeout(timeout);
     }
 }

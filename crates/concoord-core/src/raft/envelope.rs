@@ -103,6 +103,24 @@ impl Envelope {
         )
     }
 
+    /// Whether this is a heartbeat, concerns a vote, or concerns a read index. The library relies only on
+    /// the order among the other messages.
+    pub(crate) fn is_urgent(&self) -> bool {
+        matches!(
+            KINDS.get(usize::from(self.kind)),
+            Some(
+                MessageType::MsgHeartbeat
+                    | MessageType::MsgHeartbeatResponse
+                    | MessageType::MsgRequestPreVote
+                    | MessageType::MsgRequestPreVoteResponse
+                    | MessageType::MsgRequestVote
+                    | MessageType::MsgRequestVoteResponse
+                    | MessageType::MsgReadIndex
+                    | MessageType::MsgReadIndexResp
+            )
+        )
+    }
+
     /// Whether this requests a read index.
     pub(crate) fn asks_to_read(&self) -> bool {
         KINDS.get(usize::from(self.kind)) == Some(&MessageType::MsgReadIndex)

@@ -6,11 +6,13 @@
 //! `docs/decisions/0015-base.md` gives the reasons.
 
 mod actions;
+mod agreed_time;
 mod borrows;
 mod clock;
 mod facts;
 mod liveness;
 mod phase;
+mod pulses;
 
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ use self::clock::Clock;
 pub(crate) use self::facts::Facts;
 pub(crate) use self::liveness::Liveness;
 pub(crate) use self::phase::{Exit, Phase, RejoinReason};
+pub(crate) use self::pulses::Pulses;
 use crate::format::durable::Snapshot;
 use crate::machine::{Hosting, Machine};
 use crate::raft::{Consensus, Random, Timing};
@@ -38,6 +41,7 @@ pub(crate) struct Base {
     /// The last entry that the machine contains.
     pub(crate) applied_index: u64,
     pub(crate) liveness: Liveness,
+    pub(crate) pulses: Pulses,
 }
 
 impl Base {
@@ -63,13 +67,35 @@ impl Base {
             machine: Machine::new(hosting, view).with_history(config.keeps_history && !witness),
             applied_index: 0,
             liveness: Liveness::default(),
+            pulses: Pulses::default(),
             config,
         }
     }
 
     pub(crate) const fn facts(&self) -> Facts<'_> {
-        let Self { config, phase, clock, consensus, machine, liveness, .. } = self;
-        Facts { config, phase: *phase, clock, consensus, machine, liveness }
+        let Self { config, phase, clock, consensus, machine, liveness, pulses, .. } = self;
+        Facts { config, phase: *phase, clock, consensus, machine, liveness, pulses }
+    }
+
+    /// Takes the pulses that have arrived, and derives the agreed time. The clock must have advanced.
+    pub(crate) fn agree_on_time(&mut self) {
+        let (me, has_pulses) = (self.id(), self.facts().has_pulses());
+        let Self { clock, pulses, machine, .. } = self;
+        let state = machine.state();
+        pulses.turn(&state.view, clock.now());
+        // Until a cluster is established, its only voter is no majority of its founders.
+        if !self.phase.has_joined() || state.view.is_provisional() {
+            return;
+        }
+        let own = clock.own_offset_ms();
+        if has_pulses {
+            let offset_of =
+                |id| if id == me { Some(own) } else { Some(pulses.of(id)?.clock_offset_ms()) };
+            let offsets = state.view.voters().filter_map(|voter| offset_of(voter.id));
+            clock.agree(offsets, state.view.voters().count(), state.time_ms);
+        } else {
+            clock.agree(std::iter::once(own), 1, state.time_ms);
+        }
     }
 
     pub(crate) fn proposing<'a>(&'a mut self, actions: &'a mut Actions) -> Proposing<'a> {

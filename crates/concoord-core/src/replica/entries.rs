@@ -93,7 +93,12 @@ impl Replica {
             );
         }
         if checkpoint == Some(CheckpointKind::Compared) {
-            self.copies.begin((index, term), self.base.facts(), &mut self.actions);
+            self.copies.begin(
+                (index, term),
+                self.health.reported(),
+                self.base.facts(),
+                &mut self.actions,
+            );
         }
         self.upgrades.prepare(self.base.facts(), &mut self.actions);
         if self.base.phase().has_joined() {
@@ -109,6 +114,7 @@ impl Replica {
         let effects = EntryEffects {
             index,
             times: Times { time_ms: machine.state().time_ms, clock_ms: machine.state().clock_ms },
+            rewound_ms: machine.state().rewound_ms,
             version,
             me,
             now,
@@ -211,6 +217,7 @@ impl Replica {
 struct EntryEffects<'a> {
     index: u64,
     times: Times,
+    rewound_ms: u64,
     version: Version,
     me: ReplicaId,
     now: Duration,
@@ -232,8 +239,9 @@ impl EntryEffects<'_> {
                 self.calls.push(call);
             }
             Effect::HostDeferred(index, Times { time_ms, clock_ms }, call) => {
-                let (version, calls) = (self.version, vec![call]);
-                let apply = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
+                let (rewound_ms, version, calls) = (self.rewound_ms, self.version, vec![call]);
+                let apply =
+                    WorkerAction::Apply { index, time_ms, rewound_ms, clock_ms, version, calls };
                 self.actions.push(Action::Worker(apply));
             }
             Effect::Skip(number) => {
@@ -287,6 +295,7 @@ impl EntryEffects<'_> {
         self.actions.push(Action::Worker(WorkerAction::Apply {
             index: self.index,
             time_ms: self.times.time_ms,
+            rewound_ms: self.rewound_ms,
             clock_ms: self.times.clock_ms,
             version: self.version,
             calls: std::mem::take(&mut self.calls),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::address::Address;
-use concoord_protocol::call::{ConnectionId, ObjectName, Origin};
+use concoord_protocol::call::{CallId, ConnectionId, ObjectName, Origin};
 use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::history::Batch;
@@ -160,6 +160,8 @@ pub enum Event {
     AnswerChanged(Box<NamedStep>),
     /// What the worker has done since its last report.
     WorkerReport(Box<WorkerReport>),
+    /// The worker is running this read, or none. The server looks at each tick.
+    Reading(Option<CallId>),
     /// The snapshot of the hosted objects that was requested with this id, or the reason why
     /// there is none.
     Snapshot(SnapshotId, Result<Bytes, ExternalError>),
@@ -253,7 +255,8 @@ pub enum Action {
     /// Watch this process, which belongs to that peer, if it runs on the same host. Report its end
     /// with [`Event::PeerDead`].
     WatchProcess(ReplicaId, Process),
-    /// Send this to a peer. It may be lost, but messages to one peer stay in order. A message with
+    /// Send this to a peer. It may be lost, but messages to one peer stay in order, except that
+    /// [urgent](PeerMessage::is_urgent) ones may overtake the others. A message with
     /// a snapshot ([`Envelope::take_snapshot`](crate::raft::Envelope::take_snapshot)) needs a
     /// connection of its own, and [`Event::SnapshotSent`] reports the result.
     Send(ReplicaId, PeerMessage),
@@ -332,12 +335,16 @@ pub enum WorkerAction {
     Apply {
         index: u64,
         time_ms: u64,
+        /// By how much operators have set the time back so far.
+        rewound_ms: u64,
         clock_ms: u64,
         version: Version,
         calls: Vec<HostedCall>,
     },
     Read {
         time_ms: u64,
+        /// By how much operators have set the time back so far.
+        rewound_ms: u64,
         version: Version,
         calls: Vec<HostedCall>,
     },

@@ -5,8 +5,9 @@
 //!
 //! The replica owns three components from this folder:
 //!
-//! - [`Health`] finds the problems of this replica. `worker_lag` measures how far the worker is behind
-//!   the log.
+//! - [`Health`] finds the problems of this replica. `fitness` compares its host with the others, and
+//!   `surroundings` watches its links and its clock. `worker_lag` has the fixed limit of a worker, which
+//!   also applies if no other one is faster.
 //! - [`Verdicts`] decides about units that hang or crash the worker.
 //! - [`Copies`] compares the hosted objects between replicas, and repairs a follower whose objects or
 //!   whose worker are of no use. `divergence_check` describes how it compares their answers.
@@ -14,23 +15,31 @@
 mod copies;
 mod divergence;
 mod divergence_check;
+mod fitness;
+mod surroundings;
 mod verdicts;
 mod worker_lag;
 
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
+use concoord_protocol::call::CallId;
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::host::HostReport;
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
+use concoord_protocol::quota::Refusing;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
 pub(crate) use self::copies::{Circumstances, Copies, CopyAction, PlannedChange, Sighting, Strain};
 pub(crate) use self::divergence::Lineage;
+use self::fitness::{DiskState, Fitness, has_faster_disk};
+use self::surroundings::Surroundings;
 pub(crate) use self::verdicts::Verdicts;
 use self::worker_lag::WorkerLag;
 use crate::format::entry::Command;
-use crate::peer::{HealthProblem, PeerMessage};
+use crate::peer::{HealthProblem, PeerMessage, Pulse};
+use crate::raft::Candidacy;
 use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
 use crate::replica::events::{Action, NamedStep};
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
@@ -38,6 +47,12 @@ use crate::replica::witness;
 
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often the log repeats that a host is unfit. That may last for days.
+const UNFIT_LOG_INTERVAL: Duration = Duration::from_mins(1);
+
+/// A replica whose worker or log is so far behind the others is not ready.
+const READY_BEHIND_MAX: Duration = Duration::from_secs(5);
 
 /// The time limit of a checkpoint, as a multiple of the limit of a write to the log.
 const STORE_FACTOR: u32 = 10;
@@ -50,8 +65,7 @@ const BACKLOG_BEFORE_REPAIR_BYTES_MAX: usize = 8 * UNFINISHED_BYTES_MAX;
 
 #[derive(Default)]
 pub(crate) struct Health {
-    /// The last problem that this replica has reported, and when.
-    last_report: Option<(HealthProblem, Duration)>,
+    last_report: Option<Report>,
     /// Writes that the disk has not confirmed.
     unpersisted: Backlog,
     /// The checkpoint that the store is writing, if calls wait for it.
@@ -61,12 +75,28 @@ pub(crate) struct Health {
     /// Only at the leader: uncommitted entries.
     uncommitted: Backlog,
     worker: WorkerLag,
+    fitness: Fitness,
+    surroundings: Surroundings,
+    /// What the disk has no space for.
+    disk_needs: Refusing,
+    /// The members that get a pulse in the next turn. Only a turn knows the time.
+    pulses_due: Vec<ReplicaId>,
     rate: CallRate,
     reported: ReportedProblems,
     /// Whether [`Action::Serving`] was returned.
     has_reported_serving: bool,
     /// Whether a new worker is loading the code of a snapshot. That may fail.
     is_loading_code: bool,
+}
+
+/// A problem that this replica has reported.
+#[derive(Clone, Copy)]
+struct Report {
+    kind: HealthProblem,
+    at: Duration,
+    as_leader: bool,
+    /// When it was last logged.
+    logged_at: Duration,
 }
 
 /// Measures how long the first unfinished item of a queue has been the first.
@@ -143,6 +173,105 @@ impl Health {
         self.rate.update(facts.machine.state().calls, now);
     }
 
+    /// Compares this host with the others. Call it at each tick.
+    pub(crate) fn compare_hosts(
+        &mut self,
+        disk_needs: Refusing,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        self.disk_needs = disk_needs;
+        let is_healthy =
+            |id| facts.pulses.of(id).is_some() && self.reported.of(id, facts.now()).is_none();
+        let has_healthy_voter = facts.other_voters_with_objects().any(is_healthy);
+        self.fitness.measure(self.disk_state(facts.now()), has_healthy_voter, facts);
+        self.surroundings.measure(facts, actions);
+    }
+
+    fn disk_state(&self, now: Duration) -> DiskState {
+        DiskState { writing: self.unpersisted.age(now), needs: self.disk_needs }
+    }
+
+    /// The disk has confirmed a write, and the consensus knows that.
+    pub(crate) fn handle_persisted(&mut self, facts: Facts<'_>) {
+        self.fitness.add_write(self.unpersisted.age(facts.now()), facts.now());
+        self.unpersisted.update(facts.consensus.oldest_unpersisted(), facts.now());
+    }
+
+    pub(crate) fn add_step_time(&mut self, time: Duration) {
+        self.fitness.add_step_time(time);
+    }
+
+    pub(crate) const fn set_reading(&mut self, read: Option<CallId>) {
+        self.fitness.set_reading(read);
+    }
+
+    pub(crate) fn want_pulse(&mut self, to: ReplicaId) {
+        self.pulses_due.push(to);
+    }
+
+    /// Tells the members that are due how this host is doing.
+    pub(crate) fn send_pulses(&mut self, copies: &Copies, facts: Facts<'_>, actions: &mut Actions) {
+        let may_send = facts.has_pulses() && facts.phase.has_joined();
+        while let Some(to) = self.pulses_due.pop() {
+            if may_send && to != facts.id() && facts.view().member(to).is_some() {
+                actions.send(to, PeerMessage::Mark(facts.now()));
+                actions.send(to, PeerMessage::Pulse(self.pulse(to, copies, facts).into()));
+            }
+        }
+    }
+
+    fn pulse(&self, to: ReplicaId, copies: &Copies, facts: Facts<'_>) -> Pulse {
+        let has_worker = !facts.is_witness() && !self.lacks_worker() && !copies.is_repairing();
+        Pulse {
+            sent_at: facts.now(),
+            wall_ms: facts.clock.own_ms(),
+            heard: facts.pulses.iter().map(|(id, _)| id).collect(),
+            backlog: facts.pulses.of(to).map_or(Duration::ZERO, |heard| heard.backlog),
+            leader: facts.serving_leader().filter(|_| facts.has_serving_leader()),
+            committed: facts.consensus.commit_index(),
+            write_time: self.fitness.write_time(self.disk_state(facts.now())),
+            disk_needs: self.disk_needs,
+            worker: has_worker.then(|| self.fitness.worker_pulse(facts)),
+        }
+    }
+
+    pub(crate) fn host_report(&self, facts: Facts<'_>) -> HostReport {
+        let unfit = self.fitness.fault().cloned();
+        HostReport {
+            faults: unfit.into_iter().chain(self.surroundings.faults()).collect(),
+            agreed_ms: facts.clock.agreed_ms(),
+            clock_ahead_ms: facts.clock.own_ahead_ms(),
+            entry_ms: facts.machine.state().time_ms,
+            worker_behind: self.fitness.worker_behind(),
+        }
+    }
+
+    /// Returns how this replica should take part in an election.
+    pub(crate) fn candidacy(&self, facts: Facts<'_>) -> Candidacy {
+        let own = self.fitness.write_time(self.disk_state(facts.now()));
+        let heard = facts.view().voters().filter_map(|voter| facts.pulses.of(voter.id));
+        let mut write_times: Vec<_> = heard.map(|heard| heard.pulse.write_time).collect();
+        write_times.sort_unstable();
+        // A candidate needs its own disk, and the fastest others that make a quorum with it.
+        let needed = write_times.into_iter().take(facts.view().voters().count() / 2);
+        let write_time = needed.fold(own, Duration::max);
+        Candidacy {
+            is_reluctant: self.has_fitter_follower(facts),
+            write_ticks: write_time.div_duration_f32(facts.config.tick) as usize,
+        }
+    }
+
+    /// Whether another follower should rather be elected if the leader fails.
+    fn has_fitter_follower(&self, facts: Facts<'_>) -> bool {
+        let Some(Report { kind, .. }) = self.last_report else { return false };
+        facts.other_voters_with_objects().any(|id| {
+            Some(id) != facts.consensus.leader()
+                && facts.pulses.of(id).is_some()
+                && is_healthier(self.reported.of(id, facts.now()), kind)
+        })
+    }
+
     pub(crate) fn lacks_space(&mut self, now: Duration) {
         self.lacks_space_until = now + 2 * REPORT_INTERVAL;
     }
@@ -154,6 +283,8 @@ impl Health {
     /// The process was paused until now, and maybe its worker too: measures all times from now on.
     pub(crate) fn reset(&mut self, now: Duration) {
         self.worker.reset(now);
+        self.fitness.reset(now);
+        self.surroundings.reset();
         self.unstored.reset(now);
         self.uncommitted.reset(now);
     }
@@ -198,7 +329,8 @@ impl Health {
         if store_delay > STORE_FACTOR * facts.config.disk_timeout {
             return Some(Problem::SlowDisk(store_delay));
         }
-        self.worker.lag(facts).map(Problem::SlowWorker)
+        let lag = self.worker.lag(facts).map(Problem::SlowWorker);
+        lag.or_else(|| self.fitness.fault().cloned().map(Problem::Unfit))
     }
 
     /// Reports a problem of this replica to the others. Returns it if this replica should
@@ -213,13 +345,16 @@ impl Health {
         let Some(problem) = self.problem(copies, facts) else {
             // The others would otherwise avoid this replica for some more seconds.
             if self.last_report.take().is_some() && facts.has_repairs() {
-                actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::Healthy);
+                actions.send_to_each(facts.other_members_with_objects(), &PeerMessage::Healthy);
             }
             return None;
         };
         let kind = problem.kind(facts.has_repairs());
-        let is_recent = |(last, at)| last == kind && facts.now() < at + REPORT_INTERVAL;
-        if self.last_report.is_some_and(is_recent) {
+        let now = facts.now();
+        let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
+        let last = self.last_report.filter(|last| last.kind == kind);
+        // A new leader hands over at once.
+        if last.is_some_and(|last| (last.as_leader || !leads) && now < last.at + REPORT_INTERVAL) {
             return None;
         }
         // Up to version 3, the others remove a diverged replica as soon as they know. So this replica
@@ -227,16 +362,24 @@ impl Health {
         if !facts.has_repairs() && copies.divergence().is_searching() {
             return None;
         }
-        self.last_report = Some((kind, facts.now()));
-        actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::Unhealthy(kind));
+        actions.send_to_each(facts.other_members_with_objects(), &PeerMessage::Unhealthy(kind));
+        let is_unfit = matches!(problem, Problem::Unfit(_));
+        let logged_at = last.map(|last| last.logged_at);
+        let logged_at = logged_at.filter(|at| is_unfit && now < *at + UNFIT_LOG_INTERVAL);
         // `Copies` tells operators of its own problems.
-        if copies.problem().is_none() {
-            actions.note(Level::WARN, problem.to_string());
+        if logged_at.is_none() && copies.problem().is_none() {
+            let subject = if is_unfit { "this replica: " } else { "" };
+            actions.note(Level::WARN, format!("{subject}{problem}"));
         }
-        let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
+        let logged_at = logged_at.unwrap_or(now);
+        self.last_report = Some(Report { kind, at: now, as_leader: leads, logged_at });
+        // Disks that are all slow exceed their limit at different moments.
+        let is_common = facts.has_pulses()
+            && matches!(problem, Problem::SlowDisk(taken) if !has_faster_disk(taken, facts));
         // `Copies` decides whether a diverged leader stays one.
         if leads
             && kind != HealthProblem::NeedsRepair
+            && !is_common
             && has_healthier_voter(kind, &self.reported, facts)
         {
             Some(problem)
@@ -298,13 +441,10 @@ impl Health {
             Some(Role::Learner) => return Some(NotReady::CatchingUp),
             None => return Some(NotReady::NoMember),
         }
-        if let Some(problem) = self.problem(copies, facts) {
-            // If all workers lag, no replica would serve better. Locks and leases must continue here.
-            let all_workers_lag = matches!(problem, Problem::SlowWorker(_))
-                && !has_healthier_voter(problem.kind(facts.has_repairs()), &self.reported, facts);
-            if !all_workers_lag {
-                return Some(NotReady::Unhealthy(problem));
-            }
+        if let Some(problem) =
+            self.problem(copies, facts).filter(|it| self.stops_service(it, facts))
+        {
+            return Some(NotReady::Unhealthy(problem));
         }
         if let Some(witness) = witness::leader(facts) {
             return Some(NotReady::WitnessLeads(witness));
@@ -315,10 +455,36 @@ impl Health {
         if facts.is_established_serving_leader() {
             return None;
         }
+        // The others may not have noticed yet that it has died.
+        let has_lost_leader =
+            facts.liveness.last_leader_contact() + facts.config.election_timeout < facts.now();
+        let is_unheard = self.surroundings.is_unheard(facts.now());
         match facts.consensus.leader() {
             Some(leader) if leader == me.id => Some(NotReady::NewLeader),
-            Some(leader) if facts.is_reachable(leader) => None,
-            _ => Some(facts.missing_voters().map_or(NotReady::Electing, NotReady::NoQuorum)),
+            Some(leader) if facts.is_reachable(leader) && !is_unheard => None,
+            _ => leader_of_others(facts)
+                .filter(|_| is_unheard || has_lost_leader)
+                .map(NotReady::CutOff)
+                .or_else(|| facts.missing_voters().map(NotReady::NoQuorum))
+                .or(Some(NotReady::Electing)),
+        }
+    }
+
+    /// Whether clients should use another replica because of this problem.
+    fn stops_service(&self, problem: &Problem, facts: Facts<'_>) -> bool {
+        // If all workers lag, no replica would serve better. Locks and leases must continue here.
+        let has_better = || has_healthier_voter(HealthProblem::Slow, &self.reported, facts);
+        match problem {
+            Problem::SlowWorker(_) => has_better(),
+            Problem::Unfit(_) => {
+                self.fitness.log_behind(facts.now()) >= READY_BEHIND_MAX
+                    || self.fitness.worker_behind() >= READY_BEHIND_MAX && has_better()
+            }
+            Problem::Diverged(_)
+            | Problem::Repairing
+            | Problem::NoWorker(_)
+            | Problem::NoSpace
+            | Problem::SlowDisk(_) => true,
         }
     }
 
@@ -331,6 +497,10 @@ impl Health {
             return None;
         }
         let others = facts.view().voters().filter(|voter| voter.id != facts.id());
+        // The entry may be on its way over a slow link.
+        if facts.view().voters().any(|voter| facts.pulses.is_congested(voter.id)) {
+            return None;
+        }
         let lacking: Vec<Address> = others
             .filter(|voter| facts.consensus.matched(voter.id) < first)
             .map(|voter| voter.address.clone())
@@ -497,7 +667,18 @@ fn has_healthier_voter(own: HealthProblem, reported: &ReportedProblems, facts: F
     facts.view().voters_with_objects().any(|other| {
         other.id != facts.id()
             && facts.is_reachable(other.id)
-            && HealthProblem::severity(reported.of(other.id, facts.now()))
-                < HealthProblem::severity(Some(own))
+            && is_healthier(reported.of(other.id, facts.now()), own)
     })
+}
+
+const fn is_healthier(other: Option<HealthProblem>, own: HealthProblem) -> bool {
+    HealthProblem::severity(other) < HealthProblem::severity(Some(own))
+}
+
+/// Returns the leader that other members have, although it and this replica don't both hear each other.
+fn leader_of_others(facts: Facts<'_>) -> Option<Address> {
+    let mut leaders = facts.pulses.iter().filter_map(|(_, heard)| heard.pulse.leader);
+    let is_linked = |id| facts.pulses.of(id).is_some_and(|it| it.pulse.heard.contains(&facts.id()));
+    let leader = leaders.find(|id| *id != facts.id() && !is_linked(*id))?;
+    Some(facts.view().member(leader)?.address.clone())
 }

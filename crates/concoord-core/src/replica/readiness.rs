@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::host::{FORCE_SOLO_ADVICE, HostFault};
 use concoord_protocol::view::{ReplicaId, View};
 
 use crate::peer::HealthProblem;
@@ -39,6 +40,8 @@ pub(crate) enum NotReady {
     /// This leader has not committed an entry of its term.
     NewLeader,
     Electing,
+    /// The link to or from this leader is broken. It serves with other members.
+    CutOff(Address),
     NoQuorum(MissingVoters),
 }
 
@@ -66,6 +69,12 @@ impl fmt::Display for NotReady {
             }
             Self::NewLeader => "the replica has just become the leader",
             Self::Electing => "no leader at the moment, the replicas are electing one",
+            Self::CutOff(leader) => {
+                return write!(
+                    f,
+                    "its link with the leader {leader} is cut, or drops large packets"
+                );
+            }
             Self::Unhealthy(problem) => return problem.fmt(f),
             Self::WitnessLeads(witness) => return witness.fmt(f),
             Self::StuckLog(taken, lacking) => {
@@ -97,6 +106,8 @@ pub(crate) enum Problem {
     SlowDisk(Duration),
     /// The worker has had the same work for this time.
     SlowWorker(Duration),
+    /// The host does worse than that of another voter.
+    Unfit(HostFault),
 }
 
 impl Problem {
@@ -108,7 +119,8 @@ impl Problem {
             Self::Diverged(_) => HealthProblem::Diverged,
             Self::NoWorker(_) => HealthProblem::NoWorker,
             Self::NoSpace => HealthProblem::NoSpace,
-            Self::SlowDisk(_) | Self::SlowWorker(_) => HealthProblem::Slow,
+            Self::Unfit(HostFault::FullDisk) => HealthProblem::FullDisk,
+            Self::SlowDisk(_) | Self::SlowWorker(_) | Self::Unfit(_) => HealthProblem::Slow,
         }
     }
 }
@@ -119,6 +131,7 @@ impl fmt::Display for Problem {
             Self::Diverged(first) => {
                 write!(f, "objects diverged from the other replicas{first}")
             }
+            Self::Unfit(fault) => fault.fmt(f),
             Self::Repairing => f.write_str("the replica takes the state of the leader"),
             Self::NoWorker(reason) => write!(f, "the object has no worker: {reason}"),
             Self::NoSpace => f.write_str(
@@ -176,7 +189,7 @@ impl fmt::Display for MissingVoters {
         write!(
             f,
             "{} of {voters} replicas can't be reached ({}); calls continue when {needed} of them \
-             can. If they have lost their data, run `concoord force-solo`",
+             can{FORCE_SOLO_ADVICE}",
             silent.len(),
             list(silent)
         )

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use concoord_protocol::difference::DifferenceKind;
+use concoord_protocol::quota::Refusing;
 use concoord_store::{Checkpoint, StoreError};
 
 use super::Replica;
@@ -24,7 +25,7 @@ impl Replica {
                 is_worker_stuck: health.is_worker_stuck(),
                 stored_index: snapshots.stored_index(),
                 unstored_index: snapshots.unstored_index(),
-                is_disk_nearly_full: snapshots.disks().is_own_nearly_full(),
+                is_disk_nearly_full: snapshots.disks().own_needs() > Refusing::Nothing,
                 cannot_save: snapshots.failure().is_some(),
                 is_writing: snapshots.is_writing(),
             };

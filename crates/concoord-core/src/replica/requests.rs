@@ -44,6 +44,7 @@ mod costs;
 mod events;
 mod fair_queue;
 mod gate;
+mod majority_pace;
 mod pending;
 mod proposal_queue;
 mod proposing;
@@ -223,6 +224,7 @@ impl Requests {
             Request::Status
             | Request::Disk
             | Request::Differences
+            | Request::Host
             | Request::Retention
             | Request::Quotas
             | Request::History
@@ -378,7 +380,9 @@ impl Requests {
     ) {
         // Overdue calls go to the front, since they are older than those in the queue. The end of a
         // session must not overtake its calls.
-        let overdue = self.pending.overdue(facts.now());
+        // On a congested link they are not lost, and copies would delay them further.
+        let is_congested = facts.serving_leader().is_some_and(|it| facts.pulses.is_congested(it));
+        let overdue = if is_congested { Vec::new() } else { self.pending.overdue(facts.now()) };
         let is_call = |command: &Arc<Command>| matches!(**command, Command::Call(_));
         let (calls, others): (Vec<_>, Vec<_>) = overdue.into_iter().partition(is_call);
         for call in calls.into_iter().rev() {
@@ -463,6 +467,11 @@ impl Requests {
         self.timers.queue_cleared();
     }
 
+    /// Lets the gate follow the workers of the other voters. Call it at each tick.
+    pub(crate) fn follow_majority(&mut self, facts: Facts<'_>) {
+        self.gate.majority.follow(facts);
+    }
+
     /// Logs only a few hosted calls at a time, as at the start of a burst.
     pub(crate) const fn slow_down(&mut self) {
         self.gate.close_window();
@@ -538,6 +547,7 @@ impl Requests {
     /// An entry with that call is applied.
     pub(crate) fn applied(&mut self, call: &Call) {
         self.pending.applied(call.id());
+        self.gate.large_calls.remove(&call.id());
     }
 
     /// Handles an effect of an applied command: answers the client, if it is connected to this

@@ -10,6 +10,7 @@ use concoord_protocol::code::Code;
 use concoord_protocol::difference::Difference;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::history::Position;
+use concoord_protocol::host::HostReport;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
@@ -183,6 +184,19 @@ impl Replica {
     #[must_use]
     pub fn differences(&self) -> Vec<Difference> {
         self.copies.differences()
+    }
+
+    /// Returns how the host of this replica is doing.
+    #[must_use]
+    pub fn host_report(&self) -> HostReport {
+        self.health.host_report(self.base.facts())
+    }
+
+    /// Returns the time on which the clocks of the voters agree, milliseconds since 1970; `None` until this
+    /// replica has heard those of a majority.
+    #[must_use]
+    pub fn agreed_ms(&self) -> Option<u64> {
+        self.base.clock.agreed_host_ms()
     }
 
     /// Returns how often this replica has taken the state of its leader.

@@ -25,6 +25,7 @@ mod released_messages;
 mod repairs;
 mod sessions;
 mod sim;
+mod slow_hosts;
 mod slow_units;
 mod small_disks;
 mod store_faults;

@@ -538,6 +538,8 @@ fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
         let id = world.id(leaves);
         world.crash(dies, End::Killed);
         world.run_for(SECOND / 5);
+        // No checkpoint has these calls, so a new worker repeats them.
+        check_calls(&mut world);
         world.break_worker(leaves);
         world.wait_for(30 * SECOND, |world| world.id(leaves) != id);
         check_calls(&mut world);

@@ -279,6 +279,12 @@ fn follower_that_differs_hands_over_to_one_that_does_not() {
         run_calls(&mut world, 5);
         world.wait_for(10 * SECOND, |world| world.reason(odd).contains("diverged"));
         world.run_for(SECOND);
+        // It is elected only if the other one lacks an entry.
+        if seed % 2 == 1 {
+            world.sever(leader, sound);
+            world.add_client(1);
+            world.run_for(SECOND / 5);
+        }
         world.crash(leader, End::Killed);
         world.wait_for(10 * SECOND, |world| world.leads(sound));
         was_elected |= count(&world, "leadership transferred") > 0;
@@ -383,6 +389,28 @@ fn call_that_crashes_the_leader_is_skipped_if_the_only_follower_has_no_worker() 
         world.set_hosting(follower, Ok(()));
         check_equal(&mut world);
         check_members(&world, &members);
+    }
+}
+
+#[test]
+fn voters_take_the_copy_of_a_learner_that_alone_has_run_a_call() {
+    for seed in seeds(30) {
+        let voters = 1 + seed as usize % 3;
+        let mut world = noisy_cluster(seed, voters);
+        let learner = world.add_node();
+        world.set_learner(learner);
+        world.start(learner, vec![world.address(0)]);
+        world.wait_for(10 * SECOND, |world| world.has_served(learner));
+        set_noise(&mut world, Noise::Equal);
+        let members = ids(&world);
+        world.sends_poison = true;
+        world.crash_on_poison = (0..voters).collect();
+        while (0..voters).all(|node| world.repairs(node) == 0) {
+            run_calls(&mut world, 10);
+        }
+        check_equal(&mut world);
+        check_members(&world, &members);
+        assert_eq!(count(&world, "call skipped"), 0);
     }
 }
 

@@ -42,6 +42,7 @@ use self::disk::{Disk, End};
 use self::event_clients::EventClients;
 use self::list_clients::ListClient;
 use self::lock_clients::LockClients;
+pub(crate) use self::network::Link;
 use self::network::{Stream, is_snapshot};
 use self::recorded::Histories;
 pub(crate) use self::worker_process::Noise;
@@ -186,6 +187,14 @@ pub(crate) struct World {
     pub(crate) noise: BTreeMap<usize, Noise>,
     /// How many times as long as usual the worker of a node takes.
     pub(crate) slowness: BTreeMap<usize, u64>,
+    /// How long each write to the log of a node takes, at least.
+    pub(crate) write_times: BTreeMap<usize, Time>,
+    /// What is wrong with the link on which a node sends.
+    pub(crate) links: BTreeMap<usize, Link>,
+    /// Whether all new clients move to the leader. Otherwise some stay at their replica.
+    pub(crate) clients_follow_leader: bool,
+    /// Whether elections and the limit of a worker take as long as in the server.
+    pub(crate) has_default_timeouts: bool,
     /// How much longer the store of a node takes for each request.
     pub(crate) store_delays: BTreeMap<usize, Time>,
     /// Whether any object has diverged in this run.
@@ -281,6 +290,10 @@ impl World {
             appends_to_skip: BTreeMap::new(),
             noise: BTreeMap::new(),
             slowness: BTreeMap::new(),
+            write_times: BTreeMap::new(),
+            links: BTreeMap::new(),
+            clients_follow_leader: false,
+            has_default_timeouts: false,
             store_delays: BTreeMap::new(),
             has_diverged: false,
             in_memory: BTreeSet::new(),

@@ -11,6 +11,7 @@ use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
 use crate::difference::Difference;
 use crate::history_query::HistoryStatus;
+use crate::host::HostReport;
 use crate::interface::Interface;
 use crate::message::{EventPoll, SnapshotHeader, SnapshotMetadata};
 use crate::quota::{DiskStatus, QuotaStatus};
@@ -85,6 +86,8 @@ pub enum Request {
     Retention,
     /// Return the differences between copies. [`Answer::Differences`] follows. It needs version 4.
     Differences,
+    /// Return the faults of the host. [`Answer::Host`] follows. It needs version 4.
+    Host,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -238,6 +241,8 @@ pub enum Answer {
     Retention(Box<Retention>),
     /// The differences of the last day, the latest first, if the client may read all objects.
     Differences(Result<Vec<Difference>, Refusal>),
+    /// The answer to [`Request::Host`].
+    Host(Box<HostReport>),
 }
 
 /// The status of a replica and its cluster.

@@ -72,6 +72,8 @@ pub enum ToWorker {
         version: Version,
         /// The calls.
         calls: Vec<HostedCall>,
+        /// By how much operators have set the time back so far.
+        rewound_ms: u64,
     },
     /// Run these calls, which only read. [`FromWorker::Done`] follows.
     Read {
@@ -82,6 +84,8 @@ pub enum ToWorker {
         version: Version,
         /// The calls.
         calls: Vec<HostedCall>,
+        /// By how much operators have set the time back so far.
+        rewound_ms: u64,
     },
     /// Write a snapshot of the present state to the pipe whose descriptor comes with this.
     /// [`FromWorker::Snapshot`] with this id follows. Later calls don't wait for it.
@@ -130,6 +134,8 @@ pub enum ToWorker {
         clock_ms: u64,
         /// The cluster version.
         version: Version,
+        /// By how much operators have set the time back so far.
+        rewound_ms: u64,
     },
     /// From now on, write each [mark](crate::unit::Mark) to the end of the file whose descriptor comes
     /// with this, and send [`FromWorker::Slow`] and [`FromWorker::Report`].

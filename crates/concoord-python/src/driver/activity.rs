@@ -155,8 +155,8 @@ impl Activity {
         self.0.with(State::restart_limit);
     }
 
-    pub(crate) fn set_busy(&self) {
-        self.0.with(|state| state.times.set_busy());
+    pub(crate) fn set_busy(&self, is_stepping: bool) {
+        self.0.with(|state| state.times.set_busy(is_stepping));
     }
 
     pub(crate) fn set_idle(&self) {

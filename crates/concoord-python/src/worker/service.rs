@@ -58,6 +58,8 @@ pub(super) struct Service<'py> {
     checkpoints: Checkpoints,
     version: Version,
     rules: Rules,
+    /// By how much the time has been set back, as the host knows it.
+    rewound_ms: u64,
     duplicates: Duplicates,
     /// The pieces of a patch that have arrived.
     patch: Vec<u8>,
@@ -76,6 +78,7 @@ impl<'py> Service<'py> {
             checkpoints: Checkpoints::default(),
             version: Version::V1,
             rules: Rules::default(),
+            rewound_ms: 0,
             duplicates: Duplicates::default(),
             patch: Vec::new(),
         }
@@ -89,7 +92,7 @@ impl<'py> Service<'py> {
             }
             self.finish_writers(Writer::is_closed)?;
             while let Some(request) = self.connection.next()? {
-                self.activity.set_busy();
+                self.activity.set_busy(matches!(request, ToWorker::Apply { .. }));
                 if let ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } = &request
                     && let Some(first) = calls.first()
                 {
@@ -109,10 +112,14 @@ impl<'py> Service<'py> {
     fn serve(&mut self, request: ToWorker) -> PyResult<()> {
         let py = self.py;
         match request {
-            ToWorker::Apply { index, time_ms, clock_ms, version, calls } => {
+            ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, calls } => {
+                self.set_rewound(rewound_ms)?;
                 self.apply(Entry { index, time_ms, clock_ms }, version, &calls)?;
             }
-            ToWorker::Read { time_ms, version, calls } => self.read(time_ms, version, &calls)?,
+            ToWorker::Read { time_ms, rewound_ms, version, calls } => {
+                self.set_rewound(rewound_ms)?;
+                self.read(time_ms, version, &calls)?;
+            }
             ToWorker::Observe { slow_step, slow_unit } => {
                 self.connection.set_slow_step(slow_step);
                 let page = SharedPage::at_end_of(&self.connection.pipe()?.into())?;
@@ -140,7 +147,8 @@ impl<'py> Service<'py> {
                 let export = migration::export(py, driver.objects(), page);
                 self.connection.fork(py, id, || export().map(Pickled::State))?;
             }
-            ToWorker::MigratePage { id, time_ms, clock_ms, version } => {
+            ToWorker::MigratePage { id, time_ms, rewound_ms, clock_ms, version } => {
+                self.set_rewound(rewound_ms)?;
                 let driver = self.driver(version)?;
                 let upgrade = Upgrade { id: id.0, time_ms, clock_ms };
                 self.connection.restore(py, |pipe| {
@@ -159,6 +167,14 @@ impl<'py> Service<'py> {
                 let host = self.version1(version1::version_for(&request, self.version));
                 version1::serve_dump(py, host, &mut self.connection, &request)?;
             }
+        }
+        Ok(())
+    }
+
+    fn set_rewound(&mut self, rewound_ms: u64) -> PyResult<()> {
+        if self.rewound_ms != rewound_ms {
+            self.rewound_ms = rewound_ms;
+            self.host.set_rewound(self.py, rewound_ms)?;
         }
         Ok(())
     }

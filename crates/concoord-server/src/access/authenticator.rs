@@ -10,7 +10,6 @@ use concoord_auth::{
     announced_bytes,
 };
 use concoord_protocol::message::Welcome;
-use jiff::Timestamp;
 
 use super::audit::{AuditLog, Source};
 use super::keys::ReplicaKeys;
@@ -126,7 +125,7 @@ impl Authenticator {
         // A client that shares this key file may already use a key that was just added.
         self.keys.reload();
         let key = self.keys.ring().signer(token).ok_or(TokenError::UnknownKey)?;
-        let identity = self.keys.ring().verify(token, Timestamp::now())?;
+        let identity = self.keys.ring().verify(token, self.replica.now())?;
         self.check(&identity, key)?;
         Ok((identity, key))
     }
@@ -160,7 +159,7 @@ impl Authenticator {
         if !self.keys.ring().keys().any(|accepted| accepted.public() == key) {
             return Err(TokenError::UnknownKey.into());
         }
-        if identity.has_expired(Timestamp::now()) {
+        if identity.has_expired(self.replica.now()) {
             return Err(TokenError::Expired(identity.clone()).into());
         }
         let revoked_at = identity.client_name().and_then(|name| self.replica.revoked_at(name));

@@ -115,6 +115,7 @@ impl Authorizer {
             | Request::History
             | Request::Status
             | Request::Disk
+            | Request::Host
             | Request::Retention
             | Request::Quotas => Ok(()),
             Request::Activity | Request::Differences => Ok(self.identity.check_all(Right::Read)?),
@@ -164,7 +165,7 @@ impl Authorizer {
             }
             Access::List => self.identity.check_all(Right::Read)?,
             Access::Quotas | Access::Operate => self.identity.check_all(Right::Admin)?,
-            Access::Revoke | Access::Code => self.check_operator()?,
+            Access::Revoke | Access::Code | Access::Clock => self.check_operator()?,
             // The replica refuses a transaction whose calls can't be read.
             Access::Inner => transaction::calls(call)
                 .iter()

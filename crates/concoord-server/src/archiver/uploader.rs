@@ -16,7 +16,6 @@ use concoord_protocol::view::ClusterId;
 use concoord_store::Head;
 
 use super::problem::Problem;
-use crate::date::wall_ms;
 use crate::node::config::ArchiveSpec;
 use crate::storage::SharedStore;
 
@@ -31,10 +30,18 @@ const FIRST_FILE_TIMEOUT: Duration = Duration::from_secs(15);
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Request {
-    Upload(ClusterKey),
+    Upload(Upload),
     TakeOver(u64),
     StandBy(Option<ClusterId>),
     Stop,
+}
+
+/// What the thread needs for a round.
+pub(super) struct Upload {
+    pub(super) key: ClusterKey,
+    pub(super) now_ms: u64,
+    /// The time by which old points are deleted.
+    pub(super) prune_ms: u64,
 }
 
 /// How an upload has ended.
@@ -76,6 +83,7 @@ impl Uploader {
             store,
             interrupt,
             opened: None,
+            has_worked: false,
             upkeep_at: Instant::now(),
             lacks_files_since: None,
             was_busy: false,
@@ -86,8 +94,8 @@ impl Uploader {
         Ok(Self { requests, reports, is_stopping, problem })
     }
 
-    pub(super) fn upload(&self, key: ClusterKey) {
-        drop(self.requests.send(Request::Upload(key)));
+    pub(super) fn upload(&self, upload: Upload) {
+        drop(self.requests.send(Request::Upload(upload)));
     }
 
     pub(super) fn take_over(&self, term: u64) {
@@ -122,6 +130,8 @@ struct Thread {
     interrupt: Interrupt,
     /// `None` while the settings are invalid.
     opened: Option<Opened>,
+    /// Whether any attempt has succeeded with these settings.
+    has_worked: bool,
     upkeep_at: Instant,
     /// Since when this follower finds no file of its cluster.
     lacks_files_since: Option<Instant>,
@@ -144,9 +154,9 @@ impl Thread {
         while let Some(request) = waiting {
             let next = requests.try_recv().ok();
             match request {
-                Request::Upload(key) => {
+                Request::Upload(upload) => {
                     let mut report = Report::Failed;
-                    self.attempt(|this| this.upload(&key, &mut report));
+                    self.attempt(|this| this.upload(&upload, &mut report));
                     drop(self.reporter.send(report));
                 }
                 Request::TakeOver(term) => {
@@ -167,10 +177,19 @@ impl Thread {
     /// Records the outcome of some work.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ArchiveError>) {
         match catch_unwind(AssertUnwindSafe(|| work(self))) {
-            Ok(Ok(())) => self.problem.set(None),
+            Ok(Ok(())) => {
+                self.has_worked = true;
+                self.problem.set(None);
+            }
             Ok(Err(ArchiveError::Files(error))) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(Err(ArchiveError::Store(error))) => self.store.report(&error),
-            Ok(Err(error)) => self.problem.set(Some(error.to_string())),
+            Ok(Err(error)) => {
+                // An operator may correct the region or the endpoint in a profile.
+                if !self.has_worked {
+                    self.opened = None;
+                }
+                self.problem.set(Some(error.to_string()));
+            }
             Err(_) => {
                 self.opened = None;
                 self.problem.set(Some("its thread has panicked".into()));
@@ -234,7 +253,7 @@ impl Thread {
     }
 
     /// Sets the report before the upkeep, whose failure does not undo the upload.
-    fn upload(&mut self, key: &ClusterKey, report: &mut Report) -> Result<(), ArchiveError> {
+    fn upload(&mut self, upload: &Upload, report: &mut Report) -> Result<(), ArchiveError> {
         let began = Instant::now();
         let had_problem = self.problem.get().is_some();
         let is_upkeep_due = began >= self.upkeep_at;
@@ -243,7 +262,7 @@ impl Thread {
         let writer = &mut self.open()?.writer;
         let mut write = |writer: &mut Writer| {
             *report = Report::Failed;
-            let index = writer.write(&store, key, wall_ms(), facts_of)?;
+            let index = writer.write(&store, &upload.key, upload.now_ms, facts_of)?;
             *report = index.map_or(Report::Paused, Report::Archived);
             Ok(())
         };
@@ -257,7 +276,7 @@ impl Thread {
             written = write(writer);
         }
         let deadline = Instant::now() + interval / 4;
-        let pruned = writer.prune(wall_ms(), || Instant::now() < deadline);
+        let pruned = writer.prune(upload.prune_ms, || Instant::now() < deadline);
         written?;
         if pruned.map_err(|it| io::Error::new(it.kind(), format!("it can't be pruned: {it}")))? {
             self.upkeep_at = began + UPKEEP_INTERVALS * interval;

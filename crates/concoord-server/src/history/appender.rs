@@ -16,6 +16,7 @@ use super::erasures::Erasures;
 use super::scanner::{Scan, Selection, drop_from};
 use super::segments::{Block, Edit, Segment, Segments, complete_part};
 use crate::date::wall_ms;
+use crate::retention_clock::RetentionClock;
 
 /// How often erasures and the age of records are looked at. Erasures within this time share their writes.
 const UPKEEP: Duration = Duration::from_secs(5);
@@ -51,6 +52,8 @@ pub(super) struct Figures {
     pub(super) failures: AtomicU64,
     /// Whether the next sync includes an erasure.
     pub(super) has_erasure: AtomicBool,
+    /// The time on which the clocks of the voters agree; 0 while there is none.
+    pub(super) agreed_ms: AtomicU64,
 }
 
 pub(super) struct Appender {
@@ -59,6 +62,7 @@ pub(super) struct Appender {
     erasures: Erasures,
     /// The age at which records are deleted.
     keep: Option<Duration>,
+    clock: RetentionClock,
     figures: Arc<Figures>,
     /// Whether the last write has failed.
     is_failing: bool,
@@ -74,8 +78,10 @@ impl Appender {
     ) -> Self {
         let (segments, erasures) = (Segments::open(folder.clone(), limit), Erasures::open(folder));
         let (until, last_ms) = segments.last().map(|it| (it.until, it.last_ms)).unwrap_or_default();
-        let open = begin_block(until, last_ms);
-        let mut appender = Self { segments, open, erasures, keep, figures, is_failing: false };
+        let open = OpenBlock::new(until, wall_ms().max(last_ms));
+        let clock = RetentionClock::new(keep.unwrap_or_default());
+        let mut appender =
+            Self { segments, open, erasures, keep, clock, figures, is_failing: false };
         appender.give_way();
         appender.publish();
         appender
@@ -158,15 +164,18 @@ impl Appender {
         let Some(keep_ms) = self.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()) else {
             return;
         };
-        let (now_ms, slack_ms) = (wall_ms(), keep_ms / 16);
+        let agreed_ms @ 1.. = self.figures.agreed_ms.load(Ordering::Relaxed) else { return };
+        let (now_ms, slack_ms) = (self.clock.read(agreed_ms, Instant::now()), keep_ms / 16);
         if self.open.index().first_ms < now_ms.saturating_sub(slack_ms)
             && !self.open.records().is_empty()
         {
             self.close_block(self.open.until);
         }
         let cutoff_ms = now_ms.saturating_sub(keep_ms);
-        let oldest = self.segments.all().find_map(|segment| segment.blocks.first());
-        if oldest.is_some_and(|block| block.index.last_ms < cutoff_ms.saturating_sub(slack_ms)) {
+        // The first block need not be the oldest, if an operator has set the time back.
+        let firsts = self.segments.all().filter_map(|segment| segment.blocks.first());
+        let oldest_ms = firsts.map(|block| block.index.last_ms).min();
+        if oldest_ms.is_some_and(|last_ms| last_ms < cutoff_ms.saturating_sub(slack_ms)) {
             let edited = self
                 .segments
                 .edit(|_, it| if it.index.last_ms < cutoff_ms { Edit::Drop } else { Edit::Keep });
@@ -180,7 +189,7 @@ impl Appender {
             return;
         }
         self.sync();
-        self.open = begin_block(end, 0);
+        self.open = self.begin_block(end, 0);
         if let Some((index, Some(mut bytes))) = self.segments.remove_after(end)
             && index.from < end
         {
@@ -202,7 +211,8 @@ impl Appender {
             return;
         }
         let index = self.open.index();
-        let closed = std::mem::replace(&mut self.open, begin_block(next, index.last_ms));
+        let open = self.begin_block(next, index.last_ms);
+        let closed = std::mem::replace(&mut self.open, open);
         if is_needless {
             return;
         }
@@ -244,10 +254,12 @@ impl Appender {
         *self.figures.complete.lock().unwrap_or_else(PoisonError::into_inner) = complete;
         self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);
     }
-}
 
-/// Begins a block after one that has ended at `last_ms`. Records have the time of the leader, whose
-/// clock may be ahead.
-fn begin_block(from: Position, last_ms: u64) -> OpenBlock {
-    OpenBlock::new(from, wall_ms().max(last_ms))
+    /// Begins a block after one that has ended at `last_ms`. Records have the time of the leader, whose
+    /// clock may be ahead.
+    fn begin_block(&self, from: Position, last_ms: u64) -> OpenBlock {
+        let agreed_ms = self.figures.agreed_ms.load(Ordering::Relaxed);
+        let now_ms = if agreed_ms > 0 { agreed_ms } else { wall_ms() };
+        OpenBlock::new(from, now_ms.max(last_ms))
+    }
 }

@@ -111,6 +111,12 @@ impl History {
         self.until.send_replace(batch.until);
     }
 
+    /// Passes on the collected records, and the time on which the clocks agree.
+    pub(crate) fn tick(&self, agreed_ms: Option<u64>) {
+        self.figures.agreed_ms.store(agreed_ms.unwrap_or(0), Ordering::Relaxed);
+        self.flush();
+    }
+
     /// Passes the collected records to the thread.
     pub(crate) fn flush(&self) {
         let mut collected = self.collected.borrow_mut();

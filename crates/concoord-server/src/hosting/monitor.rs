@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use concoord_core::journal::CrashRecord;
 use concoord_os::SharedPage;
 use concoord_protocol::activity::MigrationStatus;
-use concoord_protocol::unit::Mark;
+use concoord_protocol::call::CallId;
+use concoord_protocol::unit::{Mark, UnitKind};
 use concoord_protocol::view::ReplicaId;
 
 use super::crash_file::CrashFile;
@@ -71,6 +72,12 @@ impl Monitor {
 
     pub(super) fn mark(&self) -> Option<Mark> {
         Mark::decode(&self.page.read()?)
+    }
+
+    /// Returns the read or query that the worker is running.
+    pub(crate) fn running_read(&self) -> Option<CallId> {
+        let mark = self.mark()?;
+        (mark.attempt.is_none() && mark.unit.kind != UnitKind::Saving).then_some(mark.call)
     }
 
     /// No worker may be running.

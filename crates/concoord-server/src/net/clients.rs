@@ -311,6 +311,7 @@ impl Clients {
                 | Request::History
                 | Request::Activity
                 | Request::Differences
+                | Request::Host
         ) && identity.client_name().is_some()
         {
             let queries = &self.usage_of(identity).queries;
@@ -337,6 +338,7 @@ impl Clients {
                     self.audit.request("revoke", identity, source, name);
                 }
             }
+            Access::Clock => self.audit.request("admin", identity, source, "clock reset"),
             Access::Quotas => {
                 let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
                 let chosen = ChosenQuotas::from_arguments(&arguments).unwrap_or_default();
@@ -523,7 +525,9 @@ impl Clients {
 
     fn add_warnings(&self, status: &mut Status, authorizer: &Authorizer) {
         let may_read_all = authorizer.check(&Request::Activity).is_ok();
-        let mut warnings = Vec::from_iter(self.metrics.worker.warnings(may_read_all));
+        let faults = self.replica.host_report().faults.into_iter().map(|fault| fault.to_string());
+        let mut warnings = Vec::from_iter(faults.filter(|fault| *fault != status.reason));
+        warnings.extend(self.metrics.worker.warnings(may_read_all));
         let mut differences = self.replica.differences().into_iter();
         if let Some(mut latest) = differences.find(|it| it.replica == status.replica.address) {
             if !may_read_all {

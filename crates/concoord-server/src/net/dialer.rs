@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::access::{Authenticator, ReplicaKeys, Source};
 use crate::net::connection::{Connection, FrameBudget, ReadError, Reader};
+use crate::net::peer_stream::PIECE_BYTES;
 use crate::node::replica_handle::ReplicaHandle;
 
 /// Pause before a connection that broke or failed is tried again.
@@ -170,6 +171,7 @@ impl Dialer {
         }
         stream.set_nodelay(true)?;
         concoord_os::set_unacknowledged_timeout(stream.as_fd(), UNACKNOWLEDGED)?;
+        concoord_os::limit_unsent(stream.as_fd(), PIECE_BYTES as u32)?;
         Ok(stream)
     }
 }

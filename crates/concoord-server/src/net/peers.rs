@@ -4,7 +4,7 @@
 //! apart from the [platform](super::platforms) of its receiver.
 //! Consensus requires that the messages of a peer arrive in order. So there is only one stream from
 //! each peer: a new one closes the one before, before it delivers anything. Snapshots have
-//! connections of their own.
+//! connections of their own. Within a stream, [urgent messages](super::peer_stream) overtake the others.
 //!
 //! The driver owns [`Peers`], which sends messages and connects to the contacts. The listener
 //! passes connections from peers to [`IncomingPeers`]. The replica decides whom to connect to and
@@ -25,8 +25,9 @@ use concoord_protocol::view::ReplicaId;
 use tokio::sync::watch;
 
 use crate::fail_point::{maybe_abort, maybe_fail};
-use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
+use crate::net::connection::{Connection, FrameBudget, ReadError, Reader};
 use crate::net::dialer::{DialError, Dialer, REDIAL};
+use crate::net::peer_stream::{PeerStream, Pieces};
 use crate::net::platforms::Platforms;
 use crate::net::snapshot_receiver::SnapshotReceiver;
 use crate::net::snapshot_transfer;
@@ -42,7 +43,6 @@ const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Peers {
     outgoing: Rc<OutgoingPeers>,
     incoming: Rc<IncomingPeers>,
-    outbox: Outbox,
     /// One task for each address and purpose.
     contacts: BTreeMap<(Address, Purpose), Task>,
     /// Snapshots that are being sent.
@@ -75,7 +75,6 @@ impl Peers {
         Self {
             outgoing: Rc::new(outgoing),
             incoming: Rc::new(incoming),
-            outbox: Outbox::default(),
             contacts: BTreeMap::new(),
             transfers: BTreeMap::new(),
         }
@@ -93,12 +92,12 @@ impl Peers {
             contacts.iter().any(|contact| contact.address == *address && contact.purpose == purpose)
         };
         self.contacts.retain(|(address, purpose), _| wanted(address, *purpose));
-        self.outgoing.streams.borrow_mut().retain(|_, (address, connection)| {
+        self.outgoing.streams.borrow_mut().retain(|_, (address, stream)| {
             let stays = wanted(address, Purpose::Stream);
             if !stays {
                 // The last message may tell the peer why it is removed.
-                connection.flush();
-                connection.close();
+                stream.flush();
+                stream.connection.close();
             }
             stays
         });
@@ -117,11 +116,11 @@ impl Peers {
         {
             return self.send_snapshot(to, message, snapshot);
         }
-        if let Some((_, connection)) = self.outgoing.streams.borrow().get(&to) {
+        if let Some((_, stream)) = self.outgoing.streams.borrow().get(&to) {
             match maybe_fail("peers::send") {
-                Ok(()) => self.outbox.push(connection, &message),
+                Ok(()) => stream.push(&message),
                 // Later messages must not arrive without this one.
-                Err(_) => connection.close(),
+                Err(_) => stream.connection.close(),
             }
         }
     }
@@ -138,13 +137,15 @@ impl Peers {
 
     /// Sends the queued messages. One system call writes all messages to one peer.
     pub(crate) fn flush(&self) {
-        self.outbox.flush();
+        for (_, stream) in self.outgoing.streams.borrow().values() {
+            stream.flush();
+        }
     }
 
     /// Closes the stream from that peer, after sending the messages that are queued for it.
     pub(crate) fn hang_up(&self, id: ReplicaId) {
-        if let Some((_, connection)) = self.outgoing.streams.borrow().get(&id) {
-            connection.flush();
+        if let Some((_, stream)) = self.outgoing.streams.borrow().get(&id) {
+            stream.flush();
         }
         if let Some(connection) = self.incoming.streams.borrow_mut().remove(&id) {
             connection.close();
@@ -174,7 +175,7 @@ struct OutgoingPeers {
     dialer: Dialer,
     inbox: Inbox,
     /// By the id that the peer sent in its welcome.
-    streams: RefCell<BTreeMap<ReplicaId, (Address, Rc<Connection>)>>,
+    streams: RefCell<BTreeMap<ReplicaId, (Address, Rc<PeerStream>)>>,
 }
 
 /// At which of its addresses a peer has answered.
@@ -246,8 +247,8 @@ impl OutgoingPeers {
             return Ok(Reached::Advertised);
         }
         let id = member.id;
-        connection.raise_unread_limit();
-        self.streams.borrow_mut().insert(id, (address, Rc::clone(&connection)));
+        let stream = Rc::new(PeerStream::new(Rc::clone(&connection), &member));
+        self.streams.borrow_mut().insert(id, (address, Rc::clone(&stream)));
         self.inbox.post(Event::PeerReached(id));
         let platform = watch::Sender::default();
         let carrying = connection.carry(&mut reader, HELLO_BYTES_MAX, |frame| {
@@ -256,11 +257,12 @@ impl OutgoingPeers {
         });
         let ended = tokio::select! {
             ended = carrying => ended,
+            error = stream.send_rest() => Err(error.into()),
             never = self.platforms.compare(&member.address, &platform) => match never {},
             error = self.dialer.wait_until_unreachable(&connection) => Err(error.into()),
         };
         connection.close();
-        if remove(&self.streams, id, |(_, current)| Rc::ptr_eq(current, &connection)) {
+        if remove(&self.streams, id, |(_, current)| Rc::ptr_eq(current, &stream)) {
             self.inbox.post(Event::PeerLost(id));
         }
         ended?;
@@ -338,11 +340,11 @@ impl IncomingPeers {
             // Messages must arrive in order, so the old stream must deliver nothing from now on.
             before.close();
         }
+        let mut pieces = Pieces::default();
         let ended = connection
             .carry(reader, FRAME_BYTES_MAX, |frame| {
                 maybe_abort("peers::hear");
-                self.inbox.post(Event::Message(id, read_message(frame)?));
-                Ok(())
+                pieces.receive(frame, |message| self.inbox.post(Event::Message(id, message)))
             })
             .await;
         if remove(&self.streams, id, |current| Rc::ptr_eq(current, connection)) {

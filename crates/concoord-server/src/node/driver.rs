@@ -206,8 +206,9 @@ impl Driver {
                 _ = ticks.tick() => {
                     self.publish();
                     self.send_batch();
-                    self.with_history(History::flush);
+                    self.with_history(|history| history.tick(self.replica.borrow().agreed_ms()));
                     self.advance_archive();
+                    self.replica.borrow_mut().step(Event::Reading(self.monitor.running_read()));
                     self.inbox.post(Event::Tick);
                 }
                 () = sleep_until(timer_deadline) => {}
@@ -306,11 +307,12 @@ impl Driver {
         if let Some(time) = self.test_clock.take_advance() {
             replica.step(Event::ClockAdvanced(time));
         }
+        replica.set_test_offset(self.test_clock.offset_ms());
         for event in events.drain(..) {
             replica.step(event);
         }
         let now = self.started.elapsed();
-        replica.turn(now, wall_ms().saturating_add_signed(self.test_clock.offset_ms()), actions);
+        replica.turn(now, wall_ms(), actions);
         self.metrics.record_turn(start, actions, replica.leader_term());
         if let Some(secret) = replica.session_secret() {
             self.store.shared.secret.follow(secret);

@@ -13,6 +13,7 @@ use concoord_protocol::call::{Access, Call, Origin, Outcome, SessionId};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::difference::Difference;
 use concoord_protocol::history::Position;
+use concoord_protocol::host::HostReport;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
@@ -130,6 +131,15 @@ impl ReplicaHandle {
 
     pub(crate) fn differences(&self) -> Vec<Difference> {
         self.replica.borrow().differences()
+    }
+
+    pub(crate) fn host_report(&self) -> HostReport {
+        self.replica.borrow().host_report()
+    }
+
+    /// Returns the time on which the clocks of the voters agree, or else that of this host.
+    pub(crate) fn now(&self) -> Timestamp {
+        self.replica.borrow().agreed_ms().map_or_else(Timestamp::now, timestamp)
     }
 
     pub(crate) fn repair_count(&self) -> u64 {

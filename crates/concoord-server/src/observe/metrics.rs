@@ -18,6 +18,7 @@ use concoord_protocol::activity::{Activity, RunTime};
 use concoord_protocol::call::Call;
 use concoord_protocol::difference::{Difference, DifferenceKind};
 use concoord_protocol::history_query::HistoryUsage;
+use concoord_protocol::host::{HostFault, HostReport};
 use concoord_protocol::limits::CONNECTION_CALLS_MAX;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::{DiskStatus, Quota, QuotaStatus};
@@ -181,6 +182,7 @@ impl Metrics {
     pub(crate) fn to_text(&self, status: &Status) -> String {
         let mut to = Exposition::default();
         add_status(status, &mut to);
+        add_host(&self.replica.host_report(), &mut to);
         add_differences(status, &self.replica.differences(), &mut to);
         let help = "How often this replica has taken the state of the leader.";
         to.counter("concoord_repairs_total", help, self.replica.repair_count());
@@ -240,6 +242,22 @@ impl Metrics {
         add_process(&mut to);
         to.into_text()
     }
+}
+
+fn add_host(host: &HostReport, to: &mut Exposition) {
+    to.header(
+        "gauge",
+        "concoord_host_fault",
+        "1 if this replica's host has a fault with that cause.",
+    );
+    for cause in HostFault::NAMES {
+        let has_it = host.faults.iter().any(|fault| fault.name() == cause);
+        to.sample("concoord_host_fault", &[("cause", cause)], u8::from(has_it));
+    }
+    let help = "How far the worker is behind the fastest one of a voter.";
+    to.gauge("concoord_worker_behind_seconds", help, host.worker_behind.as_secs_f64());
+    let help = "How far the clock is ahead of the majority; 0 within half a second.";
+    to.gauge("concoord_clock_ahead_seconds", help, host.clock_ahead_ms as f64 / 1000.0);
 }
 
 fn add_differences(status: &Status, differences: &[Difference], to: &mut Exposition) {

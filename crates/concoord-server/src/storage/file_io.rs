@@ -127,8 +127,8 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// Creates a segment that is filled with zeros. Later writes only replace these bytes. They
-    /// can't fail for lack of space, and change no metadata that would need a sync.
+    /// Creates a segment that is filled with zeros. Later writes only replace these bytes. Unless
+    /// the file system copies on write, they need no space, and change no metadata that would need a sync.
     pub(super) fn create(path: &Path, bytes: u64) -> io::Result<()> {
         write_whole(path, Kind::Segment, |file| {
             maybe_fail("preallocate", Kind::Segment)?;

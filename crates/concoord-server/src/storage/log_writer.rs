@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
@@ -12,12 +13,13 @@ use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
-use super::file_io::{Buffer, Segment};
+use super::file_io::{Buffer, Segment, is_full};
 use super::identity_file::Identity;
 use super::messages::{
     ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
 };
 use super::recovery::FolderState;
+use super::segment_allocator::RETRY;
 
 /// Payload bytes after which no more records are added to a batch. Larger batches would only delay
 /// the acknowledgement of their first records.
@@ -74,6 +76,7 @@ pub(super) struct LogWriter {
     events: UnboundedSender<StorageEvent>,
     snapshot_writer: Sender<ToSnapshotWriter>,
     allocator: Sender<ToSegmentAllocator>,
+    stopping: Arc<AtomicBool>,
 }
 
 impl LogWriter {
@@ -83,6 +86,7 @@ impl LogWriter {
         state: FolderState,
         events: UnboundedSender<StorageEvent>,
         (snapshot_writer, allocator): (Sender<ToSnapshotWriter>, Sender<ToSegmentAllocator>),
+        stopping: Arc<AtomicBool>,
     ) -> io::Result<Self> {
         let current = match state.writer.segment() {
             // Segments are numbered from 1, so the log is empty.
@@ -117,6 +121,7 @@ impl LogWriter {
             events,
             snapshot_writer,
             allocator,
+            stopping,
         };
         // The last process may have ended before it deleted the segments that the snapshot covers.
         this.truncate(state.snapshot_index);
@@ -287,7 +292,18 @@ impl LogWriter {
         let to = self.buffer.clear(self.writer.size(records));
         let at = self.writer.write(records, to);
         let segment = self.current.as_ref().expect("a segment has begun");
-        let written = segment.write(self.buffer.filled(), at.offset);
+        let write =
+            || self.folder.reserve.lend(is_full, || segment.write(self.buffer.filled(), at.offset));
+        let mut written = write();
+        // A file system that copies on write needs space even for this. The same bytes can be written again.
+        if let Some(error) = written.as_ref().err().filter(|error| is_full(error)) {
+            self.report(StorageEvent::Full(format!("{at}, can't be written: {error}")));
+            self.is_full = true;
+            while written.as_ref().is_err_and(is_full) && !self.stopping.load(Ordering::Relaxed) {
+                std::thread::sleep(RETRY);
+                written = write();
+            }
+        }
         written.map_err(|error| format!("{at}, can't be written: {error}"))
     }
 

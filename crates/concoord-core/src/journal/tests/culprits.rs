@@ -64,6 +64,7 @@ impl Replica {
                 |step| HostedCall { number: self.offset + step, ..fake_worker::call(step, "add") };
             let calls = (1..=3).map(|at| call(3 * index + at)).collect();
             self.journal.add(WorkerAction::Apply {
+                rewound_ms: 0,
                 index,
                 time_ms: 0,
                 clock_ms: 0,
@@ -204,7 +205,12 @@ fn read_that_kills_the_replica_is_refused_when_its_client_repeats_it() {
     for end in [End::At(0), End::At(0), End::At(0), End::ReadRefused] {
         replica.restart();
         let calls = vec![fake_worker::read(replica.offset + 99, "total")];
-        replica.journal.add(WorkerAction::Read { time_ms: 0, version: Version::V3, calls });
+        replica.journal.add(WorkerAction::Read {
+            rewound_ms: 0,
+            time_ms: 0,
+            version: Version::V3,
+            calls,
+        });
         assert_eq!(replica.run_to(0), end);
     }
     assert_eq!(replica.run_to(0), End::Idle);

@@ -6,7 +6,7 @@ use super::*;
 fn apply(number: u64) -> WorkerAction {
     let calls = vec![fake_worker::call(number, "add")];
     let version = Version::V1;
-    WorkerAction::Apply { index: number, time_ms: 0, clock_ms: 0, version, calls }
+    WorkerAction::Apply { rewound_ms: 0, index: number, time_ms: 0, clock_ms: 0, version, calls }
 }
 
 /// The requests of a journal that contains only this call, which the worker has received.

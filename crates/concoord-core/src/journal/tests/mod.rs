@@ -18,6 +18,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn apply(number: u64) -> WorkerAction {
     let call = fake_worker::call(number, "add");
     WorkerAction::Apply {
+        rewound_ms: 0,
         index: number,
         time_ms: 0,
         clock_ms: 0,
@@ -100,7 +101,12 @@ fn unanswered_read_is_repeated_after_another_state_was_restored() {
     send(&mut journal);
     journal.receive(done(1)).unwrap();
     journal.worker_ended();
-    journal.add(WorkerAction::Read { time_ms: 0, version: Version::V2, calls: vec![read] });
+    journal.add(WorkerAction::Read {
+        rewound_ms: 0,
+        time_ms: 0,
+        version: Version::V2,
+        calls: vec![read],
+    });
     journal.add(WorkerAction::Restore(Bytes::from_static(b"state")));
     let mut to = BytesMut::new();
     assert!(matches!(journal.send(&mut to), NextMessage::RestoreState(_)));

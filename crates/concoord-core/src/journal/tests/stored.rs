@@ -237,6 +237,13 @@ fn long_journal_requests_no_dump() {
     let calls = (0..=JOURNAL_CALLS_MAX as u64).map(|number| fake_worker::call(number, "add"));
     let calls = calls.collect();
     let version = Version::V2;
-    journal.add(WorkerAction::Apply { index: 1, time_ms: 0, clock_ms: 0, version, calls });
+    journal.add(WorkerAction::Apply {
+        rewound_ms: 0,
+        index: 1,
+        time_ms: 0,
+        clock_ms: 0,
+        version,
+        calls,
+    });
     assert_eq!(send(&mut journal), 1);
 }

@@ -61,7 +61,8 @@ impl Machine {
         let events = &self.state.events;
         let has_idle_worker =
             self.has_worker() && self.steps.count() == 0 && !self.state.is_paused();
-        events.rules.age.map(|age| age.at(time_ms)).is_some_and(|age| {
+        let monotonic_ms = time_ms.saturating_add(self.state.rewound_ms);
+        events.rules.age.map(|age| age.at(monotonic_ms)).is_some_and(|age| {
             events.built_in.expired(age).is_some()
                 || has_idle_worker && events.hosted.expired(age).is_some()
         })

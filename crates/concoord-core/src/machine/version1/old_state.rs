@@ -164,6 +164,7 @@ impl OldState {
                 } = upgrade;
                 let changes = ClassChanges::default();
                 let migration = Migration {
+                    rewound_ms: 0,
                     id,
                     time_ms,
                     clock_ms,
@@ -181,6 +182,7 @@ impl OldState {
         let catalog =
             Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };
         State {
+            rewound_ms: 0,
             containment: Default::default(),
             previous_code: None,
             erasures: 0,

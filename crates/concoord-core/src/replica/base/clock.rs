@@ -1,7 +1,8 @@
 //! The clocks of a replica.
 //!
 //! 1. **Local time** is monotonic. All timeouts of the replica itself use it.
-//! 2. **Wall clock time** is milliseconds since 1970. Objects see it as the time of an entry.
+//! 2. **Wall clock time** is milliseconds since 1970. Objects see it as the time of an entry. It
+//!    is what the clocks of the voters agree on (`agreed_time`).
 //! 3. **Log time** drives the timers and timeouts of objects. Only a leader advances it, by the
 //!    local time that passes, and each entry carries it to the other replicas. So it stands still
 //!    while there is no leader, and a client does not lose a lock to an election.
@@ -12,6 +13,7 @@
 
 use std::time::Duration;
 
+use super::agreed_time::{AgreedTime, Clocks, offset_ms};
 use crate::format::entry::Times;
 
 /// How much log time a change of leaders may lose, milliseconds.
@@ -23,7 +25,11 @@ const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Clock {
     now: Duration,
-    wall_ms: u64,
+    /// The time by the clock of this host.
+    own_ms: u64,
+    agreed: AgreedTime,
+    /// How far a test has moved the time of the whole cluster.
+    test_offset_ms: i64,
     ticks: u64,
     /// When the first turn was.
     started: Option<Duration>,
@@ -58,9 +64,33 @@ impl Clock {
             self.leading.since += passed;
         }
         self.now += passed;
-        self.wall_ms = wall_ms;
+        self.own_ms = wall_ms;
         self.started.get_or_insert(now);
         was_paused
+    }
+
+    /// Derives the agreed time from the clocks that are heard, of so many `voters`.
+    pub(super) fn agree(
+        &mut self,
+        offsets_ms: impl Iterator<Item = i64>,
+        voters: usize,
+        entry_ms: u64,
+    ) {
+        let entry_ms = entry_ms.saturating_add_signed(-self.test_offset_ms);
+        self.agreed.update(Clocks {
+            own_ms: self.own_offset_ms(),
+            of_voters_ms: offsets_ms,
+            voters,
+            last_entry_ms: offset_ms(entry_ms, self.started.unwrap_or_default()),
+        });
+    }
+
+    pub(super) fn own_offset_ms(&self) -> i64 {
+        offset_ms(self.own_ms, self.now)
+    }
+
+    pub(crate) const fn set_test_offset(&mut self, offset_ms: i64) {
+        self.test_offset_ms = offset_ms;
     }
 
     pub(crate) const fn tick(&mut self) {
@@ -72,8 +102,29 @@ impl Clock {
         self.now
     }
 
-    pub(crate) const fn wall_ms(&self) -> u64 {
-        self.wall_ms
+    /// Returns the time by the clock of this host.
+    pub(crate) const fn own_ms(&self) -> u64 {
+        self.own_ms
+    }
+
+    /// Returns how far that is ahead of the agreed time; 0 if it agrees, or there is none.
+    pub(crate) fn own_ahead_ms(&self) -> i64 {
+        self.agreed_host_ms().map_or(0, |agreed| self.own_ms.wrapping_sub(agreed).cast_signed())
+    }
+
+    /// Returns the agreed time without the offset of a test.
+    pub(crate) fn agreed_host_ms(&self) -> Option<u64> {
+        self.agreed.at(self.now)
+    }
+
+    /// Returns the agreed time; `None` until this replica has heard the clocks of a majority.
+    pub(crate) fn agreed_ms(&self) -> Option<u64> {
+        Some(self.agreed_host_ms()?.saturating_add_signed(self.test_offset_ms))
+    }
+
+    /// Returns the best guess of the time. Objects must see only [`Clock::agreed_ms`].
+    pub(crate) fn wall_ms(&self) -> u64 {
+        self.agreed_host_ms().unwrap_or(self.own_ms).saturating_add_signed(self.test_offset_ms)
     }
 
     pub(crate) const fn ticks(&self) -> u64 {
@@ -95,18 +146,15 @@ impl Clock {
         self.started.map_or(0, |started| millis(self.now - started))
     }
 
-    /// The times of an entry that this leader proposes now. `applied` are those of the last entry
-    /// that it has applied.
-    pub(crate) fn entry_times(&mut self, term: u64, applied: Times) -> Times {
+    /// The times of an entry that this leader proposes now. `applied_ms` is the log time of the
+    /// last entry that it has applied. An earlier wall clock time than the last has no effect.
+    pub(crate) fn entry_times(&mut self, term: u64, applied_ms: u64) -> Times {
         // A new leader continues from the log time of its predecessor, whose last entries it may
         // apply only after its own first proposals.
-        if self.leading.term != term || self.leading.log_time(self.now) < applied.clock_ms {
-            self.leading = Leading { term, start_ms: applied.clock_ms, since: self.now };
+        if self.leading.term != term || self.leading.log_time(self.now) < applied_ms {
+            self.leading = Leading { term, start_ms: applied_ms, since: self.now };
         }
-        Times {
-            time_ms: applied.time_ms.max(self.wall_ms),
-            clock_ms: self.leading.log_time(self.now),
-        }
+        Times { time_ms: self.agreed_ms().unwrap_or(0), clock_ms: self.leading.log_time(self.now) }
     }
 
     /// Moves the log time of a leader forward at once.
@@ -155,7 +203,7 @@ mod tests {
     }
 
     fn log_time(clock: &mut Clock, term: u64, applied_ms: u64) -> u64 {
-        clock.entry_times(term, Times { time_ms: 0, clock_ms: applied_ms }).clock_ms
+        clock.entry_times(term, applied_ms).clock_ms
     }
 
     #[test]

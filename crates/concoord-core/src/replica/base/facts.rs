@@ -6,7 +6,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId, View};
 
-use super::{Clock, Liveness, Phase};
+use super::{Clock, Liveness, Phase, Pulses};
 use crate::machine::Machine;
 use crate::raft::Consensus;
 use crate::replica::events::Config;
@@ -21,6 +21,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) consensus: &'a Consensus,
     pub(crate) machine: &'a Machine,
     pub(crate) liveness: &'a Liveness,
+    pub(crate) pulses: &'a Pulses,
 }
 
 impl<'a> Facts<'a> {
@@ -57,6 +58,12 @@ impl<'a> Facts<'a> {
 
     /// Whether followers are repaired. In earlier cluster versions, they discard their state and join again.
     pub(crate) fn has_repairs(&self) -> bool {
+        self.view().version >= Version::V4
+    }
+
+    /// Whether the members send each other pulses. Otherwise each trusts its own clock, and has fixed limits
+    /// for its worker and its disk.
+    pub(crate) fn has_pulses(&self) -> bool {
         self.view().version >= Version::V4
     }
 

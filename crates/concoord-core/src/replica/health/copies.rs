@@ -36,7 +36,7 @@
 //! - Nothing here changes the members or the log.
 //! - The leader's copy wins, since clients have its answers. A leader that knows that it has diverged
 //!   offers nothing. It hands over to a voter without a problem, or else to a patched one. If there is
-//!   none, its copy counts.
+//!   none, its copy counts. A learner stands in if no voter has a worker (`source`).
 //! - A follower that has diverged, or is being repaired, serves no client.
 //! - A repair replaces the state at an index by another state at the same index. So the follower keeps
 //!   knowing which steps it has run until the leader has run or skipped them, too.
@@ -58,6 +58,7 @@ mod differences;
 mod follower;
 mod handover;
 mod offers;
+mod source;
 mod visit;
 
 use concoord_protocol::difference::{Difference, DifferenceKind};
@@ -198,11 +199,12 @@ impl Copies {
     pub(crate) fn begin(
         &mut self,
         (index, term): (u64, u64),
+        reported: &ReportedProblems,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
         self.handover.comparison_applied(index, facts);
-        self.offers.comparison_applied(index, facts);
+        self.offers.comparison_applied(index, reported, facts);
         self.follower.comparison_applied((index, term), facts, actions);
     }
 
@@ -398,8 +400,11 @@ impl Copies {
             self.handover.end_doubt();
             return None;
         }
-        let has_no_problem = |id: &ReplicaId| reported.of(*id, facts.now()).is_none();
-        let sound: Vec<_> = facts.other_voters_with_objects().filter(has_no_problem).collect();
+        let has_sound_copy = |id: &ReplicaId| {
+            let problem = reported.of(*id, facts.now());
+            matches!(problem, None | Some(HealthProblem::Slow | HealthProblem::FullDisk))
+        };
+        let sound: Vec<_> = facts.other_voters_with_objects().filter(has_sound_copy).collect();
         // A patched follower still counts as diverged, but it has the objects that this replica had.
         let mut patched = None;
         if sound.is_empty() && cannot_save {

@@ -89,7 +89,9 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
         }
     } else if let Some(operation) = operation {
         if operation.first_version() >= Version::V3 && !machine.has_operation(operation) {
-            return Some(Refusal::NoSuchObject("this needs release 2.2 on all replicas".into()));
+            let release = if operation.first_version() == Version::V3 { "2.2" } else { "2.3" };
+            let words = format!("this needs release {release} on all replicas");
+            return Some(Refusal::NoSuchObject(words));
         }
         let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
         if would_be_logged {

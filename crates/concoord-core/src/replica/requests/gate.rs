@@ -8,7 +8,8 @@
 //! # Steps
 //!
 //! 1. The leader logs hosted calls up to a [budget](BUDGET) of unfinished work. The others wait in a
-//!    [`FairQueue`]. So do those of a follower that has forwarded many bytes.
+//!    [`FairQueue`]. So do those of a follower that has forwarded many bytes. Calls also wait for the
+//!    [workers of the majority](MajorityPace), and while an upgrade has deferred many.
 //! 2. A client whose call nears its timeout sends the deadline. Clients before version 3 only wait.
 //! 3. A call that would end after its deadline is replaced by [`Command::Refuse`].
 //!
@@ -18,18 +19,20 @@
 //! - The calls of a session are logged or refused in their order. A call of a built-in object waits here
 //!   only behind an earlier call of its session.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_protocol::call::{Call, CallId, SessionId};
 use concoord_protocol::limits::{
-    CLIENT_WAITING_BYTES_MAX, FORWARDED_BYTES_MAX, UNFINISHED_BYTES_MAX, WAITING_BYTES_MAX,
+    CLIENT_WAITING_BYTES_MAX, DEFERRED_BYTES_MAX, FORWARDED_BYTES_MAX, UNFINISHED_BYTES_MAX,
+    WAITING_BYTES_MAX,
 };
 use concoord_protocol::view::ReplicaId;
 
 use super::costs::{BUDGET, Cost, Costs};
 use super::fair_queue::{Decision, FairQueue, Popped};
+use super::majority_pace::MajorityPace;
 use super::proposal_queue::{ProposalQueue, Queued};
 use crate::format::entry::Command;
 use crate::machine::Machine;
@@ -58,6 +61,10 @@ pub(super) struct Gate {
     batches: VecDeque<Batch>,
     /// The sum of these batches.
     pub(super) logged: Cost,
+    /// The large calls that this leader has proposed and not applied. A copy from a client that has
+    /// reconnected would take a slow link as long again.
+    pub(super) large_calls: BTreeSet<CallId>,
+    pub(super) majority: MajorityPace,
     pub(super) refused: u64,
 }
 
@@ -153,6 +160,7 @@ impl Gate {
                 self.calls_max_until = now + WINDOW_TIME;
             }
             self.logged -= batch.cost;
+            self.majority.add(batch.last_index, batch.cost.share);
         }
     }
 
@@ -172,10 +180,13 @@ impl Gate {
             // With half of the budget in each entry, the worker runs one while the next is committed.
             None => {
                 let bytes = queued.bytes + logged.bytes.max(parts.machine.steps().bytes());
+                let deferred = parts.machine.state().deferred_bytes();
                 queued.share < BUDGET / 2
                     && queued.share + logged.share < BUDGET
                     && queued.calls + logged.calls < self.window(parts.now)
                     && bytes < parts.bytes_max.min(UNFINISHED_BYTES_MAX / 2)
+                    && bytes + deferred < DEFERRED_BYTES_MAX / 2
+                    && !self.majority.must_wait()
             }
         }
     }
@@ -185,6 +196,9 @@ impl Gate {
         let time = parts.time_of(&queued);
         if let Some(call) = call_of(&queued) {
             let id = call.id();
+            if self.large_calls.contains(&id) {
+                return;
+            }
             let needs_worker = time.is_some();
             let lacks_room = needs_worker && (self.waiting.len() > 0 || !self.is_open(parts));
             let follows_waiting_call = self.waiting.first_of(id.session).is_some();

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use concoord_protocol::limits::FORWARDED_BYTES_MAX;
+use concoord_protocol::limits::{FORWARDED_BYTES_MAX, SMALL_FRAME_BYTES};
 use concoord_protocol::view::ReplicaId;
 
 use super::Requests;
 use super::gate::Passing;
 use super::pending::RequestKey;
-use crate::format::entry::{Command, Times, in_parts, pack};
+use crate::format::entry::{Command, in_parts, pack};
 use crate::peer::PeerMessage;
 use crate::replica::base::{Leader, Proposing};
 
@@ -102,12 +102,7 @@ impl Requests {
         {
             return;
         }
-        let applied = Times { time_ms: state.time_ms, clock_ms: state.clock_ms };
-        let times = parts.clock.entry_times(parts.consensus.term(), applied);
-        debug_assert!(
-            times.time_ms >= applied.time_ms && times.clock_ms >= applied.clock_ms,
-            "the times of entries never decrease"
-        );
+        let times = parts.clock.entry_times(parts.consensus.term(), state.clock_ms);
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if capacity == Capacity::Any {
             if let Some(command) = self.timers.next(times.clock_ms, parts) {
@@ -145,12 +140,16 @@ impl Requests {
         if empties_queue || may_include_calls {
             self.gate.queue_proposed(index);
         }
-        let Self { queue, activity, timers, .. } = self;
+        let Self { queue, activity, timers, gate, .. } = self;
         queue.take(proposed, |command| {
             if let Command::Expire(session) = *command {
                 activity.expire(session, index);
             } else if let Command::Fire(1..) = *command {
                 timers.proposed(index);
+            } else if let Command::Call(call) = &*command
+                && call.size() > SMALL_FRAME_BYTES
+            {
+                gate.large_calls.insert(call.id());
             }
         });
     }

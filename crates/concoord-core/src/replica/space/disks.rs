@@ -63,7 +63,7 @@ pub(crate) struct Disks {
     long_logs: BTreeMap<ReplicaId, Duration>,
     is_log_too_long: bool,
     is_own_log_growing: bool,
-    is_own_nearly_full: bool,
+    own_needs: Refusing,
 }
 
 /// The refusal that a replica has asked for, and when.
@@ -98,8 +98,9 @@ impl Disks {
         self.is_own_log_growing
     }
 
-    pub(crate) const fn is_own_nearly_full(&self) -> bool {
-        self.is_own_nearly_full
+    /// Returns what the disk of this replica has no space for.
+    pub(crate) const fn own_needs(&self) -> Refusing {
+        self.own_needs
     }
 
     /// Returns the largest checkpoint that suits the free space; `None` if any size does.
@@ -136,7 +137,7 @@ impl Disks {
         let present = facts.machine.state().quotas.disks;
         self.check_log(store.log_behind_worker as u64, facts, actions);
         let own = self.status(store).map(|it| it.needs).unwrap_or_default();
-        self.is_own_nearly_full = own > Refusing::Nothing;
+        self.own_needs = own;
         self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {
             let is_due =

@@ -103,6 +103,9 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         | PeerMessage::ReadResult(..)
         | PeerMessage::Disk(_)
         | PeerMessage::LongLog
+        | PeerMessage::Pulse(_)
+        | PeerMessage::Mark(_)
+        | PeerMessage::Piece(_)
         | PeerMessage::ReadsDropped
         | PeerMessage::WorkerProgress(_) => return None,
     })

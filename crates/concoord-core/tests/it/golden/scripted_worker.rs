@@ -76,12 +76,19 @@ impl Cluster {
         }
         let Some(request) = worker.queue.pop_front() else { return };
         let event = match request {
-            WorkerAction::Apply { index, time_ms, clock_ms, version, mut calls } => {
+            WorkerAction::Apply { index, time_ms, rewound_ms, clock_ms, version, mut calls } => {
                 let mut done = Vec::new();
                 while !calls.is_empty() {
                     let call = calls.remove(0);
                     if crashes(&call, node) {
-                        let rest = WorkerAction::Apply { index, time_ms, clock_ms, version, calls };
+                        let rest = WorkerAction::Apply {
+                            index,
+                            time_ms,
+                            rewound_ms,
+                            clock_ms,
+                            version,
+                            calls,
+                        };
                         worker.queue.push_front(rest);
                         return self.crash_in(node, &call, done);
                     }

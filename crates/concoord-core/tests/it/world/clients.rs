@@ -150,7 +150,7 @@ impl World {
         let mut session = Session::new(bootstrap, None);
         session.set_origin(Origin::default());
         // If all clients moved to the leader, followers would rarely forward a call.
-        if self.random.chance(60) {
+        if self.random.chance(60) && !self.clients_follow_leader {
             session.set_bootstrap_only();
         }
         self.clients.push(Client {

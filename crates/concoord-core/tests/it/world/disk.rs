@@ -465,6 +465,7 @@ impl World {
     fn await_disk(&mut self, node: usize) {
         let slow = self.nodes[node].disk.slow;
         let time = 50 + self.random.below(250) + if slow > 0 { self.random.below(slow) } else { 0 };
+        let time = time.max(self.write_times.get(&node).copied().unwrap_or(0));
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now + time, SimEvent::Synced(node, incarnation));
     }

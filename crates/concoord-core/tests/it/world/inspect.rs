@@ -4,10 +4,11 @@ use concoord_core::error::FatalError;
 use concoord_core::replica::{Replica, StopReason};
 use concoord_protocol::address::Address;
 use concoord_protocol::difference::Difference;
+use concoord_protocol::host::HostFault;
 use concoord_protocol::message::Answer;
 use concoord_protocol::view::{ReplicaId, Role, View};
 
-use super::{Node, World};
+use super::{EPOCH_MS, Node, World};
 
 impl World {
     pub(crate) fn address(&self, node: usize) -> Address {
@@ -228,6 +229,21 @@ impl World {
     /// The differences that the replica on that node knows of, the latest first.
     pub(crate) fn differences(&self, node: usize) -> Vec<Difference> {
         self.nodes[node].replica.as_ref().unwrap().differences()
+    }
+
+    pub(crate) fn host_faults(&self, node: usize) -> Vec<HostFault> {
+        self.nodes[node].replica.as_ref().unwrap().host_report().faults
+    }
+
+    /// How far the last entry of that node is ahead of the right time.
+    pub(crate) fn time_ahead_ms(&self, node: usize) -> i64 {
+        let entry_ms = self.nodes[node].replica.as_ref().unwrap().host_report().entry_ms;
+        entry_ms.cast_signed() - (EPOCH_MS + self.now / 1000).cast_signed()
+    }
+
+    /// The latest term of any replica.
+    pub(crate) fn term(&self) -> u64 {
+        self.nodes.iter().filter_map(|node| node.replica.as_ref()).map(Replica::term).max().unwrap()
     }
 
     /// How often the present process on that node was repaired.

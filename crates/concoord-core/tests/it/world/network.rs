@@ -18,14 +18,75 @@ use crate::transfer;
 const REDIAL: Time = 100_000;
 const DIAL_TIMEOUT: Time = 2_000_000;
 
+/// TCP closes a connection after this time without an acknowledgement.
+const UNACKNOWLEDGED: Time = 5_000_000;
+
+const LARGE_PACKET_BYTES: usize = 1200;
+
+/// An urgent message may wait for so many bytes: a piece, and what the socket holds.
+const AHEAD_OF_URGENT_BYTES: u64 = 48 << 10;
+
+/// A fault of the link on which a node sends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Link {
+    /// Each of its two streams gets half of this.
+    Slow {
+        bytes_per_second: u64,
+    },
+    DropsLargePackets,
+}
+
+#[derive(Default)]
 pub(super) struct Stream {
     pub(super) number: u64,
     last_arrival: Time,
+    /// Only urgent messages overtake others, and not each other.
+    last_urgent_arrival: Time,
+    /// Since when a large packet has blocked all that follows.
+    blocked_since: Option<Time>,
     /// When a message was lost last.
     last_lost: Option<Time>,
 }
 
+impl Stream {
+    /// Returns when a message arrives that is sent now.
+    fn arrival(
+        &mut self,
+        now: Time,
+        delay: Time,
+        link: Option<Link>,
+        (bytes, is_urgent): (u64, bool),
+    ) -> Time {
+        let time_of = |bytes| match link {
+            Some(Link::Slow { bytes_per_second }) => 2_000_000 * bytes / bytes_per_second,
+            Some(Link::DropsLargePackets) | None => 0,
+        };
+        let in_order = (now + delay).max(self.last_arrival + 1) + time_of(bytes);
+        if !is_urgent {
+            return in_order;
+        }
+        let overtaking = now + delay + time_of(AHEAD_OF_URGENT_BYTES);
+        self.last_urgent_arrival = in_order.min(overtaking).max(self.last_urgent_arrival + 1);
+        self.last_urgent_arrival
+    }
+}
+
 impl World {
+    /// Whether a stream waits for a packet that never arrives. It breaks in the end.
+    fn is_blocked(&mut self, (from, to): (usize, usize), is_dropped: bool) -> bool {
+        let Some(stream) = self.streams.get_mut(&(from, to)) else { return false };
+        match stream.blocked_since {
+            None if is_dropped => {
+                stream.blocked_since = Some(self.now);
+                self.record("large packet dropped");
+            }
+            None => return false,
+            Some(since) if self.now > since + UNACKNOWLEDGED => self.break_stream(from, to),
+            Some(_) => {}
+        }
+        true
+    }
+
     pub(super) fn break_streams(&mut self, node: usize) {
         let ends: Vec<(usize, usize)> = self
             .streams
@@ -120,7 +181,8 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: usize, id: ReplicaId, message: PeerMessage) {
-        self.messages_sent += 1;
+        self.messages_sent +=
+            u64::from(!matches!(message, PeerMessage::Pulse(_) | PeerMessage::Mark(_)));
         let Some(to) = self.nodes.iter().position(|node| node.id == id) else { return };
         let lost = self.cut.contains(&(from, to)) || self.random.below(1000) < self.loss_percent;
         let delay = 20
@@ -134,6 +196,15 @@ impl World {
             // The sender of a snapshot is told whether it arrived.
             return self.snapshot_lost(from, self.nodes[from].incarnation, id);
         }
+        let link = self.links.get(&from).copied();
+        let mut frame = BytesMut::new();
+        if link.is_some() || self.checks_frames {
+            write_frame(&message, &mut frame);
+        }
+        let is_dropped = link == Some(Link::DropsLargePackets) && frame.len() > LARGE_PACKET_BYTES;
+        if self.is_blocked((from, to), is_dropped) && !is_snapshot(&message) {
+            return;
+        }
         let Some(stream) = self.streams.get_mut(&(from, to)) else { return };
         // Once a message is lost, all later ones of the same turn are lost too, as on a real
         // stream.
@@ -142,8 +213,6 @@ impl World {
             return;
         }
         if self.checks_frames {
-            let mut frame = BytesMut::new();
-            write_frame(&message, &mut frame);
             assert!(frame.len() <= FRAME_BYTES_MAX, "a message of {} bytes", frame.len());
             if matches!(message, PeerMessage::Forward(_)) {
                 self.forwarded_bytes += frame.len();
@@ -155,12 +224,11 @@ impl World {
             self.schedule(when, SimEvent::Deliver { from, ends, to, stream, message });
             return;
         }
-        // Streams deliver in order.
-        let when = (self.now + delay).max(if self.reorders_messages {
-            0
+        let when = if self.reorders_messages {
+            self.now + delay
         } else {
-            stream.last_arrival + 1
-        });
+            stream.arrival(self.now, delay, link, (frame.len() as u64, message.is_urgent()))
+        };
         stream.last_arrival = stream.last_arrival.max(when);
         let stream = stream.number;
         let twice = matches!(message, PeerMessage::Forward(_) | PeerMessage::Join(_))
@@ -237,11 +305,17 @@ impl World {
         );
         if accepted {
             self.count += 1;
+            let opened = self.now + 50;
             // The receiver has dropped the old stream by now.
             self.closing_streams.retain(|_, ends| *ends != (node, to));
             self.streams.insert(
                 (node, to),
-                Stream { number: self.count, last_arrival: self.now + 50, last_lost: None },
+                Stream {
+                    number: self.count,
+                    last_arrival: opened,
+                    last_urgent_arrival: opened,
+                    ..Stream::default()
+                },
             );
             self.schedule(
                 self.now + 51,

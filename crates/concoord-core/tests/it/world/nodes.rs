@@ -6,6 +6,7 @@ use std::time::Duration;
 use concoord_core::error::{FatalError, RestoreError};
 use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
+use concoord_protocol::limits::{COMPARE_INTERVAL, DEAD_TIMEOUT};
 use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
 use concoord_protocol::version::Versions;
 use concoord_protocol::view::{Member, Process, ReplicaId};
@@ -127,7 +128,7 @@ impl World {
     fn config(&self, member: Member, bootstrap: Vec<Address>, seed: u64) -> Config {
         let is_founder = self.founders.contains(&member.address);
         let keeps_history = member.address.port() != super::recorded::UNRECORDED_PORT;
-        Config {
+        let config = Config {
             member,
             bootstrap,
             restore: None,
@@ -148,6 +149,17 @@ impl World {
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
             keeps_history,
+        };
+        if !self.has_default_timeouts {
+            return config;
+        }
+        Config {
+            election_timeout: Duration::from_secs(1),
+            heartbeat: Duration::from_millis(100),
+            dead_timeout: DEAD_TIMEOUT,
+            worker_timeout: Duration::from_mins(2),
+            compare_interval: COMPARE_INTERVAL,
+            ..config
         }
     }
 

@@ -114,10 +114,11 @@ impl World {
         let list = List(Arc::clone(&self.nodes[node].list));
         let process = &mut self.nodes[node].worker.process;
         ControlFlow::Continue(match request {
-            ToWorker::Apply { index, time_ms, clock_ms, version, mut calls } => {
+            ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, mut calls } => {
                 let call = calls.remove(0);
                 if !calls.is_empty() {
-                    let rest = ToWorker::Apply { index, time_ms, clock_ms, version, calls };
+                    let rest =
+                        ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, calls };
                     process.requests.push_front(rest);
                 }
                 // The event may arrive although its step then crashes the worker.

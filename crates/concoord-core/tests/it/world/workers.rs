@@ -7,10 +7,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_core::journal::{CrashRecord, Journal, NextMessage};
 use concoord_core::replica::{Event, WorkerAction};
+use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{ToWorker, read_message, take_frame};
 use concoord_store::{Store, Table};
@@ -23,6 +25,9 @@ use super::{SimEvent, Time, World};
 
 /// The socket to a process takes so many requests.
 const SOCKET_REQUESTS: usize = 8;
+
+/// A process reports its steps once they have taken this time.
+const REPORT_TIME: Time = 50_000;
 
 /// Hosts the list, if the replica does not do so itself.
 #[derive(Default)]
@@ -44,6 +49,8 @@ pub(super) struct Worker {
     /// The step at which a process last crashed by chance.
     crashed_step: Option<u64>,
     starts_at: Time,
+    /// The time of steps that the replica has no report of.
+    step_time: Time,
     is_scheduled: bool,
     is_paused: bool,
 }
@@ -177,6 +184,9 @@ impl World {
             let time = 20 + self.random.below(if slow { 200_000 } else { 1_000 });
             // The rare pauses stay as they are.
             let slowness = if slow { 1 } else { self.slowness.get(&node).copied().unwrap_or(1) };
+            if worker.next_step().is_some() {
+                worker.step_time += time * slowness;
+            }
             self.schedule(self.now + time * slowness, SimEvent::Work(node, incarnation));
         }
     }
@@ -192,6 +202,8 @@ impl World {
         if worker.is_paused {
             return;
         }
+        self.report_step_time(node);
+        let worker = &mut self.nodes[node].worker;
         if std::mem::take(&mut worker.is_loading) && !worker.journal.is_restoring() {
             self.post(node, Event::Restored(Ok(())));
         }
@@ -209,6 +221,15 @@ impl World {
             self.read_answers(node);
         }
         self.feed_worker(node);
+    }
+
+    fn report_step_time(&mut self, node: usize) {
+        let step_time = &mut self.nodes[node].worker.step_time;
+        if *step_time >= REPORT_TIME {
+            let stepping = Duration::from_micros(std::mem::take(step_time));
+            let report = WorkerReport { stepping, ..WorkerReport::default() };
+            self.post(node, Event::WorkerReport(report.into()));
+        }
     }
 
     /// No two such crashes hit the same request, since the journal would rightly take that for the culprit.

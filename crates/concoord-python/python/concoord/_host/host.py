@@ -69,6 +69,7 @@ class JsonArguments(NamedTuple):
 class Host:
     """The hosted classes, and the operations on their values."""
 
+    set_rewound = staticmethod(determinism.set_rewound)
     begin_entry = staticmethod(determinism.begin)
     begin_reads = staticmethod(determinism.begin_read)
     end_request = staticmethod(determinism.end)

@@ -25,6 +25,8 @@ pub(super) struct RunTimes {
     report: WorkerReport,
     /// The start of the busy time that is not reported yet.
     busy_since: Option<Instant>,
+    /// Whether that time goes into steps.
+    is_stepping: bool,
 }
 
 impl RunTimes {
@@ -32,13 +34,21 @@ impl RunTimes {
         self.slow_unit = time;
     }
 
-    pub(super) fn set_busy(&mut self) {
+    pub(super) fn set_busy(&mut self, is_stepping: bool) {
+        self.is_stepping = is_stepping;
         self.busy_since = Some(Instant::now());
     }
 
     pub(super) fn set_idle(&mut self) {
         if let Some(start) = self.busy_since.take() {
-            self.report.busy += start.elapsed();
+            self.add_busy(start.elapsed());
+        }
+    }
+
+    fn add_busy(&mut self, time: Duration) {
+        self.report.busy += time;
+        if self.is_stepping {
+            self.report.stepping += time;
         }
     }
 
@@ -76,8 +86,8 @@ impl RunTimes {
         if busy <= REPORT_INTERVAL {
             return None;
         }
-        self.report.busy += busy;
-        self.set_busy();
+        self.add_busy(busy);
+        self.set_busy(self.is_stepping);
         Some(self.take_report(self.report.failed_timers))
     }
 

@@ -489,7 +489,7 @@ fn snapshot_replaces_the_log_only_after_the_records_that_follow_it_are_persisted
     let (requests_tx, requests) = channel();
     let state = FolderState::new(&identity);
     let others = (snapshots_tx, segments_tx);
-    let log = LogWriter::new(Arc::clone(&folder), identity, state, events, others);
+    let log = LogWriter::new(Arc::clone(&folder), identity, state, events, others, Arc::default());
     let log = log.unwrap();
     let create = |number| {
         let path = folder.segment(number);

@@ -64,6 +64,7 @@ impl Selected {
             let migration = Migration {
                 id: UpgradeId(backup.snapshot.index),
                 time_ms: old.time_ms,
+                rewound_ms: old.rewound_ms,
                 clock_ms: old.clock_ms,
                 code: code.into(),
                 timeout: Duration::MAX,

@@ -8,11 +8,12 @@ use concoord_store::reconcile::ReconcileError;
 use concoord_store::{Summaries, View};
 use tracing::Level;
 
+use super::Circumstances;
+use super::source::source;
 use super::visit::{Visit, VisitEnd, is_partial};
-use super::{Circumstances, has_no_usable_copy};
 use crate::raft::Pace;
 use crate::reconcile::{CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys};
-use crate::replica::base::{Actions, Facts, Phase};
+use crate::replica::base::{Actions, Facts};
 use crate::replica::health::divergence::Divergence;
 
 /// A worker *lags* if it is so far behind that of the leader. The leader's offer lasts a bit longer.
@@ -62,6 +63,8 @@ impl fmt::Display for RepairCause {
 
 #[derive(Default)]
 pub(super) struct Follower {
+    /// The member whose copy this replica must have, as of the last turn.
+    source: Option<ReplicaId>,
     visit: Option<Visit>,
     /// The repair that waits for its entry, or that the visit is for.
     repair: Option<PlannedRepair>,
@@ -150,8 +153,8 @@ impl Follower {
         actions: &mut Actions,
     ) {
         self.awaits_comparison = false;
-        let Some(leader) = followed_leader(facts) else { return };
-        let visit = Visit::new(leader, at, facts.now());
+        let Some(source) = self.source else { return };
+        let visit = Visit::new(source, at, facts.now());
         // Otherwise the consensus has handed out later entries already.
         let can_pause = facts.consensus.applied_index() == visit.index;
         if can_pause && let Some(repair) = &mut self.repair {
@@ -186,7 +189,7 @@ impl Follower {
         now: Duration,
     ) {
         self.is_last_offer_partial = is_partial(&summaries);
-        if let Some(visit) = self.visit_at(index).filter(|visit| visit.leader == from) {
+        if let Some(visit) = self.visit_at(index).filter(|visit| visit.source == from) {
             visit.set_offer(summaries, now);
         }
     }
@@ -198,7 +201,7 @@ impl Follower {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        if self.visit_at(index).is_some_and(|visit| visit.leader == from && !visit.is_writing()) {
+        if self.visit_at(index).is_some_and(|visit| visit.source == from && !visit.is_writing()) {
             self.give_up(facts, actions);
         }
     }
@@ -210,7 +213,7 @@ impl Follower {
         answer: CopyAnswer,
         actions: &mut Actions,
     ) {
-        if let Some(visit) = self.visit_at(index).filter(|visit| visit.leader == from) {
+        if let Some(visit) = self.visit_at(index).filter(|visit| visit.source == from) {
             visit.handle_answer(number, answer, actions);
         }
     }
@@ -264,8 +267,13 @@ impl Follower {
         let Some(PlannedRepair { cause, since: Some(since) }) = self.repair.take() else {
             unreachable!("only a repair writes a checkpoint");
         };
+        let whose = if facts.serving_leader() == Some(visit.source) {
+            "the leader's"
+        } else {
+            "a learner's"
+        };
         let text =
-            format!("this replica has taken the leader's state at entry {}: {cause}", visit.index);
+            format!("this replica has taken {whose} state at entry {}: {cause}", visit.index);
         actions.note(Level::WARN, text);
         visit.end(true, actions);
         self.pacing.record(facts.now().saturating_sub(since), facts);
@@ -296,7 +304,12 @@ impl Follower {
 
     pub(super) fn state_replaced(&mut self) {
         let pacing = std::mem::take(&mut self.pacing);
-        *self = Self { pacing, repair_count: self.repair_count, ..Self::default() };
+        *self = Self {
+            source: self.source,
+            pacing,
+            repair_count: self.repair_count,
+            ..Self::default()
+        };
     }
 
     fn visit_at(&mut self, index: u64) -> Option<&mut Visit> {
@@ -329,14 +342,11 @@ impl Follower {
         if self.is_replacing_state() {
             return false;
         }
-        let leader = followed_leader(facts).filter(|leader| {
-            let problem = circumstances.reported.of(*leader, facts.now());
-            facts.is_reachable(*leader) && !has_no_usable_copy(problem)
-        });
-        if self.visit.as_ref().is_some_and(|visit| Some(visit.leader) != leader) {
+        self.source = source(circumstances, facts);
+        if self.visit.as_ref().is_some_and(|visit| Some(visit.source) != self.source) {
             self.give_up(facts, actions);
         }
-        if leader.is_none() {
+        if self.source.is_none() {
             self.repair = None;
             self.lags_at = None;
             self.awaits_comparison = false;
@@ -431,12 +441,6 @@ impl Follower {
             self.give_up(facts, actions);
         }
     }
-}
-
-/// Returns the leader whose copy this replica must have, if it follows one.
-fn followed_leader(facts: Facts<'_>) -> Option<ReplicaId> {
-    let is_follower = facts.has_repairs() && facts.phase == Phase::Joined && !facts.is_witness();
-    facts.serving_leader().filter(|leader| is_follower && *leader != facts.id())
 }
 
 /// Whether the worker has run all steps up to the entry at that index.

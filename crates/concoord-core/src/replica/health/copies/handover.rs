@@ -139,7 +139,7 @@ impl Handover {
         self.waiting.take().map(|waiting| waiting.plan)
     }
 
-    /// This replica leads although it has diverged. The `sound` voters have reported no problem.
+    /// This replica leads although it has diverged. The `sound` voters have reported no problem of their copy.
     pub(super) fn doubt(
         &mut self,
         sound: impl Iterator<Item = ReplicaId>,

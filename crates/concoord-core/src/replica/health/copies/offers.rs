@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_protocol::view::{ReplicaId, View};
+use concoord_protocol::view::{ReplicaId, Role, View};
 use concoord_store::Head;
 
 use super::Circumstances;
+use super::source::is_source;
 use crate::peer::{CopyMessage, PeerMessage};
 use crate::reconcile::{CopyAnswer, CopyQuestion, Job, PartialCheckpoint, Reference, Task};
 use crate::replica::base::{Actions, Facts};
 use crate::replica::events::{Action, StoreAction};
+use crate::replica::readiness::ReportedProblems;
 
 /// How long a view stays open without a message. The store can't reuse space meanwhile. So on a disk
 /// that is nearly full, this is the limit of a whole visit.
@@ -64,10 +66,15 @@ struct Visitor {
 }
 
 impl Offers {
-    pub(super) fn comparison_applied(&mut self, index: u64, facts: Facts<'_>) {
+    pub(super) fn comparison_applied(
+        &mut self,
+        index: u64,
+        reported: &ReportedProblems,
+        facts: Facts<'_>,
+    ) {
         self.last_begun = Some(facts.now());
         let awaited: BTreeSet<_> = facts.other_members_with_objects().collect();
-        if !facts.is_serving_leader() || awaited.is_empty() {
+        if !is_source(reported, facts) || awaited.is_empty() {
             return;
         }
         let compared = Compared { index, step: facts.machine.steps().last_step() };
@@ -249,13 +256,16 @@ impl Offers {
     pub(super) fn turn(
         &mut self,
         is_sound: bool,
-        Circumstances { unstored_index, is_disk_nearly_full, .. }: Circumstances<'_>,
+        Circumstances { reported, unstored_index, is_disk_nearly_full, .. }: Circumstances<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {
         let now = facts.now();
         let last_begun = *self.last_begun.get_or_insert(now);
-        if !is_sound || !facts.is_serving_leader() {
+        // A leader that takes the copy of a learner reports another problem meanwhile.
+        let is_offering = facts.view().role(facts.id()) == Some(Role::Learner)
+            && !(self.open.is_empty() && self.visitors.is_empty());
+        if !is_sound || !(is_source(reported, facts) || is_offering) {
             // A leader that has diverged may have to hand over to one of these.
             let leads = facts.is_serving_leader();
             let equal = if leads { std::mem::take(&mut self.equal) } else { BTreeMap::new() };
@@ -274,10 +284,14 @@ impl Offers {
             }
             OfferStage::Saving | OfferStage::Opening => true,
             OfferStage::Open { since, .. } => {
-                now < *since + VIEW_TIMEOUT && awaited.iter().any(|id| facts.is_reachable(*id))
+                let is_there =
+                    |id: &ReplicaId| facts.is_reachable(*id) || facts.pulses.of(*id).is_some();
+                now < *since + VIEW_TIMEOUT && awaited.iter().any(is_there)
             }
         });
-        let is_due = now >= last_begun + facts.config.compare_interval && self.has_news(facts);
+        let is_due = facts.is_serving_leader()
+            && now >= last_begun + facts.config.compare_interval
+            && self.has_news(facts);
         if is_due {
             self.last_begun = Some(now);
         }

@@ -21,7 +21,7 @@ use crate::replica::events::{Action, StoreAction};
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 
 pub(super) struct Visit {
-    pub(super) leader: ReplicaId,
+    pub(super) source: ReplicaId,
     pub(super) index: u64,
     term: u64,
     stage: VisitStage,
@@ -71,9 +71,9 @@ pub(super) enum VisitEnd {
 }
 
 impl Visit {
-    pub(super) const fn new(leader: ReplicaId, (index, term): (u64, u64), now: Duration) -> Self {
+    pub(super) const fn new(source: ReplicaId, (index, term): (u64, u64), now: Duration) -> Self {
         Self {
-            leader,
+            source,
             index,
             term,
             stage: VisitStage::Waiting,
@@ -202,7 +202,7 @@ impl Visit {
             | VisitStage::Repairing(Walking::InStore) => CopyMessage::Request(index),
             VisitStage::Waiting | VisitStage::Writing(_) => return,
         };
-        actions.send(self.leader, PeerMessage::Copies(message));
+        actions.send(self.source, PeerMessage::Copies(message));
     }
 
     pub(super) fn handle_view(&mut self, view: View, actions: &mut Actions) -> Option<VisitEnd> {
@@ -281,7 +281,7 @@ impl Visit {
     /// Tells the leader that it need not keep its view for this replica.
     pub(super) fn end(self, is_equal: bool, actions: &mut Actions) {
         let end = CopyMessage::End { index: self.index, is_equal };
-        actions.send(self.leader, PeerMessage::Copies(end));
+        actions.send(self.source, PeerMessage::Copies(end));
     }
 }
 

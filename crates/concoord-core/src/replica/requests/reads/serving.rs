@@ -126,8 +126,9 @@ impl Requests {
         if !to_run.is_empty() {
             // No read sees an earlier time than the writes before it.
             let time_ms = machine.state().time_ms.max(wall_ms);
-            let version = machine.state().view.version;
-            actions.push(Action::Worker(WorkerAction::Read { time_ms, version, calls: to_run }));
+            let (version, rewound_ms) = (machine.state().view.version, machine.state().rewound_ms);
+            let read = WorkerAction::Read { time_ms, rewound_ms, version, calls: to_run };
+            actions.push(Action::Worker(read));
         }
         has_delegated
     }
@@ -174,6 +175,7 @@ impl Requests {
         for id in self.delegation.follow(&able, facts.now(), answer_timeout) {
             self.take_back_reads(id);
         }
+        self.to_delegate.extend(self.delegation.take_late(facts.pulses, facts.now()));
     }
 
     /// That member may never answer its reads, so this replica runs them.

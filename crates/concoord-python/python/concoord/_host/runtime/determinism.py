@@ -138,6 +138,8 @@ draws = Draws()
 _system_bytes = os.urandom
 _index = -1
 _time_ns = 0
+_rewound_ns = 0
+"""By how much operators have set the time back. The monotonic clocks are ahead by this."""
 _guarded = False
 _in_step = False
 """Like `_guarded`, but also true during `unguarded`."""
@@ -218,6 +220,13 @@ replacements: dict[int, Replacement] = {}
 """By the addresses of their functions."""
 
 
+def set_rewound(rewound_ms: int) -> None:
+    """Follow `concoord clock reset`, before the next entry or read."""
+    global _time_ns, _rewound_ns
+    _time_ns -= rewound_ms * 1_000_000 - _rewound_ns
+    _rewound_ns = rewound_ms * 1_000_000
+
+
 def begin(index: int, time_ms: int) -> None:
     """Begin a log entry. From now on, non-deterministic operations are refused."""
     global _index, _time_ns, _guarded, _in_step
@@ -265,16 +274,16 @@ class Apart:
 
     def __enter__(self) -> None:
         """Set the current step aside."""
-        global _index, _time_ns, _guarded
-        self._before = _index, _time_ns, _guarded, _in_step, draws.state()
-        _index, _time_ns, _guarded, draws.step = 0, 0, False, ("apart",)
+        global _index, _time_ns, _rewound_ns, _guarded
+        self._before = _index, _time_ns, _rewound_ns, _guarded, _in_step, draws.state()
+        _index, _time_ns, _rewound_ns, _guarded, draws.step = 0, 0, 0, False, ("apart",)
         # One replica may load an object before the version rises, and another one afterwards.
         draws.secret = b""
 
     def __exit__(self, *_: object) -> None:
         """Continue the step."""
-        global _index, _time_ns, _guarded, _in_step
-        _index, _time_ns, _guarded, _in_step, state = self._before
+        global _index, _time_ns, _rewound_ns, _guarded, _in_step
+        _index, _time_ns, _rewound_ns, _guarded, _in_step, state = self._before
         draws.restore(state)
 
 
@@ -324,6 +333,33 @@ def _refuse(action: str) -> NoReturn:
     raise NonDeterministicError(message)
 
 
+def _install_monotonic_clocks() -> None:
+    def seconds(*_clock: object) -> float:
+        return (_time_ns + _rewound_ns) / 1_000_000_000
+
+    def nanoseconds(*_clock: object) -> int:
+        return _time_ns + _rewound_ns
+
+    for name in ("monotonic", "perf_counter", "process_time", "thread_time"):
+        setattr(time_module, name, _twin(seconds))
+        setattr(time_module, f"{name}_ns", _twin(nanoseconds))
+
+    def clock_gettime_ns(clock: object = None) -> int:
+        return _time_ns if clock == time_module.CLOCK_REALTIME else nanoseconds()
+
+    patch: Any = time_module
+    patch.clock_gettime_ns = clock_gettime_ns
+    patch.clock_gettime = lambda clock=None: clock_gettime_ns(clock) / 1_000_000_000
+    real_times = os.times
+
+    def times() -> os.times_result:
+        if is_version_1():
+            return real_times()
+        return os.times_result((seconds(), 0.0, 0.0, 0.0, seconds()))
+
+    os.times = times
+
+
 def _install_time() -> None:
     real = {name: getattr(time_module, name) for name in ("localtime", "gmtime", "strftime")}
 
@@ -333,19 +369,9 @@ def _install_time() -> None:
     def nanoseconds(*_clock: object) -> int:
         return _time_ns
 
-    for name in ("time", "monotonic", "perf_counter", "process_time", "thread_time"):
-        setattr(time_module, name, _twin(seconds))
-        setattr(time_module, f"{name}_ns", _twin(nanoseconds))
     patch: Any = time_module
-    patch.clock_gettime, patch.clock_gettime_ns = seconds, nanoseconds
-    real_times = os.times
-
-    def times() -> os.times_result:
-        if is_version_1():
-            return real_times()
-        return os.times_result((seconds(), 0.0, 0.0, 0.0, seconds()))
-
-    os.times = times
+    patch.time, patch.time_ns = _twin(seconds), _twin(nanoseconds)
+    _install_monotonic_clocks()
     patch.gmtime = lambda secs=None: real["gmtime"](seconds() if secs is None else secs)
     patch.localtime = lambda secs=None: real["localtime"](seconds() if secs is None else secs)
     asctime, ctime = patch.asctime, patch.ctime

@@ -78,6 +78,7 @@ impl Hosted {
         let calls = self.calls(methods);
         let index = self.number;
         self.worker.request(WorkerAction::Apply {
+            rewound_ms: 0,
             index,
             time_ms: 0,
             clock_ms: 0,
@@ -89,7 +90,12 @@ impl Hosted {
     fn read(&mut self, method: &str) {
         self.number += 1;
         let calls = vec![fake_worker::read(self.number, method)];
-        self.worker.request(WorkerAction::Read { time_ms: 0, version: Version::V2, calls });
+        self.worker.request(WorkerAction::Read {
+            rewound_ms: 0,
+            time_ms: 0,
+            version: Version::V2,
+            calls,
+        });
     }
 
     async fn event(&mut self) -> Event {
@@ -395,6 +401,7 @@ fn upgrade_that_replaces_a_starting_worker_ends_its_restore() {
         let mut switch = WorkerSwitch::new(never_loads, store, inbox, None, monitor());
         let (code, changes, options) = Default::default();
         let removal = Migration {
+            rewound_ms: 0,
             id: UpgradeId(1),
             time_ms: 0,
             clock_ms: 0,

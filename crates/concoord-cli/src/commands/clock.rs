@@ -1,0 +1,132 @@
+//! `concoord clock`: compares the clocks of the members, and sets the cluster's time back to them.
+
+use std::time::Duration;
+
+use concoord::{Client, ObjectName, Options as ClientOptions};
+use concoord_protocol::host::{HostReport, Rounded};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::version::Version;
+use serde_json::json;
+
+use crate::cluster_calls::{call, require_version};
+use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
+use crate::member_statuses::first;
+use crate::options::cluster::ClusterOptions;
+use crate::options::parse::seconds;
+use crate::output::{say_result, table};
+use crate::text::host_status;
+use crate::text::time::utc;
+
+/// Clocks may differ by half a second, so the time of a cluster may be ahead by less than this.
+const AHEAD_MS_MIN: u64 = 1000;
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXIT_CODES)]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    cluster: ClusterOptions,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+    /// How long to wait for each reply
+    #[arg(long, global = true, value_parser = seconds, value_name = "DURATION", default_value = "10s")]
+    timeout: Duration,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// Set the cluster's time back to the clocks, after most of them were ahead
+    ///
+    /// Correct the clocks first. Timers keep their due times. The command needs the cluster key.
+    Reset,
+}
+
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    match options.action {
+        None => show(options),
+        Some(Action::Reset) => reset(options),
+    }
+}
+
+fn show(options: &Options) -> Result<(), Failure> {
+    let boot = options.cluster.bootstrap();
+    let view = first(&boot, options.timeout)?.view.unwrap_or_default();
+    let members = view.members.iter().map(|(member, _)| member);
+    let hosts = host_status::ask(&boot, members, options.timeout);
+    let latest = hosts.iter().map(|(_, report)| report).filter(|it| it.agreed_ms.is_some());
+    let latest = latest.max_by_key(|report| report.entry_ms).ok_or_else(no_time)?;
+    let (agreed_ms, ahead) = (latest.agreed_ms.unwrap_or_default(), time_ahead(latest));
+
+    let mut text = format!("agreed time: {}", utc(agreed_ms));
+    if let Some(ahead) = ahead {
+        text += &format!(
+            "\nTIME AHEAD  the cluster's time stands still at {}, {} ahead. If the clocks are right now, \
+             run `concoord clock reset`",
+            utc(latest.entry_ms),
+            Rounded(ahead)
+        );
+    }
+    let mut rows = vec![vec!["REPLICA".to_owned(), "CLOCK".to_owned()]];
+    rows.extend(hosts.iter().map(|(address, report)| vec![address.to_string(), in_words(report)]));
+    let clocks = hosts.iter().map(|(address, report)| {
+        let ahead = report.agreed_ms.map(|_| report.clock_ahead_ms as f64 / 1000.0);
+        json!({ "address": address, "ahead_seconds": ahead })
+    });
+    let json = json!({
+        "agreed": utc(agreed_ms),
+        "time_ahead_seconds": ahead.unwrap_or_default().as_secs_f64(),
+        "clocks": Vec::from_iter(clocks),
+    });
+    say_result(options.json, &json, &format!("{text}\n\n{}", table(&rows)));
+    Ok(())
+}
+
+fn in_words(report: &HostReport) -> String {
+    let distance = Rounded(Duration::from_millis(report.clock_ahead_ms.unsigned_abs()));
+    match report.clock_ahead_ms {
+        _ if report.agreed_ms.is_none() => "hears no majority".into(),
+        0 => "agrees".into(),
+        1.. => format!("{distance} ahead"),
+        ..0 => format!("{distance} behind"),
+    }
+}
+
+fn reset(options: &Options) -> Result<(), Failure> {
+    let (boot, timeout) = (options.cluster.bootstrap(), options.timeout);
+    let client = Client::connect(&boot, ClientOptions { timeout, ..ClientOptions::default() })?;
+    require_version(&client, Version::V4)?;
+    let member = client.status()?.replica;
+    let (_, report) =
+        host_status::ask(&boot, [&member].into_iter(), timeout).pop().ok_or_else(no_time)?;
+    let agreed_ms = report.agreed_ms.ok_or_else(no_time)?;
+    let mut back = Duration::ZERO;
+    if time_ahead(&report).is_some() {
+        let method = Operation::ResetClock.method();
+        let result = call(&client, ObjectName::default(), method, vec![agreed_ms.into()], timeout)?;
+        back = Duration::from_millis(result.to().ok_or_else(unexpected_answer)?);
+    }
+    let text = if back.is_zero() {
+        format!(
+            "nothing to reset: the cluster's time follows the clocks, which show {}",
+            utc(agreed_ms)
+        )
+    } else {
+        format!("the cluster's time went back by {}, to {}", Rounded(back), utc(agreed_ms))
+    };
+    let json = json!({ "agreed": utc(agreed_ms), "back_seconds": back.as_secs_f64() });
+    say_result(options.json, &json, &text);
+    Ok(())
+}
+
+fn time_ahead(report: &HostReport) -> Option<Duration> {
+    let ahead_ms = report.entry_ms.checked_sub(report.agreed_ms?)?;
+    (ahead_ms >= AHEAD_MS_MIN).then(|| Duration::from_millis(ahead_ms))
+}
+
+fn no_time() -> Failure {
+    let text =
+        "no replica of this release has heard the clocks of a majority: see `concoord status`";
+    Failure::new(Exit::NotReady, text)
+}

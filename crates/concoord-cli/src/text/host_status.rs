@@ -1,0 +1,141 @@
+//! What `concoord status` says first: whether the cluster would survive another failure, and the faults of
+//! its hosts. It judges from the answers of all members.
+
+use std::time::Duration;
+
+use concoord_protocol::address::Address;
+use concoord_protocol::host::{HostFault, HostReport};
+use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::version::Version;
+use concoord_protocol::view::{Member, Role};
+use concoord_server::observe::escape;
+use serde_json::{Value as Json, json};
+
+use crate::member_statuses::Answered;
+use crate::options::cluster::with_address;
+use crate::replica_connection::ReplicaConnection;
+
+/// The members that have answered, each with its report.
+pub(crate) type Hosts<'a> = Vec<(&'a Address, HostReport)>;
+
+/// Asks those members that know the request.
+pub(crate) fn ask<'a>(
+    boot: &str,
+    members: impl Iterator<Item = &'a Member>,
+    timeout: Duration,
+) -> Hosts<'a> {
+    let ask = |address: &'a Address| {
+        let mut connection = ReplicaConnection::open(&with_address(boot, address), timeout).ok()?;
+        connection.send(&Request::Host).ok()?;
+        loop {
+            if let Answer::Host(report) = connection.receive(timeout).ok()? {
+                return Some((address, *report));
+            }
+        }
+    };
+    let able = members.filter(|member| member.versions.max >= Version::V4);
+    able.filter_map(|member| ask(&member.address)).collect()
+}
+
+/// Whether a cluster would survive another failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tolerance {
+    /// It serves no calls.
+    Down,
+    /// It has too few voters to lose one, even if all are well.
+    TooSmall,
+    /// The voters that are well are too few to lose one.
+    AtRisk,
+    /// So many of them may fail.
+    Survives(usize),
+}
+
+pub(crate) struct Verdict<'a> {
+    tolerance: Tolerance,
+    voters: usize,
+    findings: Vec<Finding<'a>>,
+}
+
+/// Something that is wrong with a member.
+struct Finding<'a> {
+    address: &'a Address,
+    cause: &'static str,
+    text: String,
+    /// Whether the cluster can't count on that member.
+    is_grave: bool,
+}
+
+impl<'a> Verdict<'a> {
+    pub(crate) fn new(answers: &[Answered<'a>], hosts: &Hosts<'_>) -> Self {
+        let findings = Vec::from_iter(answers.iter().flat_map(|answer| findings_of(answer, hosts)));
+        let voters = answers.iter().filter(|(_, role, _)| *role == Role::Voter).map(|(it, ..)| *it);
+        let is_well = |member: &&Member| {
+            !findings.iter().any(|it| it.is_grave && *it.address == member.address)
+        };
+        let count = voters.clone().count();
+        let serves = answers.iter().any(|(member, _, answer)| {
+            !member.witness && answer.as_ref().is_ok_and(|status| status.ready)
+        });
+        let tolerance = match spare(voters.clone().filter(is_well), count) {
+            _ if !serves => Tolerance::Down,
+            _ if spare(voters, count) == 0 => Tolerance::TooSmall,
+            0 => Tolerance::AtRisk,
+            spare => Tolerance::Survives(spare),
+        };
+        Self { tolerance, voters: count, findings }
+    }
+
+    pub(crate) fn to_lines(&self) -> Vec<String> {
+        let verdict = match self.tolerance {
+            Tolerance::Down => "DOWN  no replica serves calls".into(),
+            Tolerance::TooSmall if self.voters == 1 => "health: a single voter, so no spare".into(),
+            Tolerance::TooSmall => format!("health: a majority needs all {} voters", self.voters),
+            Tolerance::AtRisk => "AT RISK  another failure would stop or slow the cluster".into(),
+            Tolerance::Survives(1) => "health: survives the failure of any one replica".into(),
+            Tolerance::Survives(spare) => {
+                format!("health: survives the failure of any {spare} replicas")
+            }
+        };
+        let line = |it: &Finding<'_>| format!("FAULT  {}: {}", it.address, escape::line(&it.text));
+        std::iter::once(verdict).chain(self.findings.iter().map(line)).collect()
+    }
+
+    pub(crate) fn to_json(&self) -> Json {
+        let spare = if let Tolerance::Survives(spare) = self.tolerance { spare } else { 0 };
+        let fault =
+            |it: &Finding<'_>| json!({ "address": it.address, "cause": it.cause, "text": it.text });
+        json!({
+            "serves": self.tolerance != Tolerance::Down,
+            "survives_failures": spare,
+            "faults": Vec::from_iter(self.findings.iter().map(fault)),
+        })
+    }
+}
+
+/// Returns how many of these voters may fail, out of so many in all. One with objects must remain.
+fn spare<'a>(well: impl Iterator<Item = &'a Member> + Clone, voters: usize) -> usize {
+    let with_objects = well.clone().filter(|member| !member.witness).count();
+    well.count().saturating_sub(voters / 2 + 1).min(with_objects.saturating_sub(1))
+}
+
+fn findings_of<'a>((member, _, answer): &Answered<'a>, hosts: &Hosts<'_>) -> Vec<Finding<'a>> {
+    let address = &member.address;
+    let grave =
+        |cause, text: &String| Finding { address, cause, text: text.clone(), is_grave: true };
+    let status = match answer {
+        Ok(status) => status,
+        Err(reason) => return vec![grave("no_answer", reason)],
+    };
+    // The reason has the faults, too.
+    if !status.ready {
+        return vec![grave("not_ready", &status.reason)];
+    }
+    let reports = hosts.iter().filter(|(host, _)| *host == address);
+    let finding = |fault: &HostFault| Finding {
+        address,
+        cause: fault.name(),
+        text: fault.to_string(),
+        is_grave: !matches!(fault, HostFault::WrongClock(_) | HostFault::TimeAhead(_)),
+    };
+    reports.flat_map(|(_, report)| &report.faults).map(finding).collect()
+}

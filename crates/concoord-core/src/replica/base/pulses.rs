@@ -1,0 +1,102 @@
+//! What the other members have said about their hosts, from cluster version 4 on.
+//!
+//! With each heartbeat interval, every member sends every other one a [`Pulse`], which
+//! [overtakes](crate::peer::PeerMessage::is_urgent) entries and calls. It also sends a *mark*, which does
+//! not. So the distance between the two shows how far a slow link is behind.
+//!
+//! A pulse is no sign of life for [`Liveness`](super::Liveness): its sender may hear nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use concoord_protocol::view::{ReplicaId, View};
+
+use super::agreed_time::offset_ms;
+use crate::peer::Pulse;
+
+/// A pulse counts for this time.
+const LIFETIME: Duration = Duration::from_millis(1500);
+
+/// A link is *congested* if ordinary messages are so far behind the pulses.
+const CONGESTED: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct Pulses {
+    heard: BTreeMap<ReplicaId, Heard>,
+    /// The pulses since the last turn. Only a turn knows the time: the process may have been paused.
+    arrived: Vec<(ReplicaId, Pulse)>,
+    /// When each member has sent its last mark that has arrived, in its own local time.
+    marks: BTreeMap<ReplicaId, Duration>,
+}
+
+/// The last pulse of a member.
+pub(crate) struct Heard {
+    pub(crate) pulse: Pulse,
+    at: Duration,
+    /// When its worker has last made progress, or was not behind.
+    pub(crate) advanced_at: Duration,
+    /// How far its ordinary messages are behind here.
+    pub(crate) backlog: Duration,
+}
+
+impl Heard {
+    /// Returns its wall clock time minus the local time here. The delay of the pulse makes this too low,
+    /// and never too high.
+    pub(super) fn clock_offset_ms(&self) -> i64 {
+        offset_ms(self.pulse.wall_ms, self.at)
+    }
+
+    /// Whether its messages wait for the link.
+    pub(crate) fn is_late(&self) -> bool {
+        self.backlog >= CONGESTED
+    }
+}
+
+impl Pulses {
+    pub(crate) fn add(&mut self, from: ReplicaId, pulse: Pulse) {
+        self.arrived.push((from, pulse));
+    }
+
+    pub(crate) fn add_mark(&mut self, from: ReplicaId, sent_at: Duration) {
+        self.marks.insert(from, sent_at);
+    }
+
+    /// A stream to or from that member broke. It may have died.
+    pub(crate) fn forget(&mut self, id: ReplicaId) {
+        self.arrived.retain(|(from, _)| *from != id);
+        self.heard.remove(&id);
+        self.marks.remove(&id);
+    }
+
+    /// Takes the new pulses of members, and forgets the old ones.
+    pub(super) fn turn(&mut self, view: &View, now: Duration) {
+        for (from, pulse) in self.arrived.drain(..) {
+            let marked_at = *self.marks.entry(from).or_insert(pulse.sent_at);
+            let backlog = pulse.sent_at.saturating_sub(marked_at);
+            let stalled = self.heard.get(&from).filter(|last| is_stalled(&last.pulse, &pulse));
+            let advanced_at = stalled.map_or(now, |last| last.advanced_at);
+            self.heard.insert(from, Heard { pulse, at: now, advanced_at, backlog });
+        }
+        self.heard.retain(|id, heard| now < heard.at + LIFETIME && view.member(*id).is_some());
+        self.marks.retain(|id, _| view.member(*id).is_some());
+    }
+
+    pub(crate) fn of(&self, id: ReplicaId) -> Option<&Heard> {
+        self.heard.get(&id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Heard)> {
+        self.heard.iter().map(|(id, heard)| (*id, heard))
+    }
+
+    /// Whether messages to or from that member wait for the link.
+    pub(crate) fn is_congested(&self, id: ReplicaId) -> bool {
+        self.of(id).is_some_and(|heard| heard.is_late() || heard.pulse.backlog >= CONGESTED)
+    }
+}
+
+/// Whether a worker has been behind from one pulse to the next, without any progress.
+fn is_stalled(earlier: &Pulse, later: &Pulse) -> bool {
+    let (Some(earlier), Some(later)) = (earlier.worker, later.worker) else { return false };
+    earlier.finished == later.finished && !later.behind.is_zero()
+}

@@ -1,0 +1,235 @@
+//! Compares the worker, the disk and the log of this replica with those of the other voters.
+//!
+//! No fixed limit tells a slow host from a heavy load. But all replicas run the same calls and write the
+//! same entries, so a host is slow if another one does that much faster. If all are equally slow, none has
+//! a fault, and the role of the leader stays where it is.
+//!
+//! | fault | evidence |
+//! | --- | --- |
+//! | the worker is behind | another one had run the next steps seconds ago |
+//! | the worker is slow | it is busy with steps three times as long as one that keeps up. A leader is never behind, since it admits only what it can run |
+//! | the disk is slow | its last writes all took four times as long as any recent one elsewhere |
+//! | the disk is full | another one has room |
+//! | the log is behind | the next entries were committed seconds ago |
+//!
+//! Time in which the worker runs a read does not count: the others don't run it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use concoord_protocol::call::CallId;
+use concoord_protocol::host::HostFault;
+use concoord_protocol::quota::Refusing;
+
+use crate::peer::{Pulse, WorkerPulse};
+use crate::replica::base::Facts;
+
+/// A worker or log has a fault if it is so far behind.
+const BEHIND: Duration = Duration::from_secs(2);
+
+/// The share of its time that a worker spends on steps is a moving average over about this time.
+const LOAD_TIME: Duration = Duration::from_secs(2);
+
+/// A worker is slow if it has at least this load, and so many times that of another one, for this time.
+const SLOW_LOAD: f32 = 0.5;
+const SLOW_WORKER_FACTOR: f32 = 3.0;
+const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
+
+/// A disk is slow if so many writes in a row take this time, and so many times that of another disk.
+const WRITES: usize = 3;
+const SLOW_WRITE: Duration = Duration::from_millis(250);
+const SLOW_DISK_FACTOR: u32 = 4;
+
+/// An older write says nothing about the disk.
+const WRITE_LIFETIME: Duration = Duration::from_mins(1);
+
+/// A slow worker or disk counts as such for this much longer. A repair puts a slow worker level for a moment.
+const PROBATION: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Fitness {
+    steps: Chase,
+    log: Chase,
+    /// The read that the worker is running.
+    reading: Option<CallId>,
+    /// Advances with local time, except during reads.
+    step_clock: Duration,
+    measured_at: Duration,
+    load: f32,
+    /// Since when the load has been much higher than another.
+    heavier_since: Option<Duration>,
+    writes: VecDeque<Write>,
+    /// The fault, and when it was last observed.
+    fault: Option<(HostFault, Duration)>,
+}
+
+struct Write {
+    taken: Duration,
+    ended_at: Duration,
+}
+
+/// What the rest of the replica knows about the disk.
+#[derive(Clone, Copy)]
+pub(super) struct DiskState {
+    /// How long the present write has taken so far.
+    pub(super) writing: Duration,
+    pub(super) needs: Refusing,
+}
+
+/// Measures for how long this replica has lacked an index that another one had.
+#[derive(Default)]
+struct Chase(VecDeque<Goal>);
+
+struct Goal {
+    index: u64,
+    since: Duration,
+}
+
+impl Chase {
+    /// Bounds the memory of a replica that does not advance at all.
+    const GOALS_MAX: usize = 10_000;
+
+    /// `best` is the index of the fastest replica that is still there.
+    fn update(&mut self, reached: u64, best: u64, now: Duration) {
+        if reached >= best {
+            return self.0.clear();
+        }
+        while self.0.pop_front_if(|goal| goal.index <= reached).is_some() {}
+        if self.0.back().is_none_or(|last| last.index < best) && self.0.len() < Self::GOALS_MAX {
+            self.0.push_back(Goal { index: best, since: now });
+        }
+    }
+
+    fn behind(&self, now: Duration) -> Duration {
+        self.0.front().map_or(Duration::ZERO, |goal| now.saturating_sub(goal.since))
+    }
+}
+
+/// Measurements.
+impl Fitness {
+    pub(super) const fn set_reading(&mut self, read: Option<CallId>) {
+        self.reading = read;
+    }
+
+    /// The worker has spent this time on steps.
+    pub(super) fn add_step_time(&mut self, time: Duration) {
+        self.load += time.div_duration_f32(LOAD_TIME);
+    }
+
+    pub(super) fn add_write(&mut self, taken: Duration, now: Duration) {
+        if self.writes.len() == WRITES {
+            self.writes.pop_front();
+        }
+        self.writes.push_back(Write { taken, ended_at: now });
+    }
+
+    /// The process was paused until now, and maybe its worker too.
+    pub(super) fn reset(&mut self, now: Duration) {
+        *self = Self { reading: self.reading, measured_at: now, ..Self::default() };
+    }
+
+    /// Call it at each tick. Without `has_healthy_voter`, a fault ends as soon as its evidence does: this
+    /// replica may be the best one that is left.
+    pub(super) fn measure(&mut self, disk: DiskState, has_healthy_voter: bool, facts: Facts<'_>) {
+        let now = facts.now();
+        let passed = now.saturating_sub(std::mem::replace(&mut self.measured_at, now));
+        self.load *= 1.0 - passed.div_duration_f32(LOAD_TIME).min(1.0);
+        if self.reading.is_none() {
+            self.step_clock += passed;
+        }
+        self.writes.retain(|write| now < write.ended_at + WRITE_LIFETIME);
+
+        // The worker can't run what the replica has not applied.
+        let applied = facts.consensus.applied_index();
+        let best = workers(facts).map(|worker| worker.finished.min(applied)).max().unwrap_or(0);
+        self.steps.update(facts.machine.steps().finished(applied), best, self.step_clock);
+        let committed = voters(facts).map(|pulse| pulse.committed).max().unwrap_or(0);
+        self.log.update(facts.consensus.commit_index(), committed, now);
+        if self.slowness(facts).is_none() {
+            self.heavier_since = None;
+        } else {
+            self.heavier_since.get_or_insert(now);
+        }
+
+        match self.observed_fault(disk, facts) {
+            Some(fault) => self.fault = Some((fault, now)),
+            None => drop(self.fault.take_if(|(fault, at)| {
+                let may_return = !matches!(fault, HostFault::LogBehind(_));
+                !may_return || !has_healthy_voter || now >= *at + PROBATION
+            })),
+        }
+    }
+
+    fn observed_fault(&self, disk: DiskState, facts: Facts<'_>) -> Option<HostFault> {
+        let now = facts.now();
+        let has_room = |pulse: &Pulse| pulse.disk_needs == Refusing::Nothing;
+        if disk.needs == Refusing::Writes && voters(facts).any(has_room) {
+            return Some(HostFault::FullDisk);
+        }
+        let quickest = self.writes.iter().map(|write| write.taken).min().unwrap_or_default();
+        if self.writes.len() == WRITES && quickest >= SLOW_WRITE && has_faster_disk(quickest, facts)
+        {
+            return Some(HostFault::SlowDisk(quickest));
+        }
+        if self.log_behind(now) >= BEHIND {
+            return Some(HostFault::LogBehind(self.log_behind(now)));
+        }
+        if self.worker_behind() >= BEHIND {
+            return Some(HostFault::WorkerBehind(self.worker_behind()));
+        }
+        let has_lasted = self.heavier_since.is_some_and(|since| now >= since + SLOW_WORKER_TIME);
+        self.slowness(facts).filter(|_| has_lasted).map(HostFault::SlowWorker)
+    }
+
+    /// Returns the factor by which the load exceeds that of a worker that keeps up, if that is large.
+    fn slowness(&self, facts: Facts<'_>) -> Option<u32> {
+        let level = workers(facts).filter(|worker| worker.keeps_up());
+        let lightest = level.map(|worker| worker.load_percent).min()?;
+        let factor = 100.0 * self.load / f32::from(lightest.max(1));
+        (self.load >= SLOW_LOAD && factor >= SLOW_WORKER_FACTOR).then_some(factor as u32)
+    }
+}
+
+/// Results.
+impl Fitness {
+    pub(super) fn fault(&self) -> Option<&HostFault> {
+        self.fault.as_ref().map(|(fault, _)| fault)
+    }
+
+    pub(super) fn worker_behind(&self) -> Duration {
+        self.steps.behind(self.step_clock)
+    }
+
+    pub(super) fn log_behind(&self, now: Duration) -> Duration {
+        self.log.behind(now)
+    }
+
+    /// Returns the longest time of the last writes and the present one.
+    pub(super) fn write_time(&self, disk: DiskState) -> Duration {
+        self.writes.iter().map(|write| write.taken).fold(disk.writing, Duration::max)
+    }
+
+    pub(super) fn worker_pulse(&self, facts: Facts<'_>) -> WorkerPulse {
+        WorkerPulse {
+            finished: facts.machine.steps().finished(facts.consensus.applied_index()),
+            behind: self.worker_behind(),
+            load_percent: (100.0 * self.load).ceil() as u16,
+            reading: self.reading,
+        }
+    }
+}
+
+/// Whether another voter takes much less than this time for each write.
+pub(super) fn has_faster_disk(taken: Duration, facts: Facts<'_>) -> bool {
+    voters(facts).any(|pulse| pulse.write_time.saturating_mul(SLOW_DISK_FACTOR) <= taken)
+}
+
+/// Returns the pulses of the other voters that could lead.
+fn voters(facts: Facts<'_>) -> impl Iterator<Item = &Pulse> {
+    let voters = facts.view().voters_with_objects();
+    voters.filter_map(|voter| facts.pulses.of(voter.id)).map(|heard| &heard.pulse)
+}
+
+fn workers(facts: Facts<'_>) -> impl Iterator<Item = WorkerPulse> {
+    voters(facts).filter_map(|pulse| pulse.worker)
+}

@@ -1,0 +1,324 @@
+//! Hosts that are alive, but slow or wrong. They must be no worse than dead ones.
+
+use concoord_protocol::host::HostFault;
+use concoord_protocol::value::Value;
+
+use crate::history::Kind;
+use crate::sim::{SECOND, cluster, for_seeds, recover_and_check, restart_all, seeds};
+use crate::world::clients::{ClientId, object};
+use crate::world::disk::End;
+use crate::world::{Link, Time, World};
+
+const DAY_MS: i64 = 86_400_000;
+
+/// 4 Mbit/s.
+const SLOW_LINK: Link = Link::Slow { bytes_per_second: 500_000 };
+
+/// With its pauses, a worker then takes ten times as long.
+const TENTH_OF_THE_SPEED: u64 = 65;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Worker,
+    Disk,
+    Link,
+    LargePackets,
+    Clock,
+}
+
+impl Fault {
+    const ALL: [Self; 5] = [Self::Worker, Self::Disk, Self::Link, Self::LargePackets, Self::Clock];
+
+    fn cause(self, world: &mut World, node: usize) {
+        match self {
+            Self::Worker => drop(world.slowness.insert(node, TENTH_OF_THE_SPEED)),
+            Self::Disk => drop(world.write_times.insert(node, 8 * SECOND / 10)),
+            Self::Link => drop(world.links.insert(node, SLOW_LINK)),
+            Self::LargePackets => drop(world.links.insert(node, Link::DropsLargePackets)),
+            Self::Clock => {
+                let ahead_ms = *world.random.choose(&[1000, 30 * DAY_MS, 365 * DAY_MS]);
+                let sign = *world.random.choose(&[1, -1]);
+                world.set_clock(node, sign * ahead_ms);
+            }
+        }
+    }
+}
+
+/// Three durable replicas on separate hosts, with the timeouts of the server.
+fn three_hosts(seed: u64) -> World {
+    let mut world = World::new(seed ^ 0x510E_0000);
+    world.hosted = true;
+    world.durable = true;
+    world.same_host = false;
+    world.removes_durable = false;
+    world.has_default_timeouts = true;
+    world.snapshot_bytes = 8 << 20;
+    cluster(&mut world, 3);
+    world
+}
+
+fn count(world: &World, event: &str) -> u64 {
+    world.counts().get(event).copied().unwrap_or(0)
+}
+
+fn hold_lock(world: &mut World) -> ClientId {
+    let client = world.client();
+    world.call(client, object("concoord.object.lock.Lock", "held"), "acquire", vec![]).unwrap();
+    client
+}
+
+fn release_lock(world: &mut World, client: ClientId) {
+    world.call(client, object("concoord.object.lock.Lock", "held"), "release", vec![]).unwrap();
+    assert_eq!(count(world, "session expired"), 0);
+}
+
+/// Returns the longest time since `start` in which no append has returned.
+fn longest_pause(world: &World, start: Time) -> Time {
+    let appends = world.history.iter().filter(|call| matches!(call.kind, Kind::Append(_)));
+    let ends = appends.filter_map(|call| Some(call.returned?.0)).filter(|end| *end > start);
+    let mut times: Vec<_> = ends.chain([start, world.now]).collect();
+    times.sort_unstable();
+    times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+}
+
+fn names(world: &World, node: usize) -> Vec<&'static str> {
+    world.host_faults(node).iter().map(HostFault::name).collect()
+}
+
+fn end_faults(world: &mut World) {
+    world.slowness.clear();
+    world.write_times.clear();
+    world.links.clear();
+    world.end_clients();
+    restart_all(world);
+    recover_and_check(world);
+}
+
+#[test]
+fn slow_or_wrong_host_and_then_a_dead_leader_stop_no_calls() {
+    let name = "slow_or_wrong_host_and_then_a_dead_leader_stop_no_calls";
+    for_seeds(name, &["leadership transferred", "large packet dropped"], fault_and_death);
+}
+
+pub(crate) fn fault_and_death(seed: u64) -> World {
+    let mut world = three_hosts(seed);
+    let fault = Fault::ALL[seed as usize % 5];
+    let node = if seed.is_multiple_of(2) { world.leader() } else { world.follower() };
+    let holder = hold_lock(&mut world);
+    world.padding = 2000;
+    (0..2).for_each(|_| world.add_client(1_000_000));
+    world.run_for(SECOND);
+
+    let (start, term) = (world.now, world.term());
+    fault.cause(&mut world, node);
+    let time = world.random.within(&(9 * SECOND..12 * SECOND));
+    world.run_for(time);
+    match fault {
+        Fault::Worker | Fault::Disk => assert!(!world.leads(node), "{}", world.dump()),
+        Fault::Link | Fault::Clock => assert_eq!(world.term(), term),
+        Fault::LargePackets => {}
+    }
+    assert!(longest_pause(&world, start) < 5 * SECOND, "{fault:?}\n{}", world.dump());
+
+    let leader = world.leader();
+    world.crash(leader, End::Killed);
+    world.run_for(7 * SECOND);
+    if fault == Fault::LargePackets {
+        world.links.clear();
+        world.run_for(SECOND);
+    } else {
+        assert!(longest_pause(&world, start) < 5 * SECOND, "{fault:?}\n{}", world.dump());
+        release_lock(&mut world, holder);
+    }
+    for node in world.up() {
+        assert!(world.time_ahead_ms(node) <= 500, "{fault:?}");
+    }
+    if fault == Fault::Clock {
+        assert!(world.time_ahead_ms(world.leader()) > -1000, "the time stands still");
+    }
+    end_faults(&mut world);
+    world
+}
+
+#[test]
+fn role_stays_if_all_hosts_are_equally_fast_or_slow() {
+    for_seeds("role_stays_if_all_hosts_are_equally_fast_or_slow", &[], equal_hosts);
+}
+
+pub(crate) fn equal_hosts(seed: u64) -> World {
+    let mut world = three_hosts(seed);
+    let term = world.term();
+    for node in 0..3 {
+        match seed % 4 {
+            0 => {}
+            1 => Fault::Worker.cause(&mut world, node),
+            2 => drop(world.write_times.insert(node, (3 + seed % 11) * SECOND / 10)),
+            _ => Fault::Link.cause(&mut world, node),
+        }
+    }
+    world.padding = if seed % 4 == 3 { 50_000 } else { 0 };
+    (0..6).for_each(|_| world.add_client(1_000_000));
+    world.run_for(if seed.is_multiple_of(4) { 6 } else { 20 } * SECOND);
+    assert_eq!(world.term(), term, "{:?}", world.notes);
+    end_faults(&mut world);
+    world
+}
+
+#[test]
+fn each_fault_is_named() {
+    let expected = ["slow_worker", "slow_disk", "slow_link", "broken_link", "wrong_clock"];
+    for (fault, name) in Fault::ALL.into_iter().zip(expected) {
+        let mut world = three_hosts(1);
+        let leader = world.leader();
+        world.padding = if fault == Fault::Link { 400_000 } else { 2000 };
+        (0..3).for_each(|_| world.add_client(1_000_000));
+        world.run_for(3 * SECOND);
+        assert!((0..3).all(|node| world.host_faults(node).is_empty()));
+        fault.cause(&mut world, leader);
+        // The receiver reports a link.
+        let has_name = |world: &World, node| {
+            names(world, node).contains(&name) && (node == leader) != name.ends_with("link")
+        };
+        world.wait_for(30 * SECOND, |world| (0..3).any(|node| has_name(world, node)));
+    }
+}
+
+#[test]
+fn large_call_on_a_slow_link_takes_the_time_of_its_transfer() {
+    for seed in seeds(20) {
+        let mut world = three_hosts(seed);
+        let holder = hold_lock(&mut world);
+        let term = world.term();
+        world.links = (0..3).map(|node| (node, SLOW_LINK)).collect();
+        if seed % 2 == 1 {
+            // The leader probes this follower with the large entry.
+            world.break_stream(world.leader(), world.follower());
+            world.crash(3 - world.leader() - world.follower(), End::Killed);
+        }
+        let (client, start) = (world.client(), world.now);
+        let value = Value::Bytes(vec![0; 3_500_000]);
+        world
+            .call(
+                client,
+                object("concoord.object.atomicreference.AtomicReference", "large"),
+                "set",
+                vec![value],
+            )
+            .unwrap();
+        world
+            .call(client, object("concoord.object.counter.Counter", "small"), "increment", vec![])
+            .unwrap();
+        assert!((13 * SECOND..16 * SECOND).contains(&(world.now - start)), "{}", world.now - start);
+        release_lock(&mut world, holder);
+        assert_eq!(world.term(), term);
+    }
+}
+
+#[test]
+fn leader_keeps_the_pace_of_two_slow_followers() {
+    for seed in seeds(20) {
+        let mut world = three_hosts(seed);
+        let leader = world.leader();
+        for node in (0..3).filter(|node| *node != leader) {
+            Fault::Worker.cause(&mut world, node);
+        }
+        (0..3).for_each(|_| world.add_client(1_000_000));
+        world.run_for(25 * SECOND);
+        assert!((0..3).all(|node| world.repairs(node) == 0));
+        world.crash(leader, End::Killed);
+        let start = world.now;
+        world.run_for(11 * SECOND);
+        assert!(longest_pause(&world, start) < 10 * SECOND, "{}", world.dump());
+    }
+}
+
+#[test]
+fn one_slow_follower_holds_nothing_back() {
+    let calls = |is_slow| {
+        let mut world = three_hosts(2);
+        world.clients_follow_leader = true;
+        if is_slow {
+            let follower = world.follower();
+            Fault::Worker.cause(&mut world, follower);
+        }
+        (0..3).for_each(|_| world.add_client(1_000_000));
+        world.run_for(30 * SECOND);
+        world.calls(world.leader())
+    };
+    let (usual, beside_slow) = (calls(false), calls(true));
+    assert!(10 * beside_slow > 9 * usual, "{beside_slow} instead of {usual}");
+}
+
+#[test]
+fn planned_stop_hands_the_role_to_the_fittest() {
+    for seed in seeds(20) {
+        let mut world = three_hosts(seed);
+        let leader = world.leader();
+        let slow = (leader + 1 + seed as usize % 2) % 3;
+        Fault::Worker.cause(&mut world, slow);
+        (0..2).for_each(|_| world.add_client(1_000_000));
+        world.wait_for(10 * SECOND, |world| !world.host_faults(slow).is_empty());
+        let term = world.term();
+        world.leave(leader);
+        world.run_for(3 * SECOND);
+        assert!(world.leads(3 - leader - slow) && world.term() == term + 1);
+    }
+}
+
+#[test]
+fn leader_whose_disk_is_filled_hands_over_at_once() {
+    let mut world = three_hosts(0);
+    let leader = world.leader();
+    world.measure_disk(leader, 1 << 20);
+    world.run_for(SECOND / 2);
+    assert!(!world.leads(leader));
+    assert_eq!(world.host_faults(leader), [HostFault::FullDisk]);
+}
+
+#[test]
+fn follower_that_is_cut_off_from_its_leader_is_not_ready() {
+    for hears_leader in [false, true] {
+        let mut world = three_hosts(0);
+        let (leader, follower) = (world.leader(), world.follower());
+        world.sever(follower, leader);
+        if !hears_leader {
+            world.sever(leader, follower);
+        }
+        world.run_for(5 * SECOND);
+        let expected = format!("its link with the leader {} is cut", world.address(leader));
+        assert!(world.reason(follower).starts_with(&expected), "{}", world.reason(follower));
+        assert_eq!(world.host_faults(leader), [HostFault::BrokenLink(world.address(follower))]);
+    }
+}
+
+#[test]
+fn clock_that_is_wrong_after_an_outage_sets_no_time() {
+    for seed in seeds(40) {
+        let mut world = three_hosts(seed);
+        world.add_client(5);
+        world.wait_for(10 * SECOND, World::are_clients_done);
+        (0..3).for_each(|node| world.crash(node, End::PowerLost));
+        world.run_for(3600 * SECOND);
+        let wrong = seed as usize % 2;
+        world.set_clock(wrong, if seed % 4 < 2 { 30 * DAY_MS } else { -30 * DAY_MS });
+        (0..2).for_each(|node| world.start(node, vec![]));
+        world.add_client(20);
+        world.wait_for(30 * SECOND, World::are_clients_done);
+        assert!((-1000..=0).contains(&world.time_ahead_ms(world.leader())));
+    }
+}
+
+#[test]
+fn founder_with_a_wrong_clock_sets_no_time() {
+    let mut world = World::new(0);
+    world.durable = true;
+    for _ in 0..3 {
+        let node = world.add_node();
+        world.founders.push(world.address(node));
+    }
+    world.set_clock(0, 30 * DAY_MS);
+    (0..3).for_each(|node| world.start(node, vec![]));
+    world.add_client(20);
+    world.wait_for(30 * SECOND, World::are_clients_done);
+    assert!((-1000..=0).contains(&world.time_ahead_ms(world.leader())));
+}

@@ -1,0 +1,129 @@
+"""Hosts that are slow or wrong. `tests/long/test_slow_hosts.py` has the faults that need root."""
+
+import itertools
+import json
+import os
+import shutil
+import signal
+import time
+from contextlib import closing
+
+import pytest
+from support.bank import Bank
+from support.paths import CLASSES
+from support.processes import children_of, slowed_children
+from timekeeper import Timekeeper
+
+import concoord
+from concoord.proxy import Lock
+
+DAY = 86_400
+
+
+class Hosts(Bank):
+    def __init__(self, folder, *options, **settings):
+        super().__init__(folder, *options, **settings)
+        shutil.copy(CLASSES / "timekeeper.py", folder)
+
+    def open(self, *options):
+        self.serve(range(len(self.addresses)), "-o", "timekeeper.Timekeeper", *options)
+        self.connect()
+        self.keeper = concoord.proxy_for(Timekeeper)(session=self.session)
+
+    def faults(self):
+        return {(it["address"], it["cause"]) for it in self.status()["health"]["faults"]}
+
+
+def test_status_begins_with_the_failures_that_the_cluster_survives(tmp_path):
+    with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
+        hosts.open()
+        hosts.until(lambda: hosts.status()["health"]["survives_failures"] == 1)
+        assert hosts.ask("status").splitlines()[1].startswith("health: survives the failure")
+        assert hosts.ask("clock").count("agrees") == 3
+
+        hosts.kill(2)
+        hosts.until(lambda: hosts.status()["health"]["serves"] and len(hosts.faults()) == 1)
+        verdict, fault = hosts.ask("status").splitlines()[1:3]
+        assert verdict.startswith("AT RISK")
+        assert fault.startswith(f"FAULT  {hosts.addresses[2]}: ")
+
+        hosts.kill(1)
+        hosts.until(lambda: "force-solo" in hosts.run("status", "-b", hosts.bootstrap).stdout)
+        assert "\nDOWN  " in hosts.run("status", "-b", hosts.bootstrap).stdout
+
+
+def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path):
+    with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
+        hosts.open()
+        slow, items = hosts.leader(), itertools.count()
+        gauge = 'concoord_host_fault{cause="slow_worker"}'
+
+        def work_until_named():
+            for _ in range(20):
+                hosts.keeper.work(next(items), 0.005)
+            return hosts.leader() != slow and hosts.metrics(slow)[gauge]
+
+        with slowed_children(hosts.replicas[slow].pid):
+            hosts.until(work_until_named)
+        assert "its worker is slower than the others" in hosts.log(slow)
+        hosts.until(lambda: not hosts.faults())
+
+
+def test_read_that_a_stalled_follower_has_not_begun_goes_elsewhere(tmp_path):
+    with Hosts(tmp_path / "hosts", "--apply-timeout=300", size=3, interval=None) as hosts:
+        hosts.open()
+        session = hosts.enter_context(closing(concoord.Session(hosts.bootstrap, reads="followers")))
+        keeper = concoord.proxy_for(Timekeeper)(session=session)
+        (worker,) = children_of(hosts.replicas[(hosts.leader() + 1) % 3].pid)
+        os.kill(worker, signal.SIGSTOP)
+        try:
+            assert [keeper.count_rings() for _ in range(20)] == [0] * 20
+        finally:
+            os.kill(worker, signal.SIGCONT)
+
+
+def test_reset_brings_the_time_back_after_all_clocks_were_ahead(tmp_path):
+    clock = tmp_path / "clock"
+    with Hosts(tmp_path / "hosts", size=3) as hosts:
+        hosts.environment["CONCOORD_TEST_CLOCK"] = str(clock)
+        hosts.open()
+        assert "nothing to reset" in hosts.ask("clock", "reset")
+        hosts.keeper.work("before")
+        before = hosts.archived()
+        clock.write_text(str(30 * DAY * 1000))
+        hosts.until(lambda: hosts.keeper.stamp()[0] > time.time() + 29 * DAY)
+        _, monotonic = hosts.keeper.stamp()
+        with Lock(session=hosts.session) as token:
+            hosts.archived()
+        clock.write_text("0")
+        hosts.restart("-o", "timekeeper.Timekeeper")
+
+        hosts.until(lambda: "time_ahead" in dict(hosts.faults()).values())
+        assert "TIME AHEAD" in hosts.ask("clock")
+        admin = tmp_path / "admin"
+        hosts.output("key", "client", "admin", "--admin", "*", "-o", admin)
+        assert hosts.run("clock", "reset", "-b", hosts.bootstrap, "--key", admin).returncode != 0
+        assert hosts.json("clock", "reset")["back_seconds"] == pytest.approx(30 * DAY, abs=600)
+
+        for _ in range(2):
+            for read in hosts.keeper.peek, hosts.keeper.stamp:
+                wall, later = read()
+                assert wall == pytest.approx(time.time(), abs=600)
+                assert later >= monotonic
+                monotonic = later
+            hosts.keeper.work("after")
+            hosts.archived()
+            hosts.restart("-o", "timekeeper.Timekeeper")
+        hosts.keeper.ring_in(0.1)
+        hosts.until(hosts.keeper.count_rings)
+        with Lock(session=hosts.session) as later_token:
+            assert later_token > token
+
+        indexes = [point["index"] for point in hosts.points()]
+        assert indexes == sorted(indexes)
+        saved = ["objects", "show", "Timekeeper", "--state", "--path=items", "--backup", hosts.url]
+        assert "after" in hosts.output(*saved)
+        assert "after" not in hosts.output(*saved, "--at", before)
+        history = hosts.ask("objects", "history", "Timekeeper", "--json", "--since", "1h")
+        assert json.dumps("after") in history
+        hosts.compare()
