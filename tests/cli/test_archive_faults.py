@@ -11,6 +11,8 @@ import pytest
 from support import bucket as fake
 from support.bank import ACCOUNT, Bank
 
+import concoord
+
 URL = "s3://bucket/shop"
 BALLAST = 3 << 20
 
@@ -185,8 +187,11 @@ def test_removed_key_verifies_old_points_but_restores_none(tmp_path):
         bank.archived()
         key = "--key", tmp_path / "key"
         old_id = (tmp_path / "key").read_text().split("concoord-key-")[1].split("-")[0]
+        bank.output("key", "client", "web", "--read", "*", "-o", tmp_path / "web")
+        bank.callback(concoord.Session(f"{bank.bootstrap}?key={tmp_path / 'web'}").close)
         bank.ask("key", "rotate", *key)
-        bank.ask("key", "remove", old_id, *key)
+        removed = bank.run("key", "remove", old_id, *key, "-b", bank.bootstrap)
+        assert "These clients need a new token: web" in removed.stderr
         assert "can be restored" in bank.output("archive", "verify", bank.url)
         with Bank(tmp_path / "new", interval=0) as new:
             assert new.launch(0, "snapshot", "restore", bank.url, "--at", old_point).wait(60) != 0
@@ -196,3 +201,23 @@ def test_removed_key_verifies_old_points_but_restores_none(tmp_path):
         verified = bank.run("archive", "verify", bank.url)
         assert verified.returncode == 1
         assert "no point is damaged" in verified.stderr
+
+
+def test_corrected_endpoint_in_a_profile_needs_no_restart(bucket, tmp_path, monkeypatch):
+    def write_profile(url):
+        (tmp_path / "config").write_text(f"[default]\nendpoint_url = {url}\n")
+
+    monkeypatch.delenv("AWS_ENDPOINT_URL_S3")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "no-authorities"))
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path / "no-authorities"))
+    write_profile(bucket.url)
+    with fake.serving() as wrong, Bank(tmp_path / "bank", url=URL) as bank:
+        bank.open()
+        bank.stop(0)
+        wrong.refusal = lambda _: (403, "AccessDenied")
+        write_profile(wrong.url)
+        bank.open()
+        bank.until(lambda: bank.archives()[0]["problem"])
+        write_profile(bucket.url)
+        bank["a"].book(1)
+        bank.archived()

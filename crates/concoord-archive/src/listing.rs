@@ -185,17 +185,20 @@ impl Listing {
         all
     }
 
-    /// Returns the chains of one cluster that no restore to this time, or to a later one, needs.
-    pub(crate) fn expired(&self, time_ms: u64) -> Vec<&Chain> {
-        let timeline = self.timeline();
-        // A restore chooses by the time in the name.
+    /// Returns the chains of one cluster that no restore to the time `keep_ms` ago, or to a later one, needs.
+    pub(crate) fn expired(&self, now_ms: u64, keep_ms: u64) -> Vec<&Chain> {
+        let (timeline, cutoff_ms) = (self.timeline(), now_ms.saturating_sub(keep_ms));
         let last_before =
-            timeline.iter().rfind(|it| it.point.is_complete && it.point.time_ms <= time_ms);
+            timeline.iter().rfind(|it| it.point.is_complete && it.point.time_ms <= cutoff_ms);
         let Some(Dated { chain: kept, .. }) = last_before else { return Vec::new() };
+        // Only a time that is still in the future is known to be wrong. The later points may be the wrong ones.
+        let is_old_point = |it: &Dated<'_>| {
+            it.point.time_ms <= cutoff_ms || it.point.time_ms > now_ms && it.time_ms <= cutoff_ms
+        };
         let is_old = |chain: &&Chain| {
-            let own = || timeline.iter().filter(|it| it.chain.folder == chain.folder);
-            let was_ahead = own().any(|it| it.time_ms < it.point.time_ms);
-            (chain.start_ms <= time_ms || was_ahead) && own().all(|it| it.time_ms <= time_ms)
+            let mut own = timeline.iter().filter(|it| it.chain.folder == chain.folder);
+            let is_from_future = chain.start_ms > now_ms && !chain.points.is_empty();
+            (chain.start_ms <= cutoff_ms || is_from_future) && own.all(is_old_point)
         };
         self.0.iter().filter(is_old).filter(|chain| chain.folder != kept.folder).collect()
     }

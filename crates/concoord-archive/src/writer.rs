@@ -313,7 +313,7 @@ impl Writer {
     pub fn prune(&self, now_ms: u64, has_time: impl Fn() -> bool) -> io::Result<bool> {
         let Some(own) = &self.chain else { return Ok(true) };
         let listing = Listing::read(&*self.files, &own.owner.0.to_string())?;
-        let expired = listing.expired(now_ms.saturating_sub(self.keep_ms));
+        let expired = listing.expired(now_ms, self.keep_ms);
         for chain in expired.into_iter().filter(|chain| chain.folder != own.folder) {
             // In this order, each point that is left is complete.
             let points = chain.points.values().rev().map(|point| point.file(&chain.folder));

@@ -136,12 +136,22 @@ impl World {
     }
 
     fn write(&self, writer: &mut Writer) -> Result<Option<u64>, ArchiveError> {
-        writer.write(&self.store, self.keys.ring().primary(), self.now, |head| StateFacts {
+        self.write_at(writer, self.now, |index| index)
+    }
+
+    /// `time_of` gives the cluster's time at an index.
+    fn write_at(
+        &self,
+        writer: &mut Writer,
+        now_ms: u64,
+        time_of: impl Fn(u64) -> u64,
+    ) -> Result<Option<u64>, ArchiveError> {
+        writer.write(&self.store, self.keys.ring().primary(), now_ms, |head| StateFacts {
             cluster: ClusterId(7),
             recovery_epoch: 0,
             class: String::new(),
             calls: head.index,
-            time_ms: head.index,
+            time_ms: time_of(head.index),
             is_paused: false,
         })
     }
@@ -369,6 +379,41 @@ fn an_idle_archive_shrinks_to_its_last_state_and_keeps_that() {
         Vec::from_iter(world.listing().points().iter().map(|(_, it)| (it.index, it.parent))),
         [(130, 0)]
     );
+}
+
+#[test]
+fn points_from_before_a_reset_of_the_time_are_kept_as_long_as_others() {
+    let mut world = World::new(5);
+    let mut writer = world.writer();
+    let mut advance = |world: &mut World, points: u64, ahead_ms: u64| {
+        for _ in 0..points {
+            world.change();
+            world.write_at(&mut writer, world.now + ahead_ms, |index| index + ahead_ms).unwrap();
+            writer.prune(world.now, || true).unwrap();
+        }
+        Vec::from_iter(world.listing().points().iter().map(|(_, it)| it.index))
+    };
+    advance(&mut world, 10, 0);
+    let before = advance(&mut world, 10, 100 * KEEP_MS);
+    let after = advance(&mut world, 10, 0);
+    assert!(after.starts_with(&before) && after.is_sorted(), "{after:?}");
+    let later = advance(&mut world, 2 * KEEP_MS, 0);
+    assert!(later.first() > before.last(), "{later:?}");
+}
+
+#[test]
+fn points_with_too_early_a_time_make_no_others_expire() {
+    let mut world = World::new(6);
+    let mut writer = world.writer();
+    world.advance(&mut writer, 20);
+    let right = world.listing().points().len();
+    for _ in 0..20 {
+        world.change();
+        world.write_at(&mut writer, world.now - 100, |index| index - 100).unwrap();
+    }
+    world.advance(&mut writer, 1);
+    writer.prune(world.now, || true).unwrap();
+    assert_eq!(world.listing().points().iter().filter(|(_, it)| it.index <= 120).count(), right);
 }
 
 #[test]

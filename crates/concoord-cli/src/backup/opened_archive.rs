@@ -12,7 +12,7 @@ use concoord_archive::{
 use concoord_auth::{KeyRing, KeyStore};
 use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::format::snapshot_file;
-use concoord_server::date::timestamp;
+use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::observe::escape;
 use concoord_store::Store;
 
@@ -22,6 +22,10 @@ use crate::exit::{Exit, Failure};
 use crate::options::archive::location;
 use crate::output::note;
 use crate::text::time::ago;
+use crate::text::time::utc;
+
+/// How far the clock of a leader may be ahead of this one.
+const CLOCK_SKEW_MS: u64 = 300_000;
 
 pub(crate) struct Opened {
     location: Location,
@@ -84,7 +88,7 @@ impl Opened {
 
     /// Returns a temporary backup of the last point at or before a time, and the key that has signed it.
     pub(crate) fn to_backup(&self, at_ms: Option<u64>) -> Result<(File, Option<String>), Failure> {
-        let (chain, point) = self.choose(at_ms.unwrap_or(u64::MAX))?;
+        let (chain, point) = self.choose(at_ms)?;
         note(format!(
             "Using the point of {} ({}), entry {}.",
             time_of(point),
@@ -113,8 +117,16 @@ impl Opened {
     }
 
     /// It never guesses: the later of two clusters may be a copy for a test.
-    fn choose(&self, at_ms: u64) -> Result<(&Chain, Point), Failure> {
-        let (points, mut clusters) = (self.listing.points(), BTreeMap::new());
+    fn choose(&self, at_ms: Option<u64>) -> Result<(&Chain, Point), Failure> {
+        let (mut points, mut clusters) = (self.listing.points(), BTreeMap::new());
+        if let Some(at) = at_ms.filter(|at| *at > wall_ms() + CLOCK_SKEW_MS) {
+            // A point from before a `clock reset` may have such a time.
+            let Some(named) = points.iter().rposition(|(_, point)| point.time_ms == at) else {
+                return Err(Failure::usage(format!("--at is in the future: {}", utc(at))));
+            };
+            points.truncate(named + 1);
+        }
+        let at_ms = at_ms.unwrap_or(u64::MAX);
         for (chain, point) in &points {
             clusters.entry(chain.cluster()).or_insert((*point, *point)).1 = *point;
         }

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use concoord_auth::KeyStore;
-use concoord_server::date::wall_ms;
 use concoord_server::storage::{BackupFile, BackupFileError};
 use indicatif::ProgressFinish;
 
@@ -16,10 +15,6 @@ use crate::backup::transfer::{self, BUFFER_BYTES, progress};
 use crate::exit::{Exit, Failure};
 use crate::options::cluster::ClusterOptions;
 use crate::options::typed_time::time_ms;
-use crate::text::time::utc;
-
-/// How far the clock of a leader may be ahead of this one.
-const CLOCK_SKEW_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct AtOption {
@@ -59,9 +54,6 @@ impl Source {
         key_file: &Path,
     ) -> Result<Self, Failure> {
         let name = transfer::name(path, "input");
-        if let Some(at) = at.filter(|at| *at > wall_ms() + CLOCK_SKEW_MS) {
-            return Err(Failure::usage(format!("--at is in the future: {}", utc(at))));
-        }
         if is_archive(path) || !path.exists() && at.is_some() {
             let (file, signer) = Opened::new(path, Some(key_file))?.to_backup(at)?;
             let mut source = Self::check(Ok(file), name, key_file)?;

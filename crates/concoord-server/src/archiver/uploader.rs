@@ -8,7 +8,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use concoord_archive::{
-    Access, ArchiveError, Files, Interrupt, Patient, StateFacts, Writer, probe, probe_cluster,
+    Access, ArchiveError, Files, Interrupt, Location, Patient, StateFacts, Writer, probe,
+    probe_cluster,
 };
 use concoord_auth::ClusterKey;
 use concoord_core::format::durable::{Snapshot, SnapshotSummary};
@@ -185,7 +186,7 @@ impl Thread {
             Ok(Err(ArchiveError::Store(error))) => self.store.report(&error),
             Ok(Err(error)) => {
                 // An operator may correct the region or the endpoint in a profile.
-                if !self.has_worked {
+                if !self.has_worked && matches!(self.spec.location, Location::S3(..)) {
                     self.opened = None;
                 }
                 self.problem.set(Some(error.to_string()));
