@@ -32,8 +32,8 @@ class Depot(Cluster):
         shutil.copy(CLASSES / "parcels.py", folder)
         (folder / "disk").mkdir()
 
-    def open(self, mib, *options):
-        script = f'mount -t tmpfs -o size={mib}m small disk && exec "$@"'
+    def open(self, mib, *options, mount="mount -t tmpfs -o size={mib}m small disk"):
+        script = mount.format(mib=mib) + ' && exec "$@"'
         program = "unshare", "--mount", "sh", "-c", script, "-", *CONCOORD
         self.serve(range(3), *options, program=program)
         self.session = self.enter_context(contextlib.closing(concoord.Session(self.bootstrap)))
@@ -268,3 +268,35 @@ def test_upgrade_first_checks_the_space_for_its_copy(depot):
     filler.unlink()
     depot.until(lambda: "nearly full" not in depot.ask("status"))
     assert "upgraded" in depot.ask("upgrade", "parcels.Parcel")
+
+
+def test_leader_whose_disk_is_filled_hands_over(depot):
+    depot.open(96)
+    depot.ask("members", "lead", depot.addresses[0])
+    depot.fill_disk(0)
+    longest = 0
+    for _ in range(30):
+        start = time.monotonic()
+        depot.parcel().pack(bytes(MIB))
+        longest = max(longest, time.monotonic() - start)
+    print(f"the longest call took {longest:.2f} s")
+    depot.until(lambda: "its disk is full, unlike the others: transferring" in depot.log(0))
+    assert "has not confirmed a write" not in depot.log(0).partition("transferring")[0]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_full_btrfs_ends_no_replica(depot):
+    require("mkfs.btrfs")
+    create = "truncate -s {mib}M image$$ && mkfs.btrfs -q image$$ >/dev/null"
+    depot.open(768, mount=f"{create} && mount -o loop image$$ disk")
+    depot.parcel("old").pack(10)
+    fillers = [depot.fill_disk(n) for n in range(3)]
+    depot.until(lambda: not depot.takes_data())
+    for _ in range(10):
+        depot.check_locks()
+    assert concoord.remove(depot.parcel("old"))
+    for filler in fillers:
+        filler.unlink()
+    depot.until(depot.takes_data)
+    depot.compare()

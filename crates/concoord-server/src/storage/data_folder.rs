@@ -133,13 +133,13 @@ impl DataFolder {
     /// Opens and locks the folder. Creates it if it does not exist.
     pub(super) fn open(path: &Path) -> Result<Self, StorageError> {
         create_folder(path).map_err(|error| StorageError::io(path, error))?;
-        // Only btrfs needs this, and knows it.
-        drop(concoord_os::overwrite_in_place(path));
         // Check this before changing anything: the path may be that of another program's folder.
         Self::content_of(path)?;
         fs::set_permissions(path, Permissions::from_mode(0o700))
             .map_err(|error| StorageError::not_private(path, error))?;
         let lock = Self::lock(path)?;
+        // This fails on all file systems but btrfs.
+        drop(concoord_os::overwrite_in_place(path));
         let (reserve, unlocked) = (Reserve::new(path).into(), watch::Sender::new(()));
         Ok(Self { path: path.into(), lock, reserve, unlocked })
     }
