@@ -2,6 +2,7 @@
 //! is no longer valid.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::rc::{Rc, Weak};
 
@@ -9,7 +10,7 @@ use concoord_auth::{
     Identity, KEY_FILE_VARIABLE, NO_TOKEN, PublicKey, Rights, Token, TokenError, User,
     announced_bytes,
 };
-use concoord_protocol::message::Welcome;
+use concoord_protocol::message::{KeyChange, Welcome};
 
 use super::audit::{AuditLog, Source};
 use super::keys::ReplicaKeys;
@@ -128,6 +129,25 @@ impl Authenticator {
         let identity = self.keys.ring().verify(token, self.replica.now())?;
         self.check(&identity, key)?;
         Ok((identity, key))
+    }
+
+    /// Changes the key file. Returns what has happened, with the clients that lose their connections.
+    pub(crate) async fn change_keys(&self, change: KeyChange) -> Result<String, String> {
+        let mut cut_off = BTreeSet::new();
+        if let KeyChange::Remove(id) = &change {
+            let tracked = self.tracked.borrow();
+            let open =
+                tracked.iter().filter(|it| it.connection.strong_count() > 0 && it.key.id() == *id);
+            cut_off.extend(open.filter_map(|it| it.identity.client_name()).map(str::to_owned));
+        }
+        let done = self.keys.change(change).await.map_err(|error| error.to_string())?;
+        if cut_off.is_empty() {
+            return Ok(done);
+        }
+        Ok(format!(
+            "{done}. These clients need a new token: {}",
+            Vec::from_iter(cut_off).join(", ")
+        ))
     }
 
     /// Makes [`Self::tick`] check this connection.

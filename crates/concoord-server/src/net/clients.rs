@@ -28,7 +28,7 @@ use concoord_protocol::retention::Retention;
 use concoord_protocol::transaction;
 use concoord_protocol::value::{Arguments, Value};
 
-use crate::access::{AuditLog, Authorizer, Filtered, ReplicaKeys, Source};
+use crate::access::{AuditLog, Authenticator, Authorizer, Filtered, Source};
 use crate::history::HistoryReaders;
 use crate::net::backup_sender;
 use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
@@ -59,7 +59,7 @@ pub(crate) struct Clients {
     inbox: Inbox,
     history: Rc<HistoryReaders>,
     dns: Rc<DnsPublishers>,
-    keys: Rc<ReplicaKeys>,
+    authenticator: Rc<Authenticator>,
     audit: Rc<AuditLog>,
     metrics: Rc<Metrics>,
     connections: RefCell<HashMap<ConnectionId, Rc<ConnectedClient>>>,
@@ -97,7 +97,7 @@ impl Clients {
         (replica, inbox): (ReplicaHandle, Inbox),
         history: HistoryReaders,
         dns: Rc<DnsPublishers>,
-        keys: Rc<ReplicaKeys>,
+        authenticator: Rc<Authenticator>,
         audit: Rc<AuditLog>,
         metrics: Rc<Metrics>,
     ) -> Self {
@@ -106,7 +106,7 @@ impl Clients {
             inbox,
             history: Rc::new(history),
             dns,
-            keys,
+            authenticator,
             audit,
             metrics,
             connections: RefCell::default(),
@@ -388,10 +388,10 @@ impl Clients {
 
     /// Starts to change the key file. The operator gets the answer when the change is persisted.
     fn change_keys(&self, client: Rc<ConnectedClient>, change: KeyChange) {
-        let keys = Rc::clone(&self.keys);
+        let authenticator = Rc::clone(&self.authenticator);
         let audit = Rc::clone(&self.audit);
         self.spawn(async move {
-            let result = keys.change(change).await.map_err(|error| error.to_string());
+            let result = authenticator.change_keys(change).await;
             let (Ok(text) | Err(text)) = &result;
             audit.request("key_change", client.authorizer.identity(), client.source, text);
             let response = result.map_or_else(AdminResponse::Refused, AdminResponse::Done);

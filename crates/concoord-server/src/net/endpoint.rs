@@ -66,7 +66,7 @@ impl Endpoint {
             (replica.clone(), inbox.clone()),
             history,
             dns.clone(),
-            keys.clone(),
+            authenticator.clone(),
             audit.clone(),
             metrics.clone(),
         ));
