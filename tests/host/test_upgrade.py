@@ -226,6 +226,19 @@ def test_upgrade_does_not_wait_for_a_new_replica_that_needs_a_checkpoint(site: S
         assert upgrade.wait() == 0, upgrade.stderr.read()
 
 
+def test_flood_of_calls_waits_for_the_end_of_an_upgrade(site: Site) -> None:
+    source = with_method("measure(self, data)", "return len(data)")
+    site.write(0, source)
+    site.start(0, "-o", "ledger.Ledger")
+    slow = with_migration("import select", "select.select([], [], [], 4)", source=source)
+    with concoord.connect(site.address()) as ledger, ThreadPoolExecutor(48) as threads:
+        ledger.add(1)
+        with site.begin_upgrade(slow, "--timeout", "30") as upgrade:
+            assert "Calls wait" in upgrade.stderr.readline()
+            assert set(threads.map(ledger.measure, [bytes(2 << 20)] * 48)) == {2 << 20}
+            assert upgrade.wait() == 0, upgrade.stderr.read()
+
+
 def test_replica_that_joins_through_a_witness_loads_the_code_first(site: Site) -> None:
     site.form(2)
     site.start(2, "--witness", "-b", site.address(0))
