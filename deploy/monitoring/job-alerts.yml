@@ -3,7 +3,7 @@ groups:
   - name: concoord-jobs
     rules:
       - alert: ConcoordJobMetricsMissing
-        expr: max(up{job="concoord-jobs"}) == 0
+        expr: max(up{job="concoord-jobs"}) == 0 or absent(up{job="concoord-jobs"})
         for: 5m
         annotations:
           summary: "No gateway reports the metrics of jobs: check the gateway, and the token of Prometheus"
