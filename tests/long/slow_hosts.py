@@ -1,10 +1,10 @@
 """Gives one of three durable hosts a fault, then kills the leader, and prints what clients saw.
 
-    slow_hosts.py FOLDER FAULT leader|follower|followers
+    slow_hosts.py FOLDER FAULT leader|follower|followers [CALLS_PER_SECOND]
 
 It needs root, and its own namespaces for mounts and the network: `test_slow_hosts.py` starts it so.
-The replicas have their default options, except that they archive each second. One client holds a lock,
-and others call at half of the capacity. The output is JSON.
+The replicas have their default options, except that they archive each second. One client holds a
+lock, and others call, by default at half of the capacity. The output is JSON.
 """
 
 import contextlib
@@ -28,7 +28,6 @@ from concoord.proxy import Lock
 from concoord.proxy.jobs import Jobs
 
 CALL_SECONDS = 0.005
-CALLS_PER_SECOND = 100
 FAULT_SECONDS = 25
 AFTERMATH_SECONDS = 15
 LARGE_BYTES = 3_400_000
@@ -102,8 +101,8 @@ class Hosts(Bank):
         (self.folder / "clock").write_text(offset)
         (self.folder / "clock").replace(self.folder / f"clock{n}")
 
-    def cause(self, fault, n, undo):
-        """Cause a fault at that host, until `undo` is closed."""
+    def cause(self, fault, n, leads, undo):
+        """Cause a fault at that host. A link is bad in the direction in which the log flows."""
         pid = self.replicas[n].pid
         if fault == "worker":
             undo.enter_context(slowed_children(pid))
@@ -114,11 +113,13 @@ class Hosts(Bank):
             delay = ["-e", "trace=pwrite64", "-e", "inject=pwrite64:delay_enter=800ms"]
             undo.callback(self.spawn("strace", "strace", "-q", "-p", writer, *delay).terminate)
         elif fault == "link":
-            device = [*self.inside(n), "tc", "qdisc", "add", "dev", "eth0", "root"]
-            run(*device, "tbf", "rate", "4mbit", "burst", "64kb", "latency", "50ms")
+            place, device = (self.inside(n), "eth0") if leads else ([], f"cable{n}")
+            shape = ["tbf", "rate", "4mbit", "burst", "64kb", "latency", "50ms"]
+            run(*place, "tc", "qdisc", "add", "dev", device, "root", *shape)
         elif fault == "packets":
-            chain = "add chain ip fault out { type filter hook output priority 0; }"
-            rule = "add rule ip fault out ip daddr != 10.78.0.100 meta length > 1200 drop"
+            hook, peer = ("output", "daddr") if leads else ("input", "saddr")
+            chain = f"add chain ip fault large {{ type filter hook {hook} priority 0; }}"
+            rule = f"add rule ip fault large ip {peer} != 10.78.0.100 meta length > 1200 drop"
             run(*self.inside(n), "nft", f"add table ip fault; {chain}; {rule}")
             undo.callback(run, *self.inside(n), "nft", "delete table ip fault")
         elif fault in {"ahead", "behind"}:
@@ -131,18 +132,18 @@ class Hosts(Bank):
 class Load(contextlib.ExitStack):
     """Calls at a fixed rate, as long as few are open."""
 
-    def __init__(self, bootstrap):
+    def __init__(self, bootstrap, rate):
         super().__init__()
         self.answered = {}
         """When each item was answered."""
-        self._bootstrap, self._items = bootstrap, itertools.count()
+        self._bootstrap, self._rate, self._items = bootstrap, rate, itertools.count()
         self._is_over = threading.Event()
 
     def __enter__(self):
         threads = 20
         pool = self.enter_context(ThreadPoolExecutor(threads))
         for number in range(threads):
-            client = pool.submit(self._call, number / CALLS_PER_SECOND, threads / CALLS_PER_SECOND)
+            client = pool.submit(self._call, number / self._rate, threads / self._rate)
             self.callback(client.result)
         self.callback(self._is_over.set)
         return self
@@ -196,7 +197,7 @@ def seconds_until_offered(session):
     return round(time.monotonic() - start, 1)
 
 
-def main(folder, fault, place):
+def main(folder, fault, place, rate=0.5 / CALL_SECONDS):
     figures = {}
     with Hosts(Path(folder)) as hosts, contextlib.ExitStack() as undo:
         hosts.open()
@@ -208,19 +209,22 @@ def main(folder, fault, place):
         holder = hosts.enter_context(contextlib.closing(concoord.Session(hosts.bootstrap)))
         lock = Lock(session=holder)
         lock.acquire()
-        with Load(hosts.bootstrap) as load:
+        with Load(hosts.bootstrap, float(rate)) as load:
             time.sleep(3)
             points, start = hosts.points(), time.monotonic()
             terms = [hosts.term()]
             for n in faulty:
-                hosts.cause(fault, n, undo)
+                hosts.cause(fault, n, n == leader, undo)
             if fault == "link":
                 threading.Thread(target=keeper.work, args=("large", 0, bytes(LARGE_BYTES))).start()
             figures["named_s"] = seconds_until_named(hosts, fault, faulty[0], start + FAULT_SECONDS)
 
             terms.append(hosts.term())
             death = time.monotonic()
-            hosts.kill(hosts.leader())
+            # A process ends only when its writes to a frozen folder have, so this does not wait.
+            dead = hosts.leader()
+            hosts.running.discard(dead)
+            hosts.replicas[dead].kill()
             time.sleep(AFTERMATH_SECONDS)
             figures |= {
                 "elections": terms[1] - terms[0],

@@ -10,7 +10,7 @@ import pytest
 from support.needs import require
 from support.paths import CLASSES, ROOT
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(450)]
 
 FAULTS = ["worker", "disk", "link", "packets", "ahead", "behind"]
 
@@ -18,15 +18,15 @@ TRANSFER_SECONDS = 14
 """The time in which the large call reaches both followers at 4 Mbit/s."""
 
 
-def run(folder, fault, place):
+def run(folder, fault, place, *rate):
     require("root", "ip", "nft", "strace", "mkfs.ext4", "/usr/lib/*/faketime/libfaketime.so.1")
     unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     script = [sys.executable, Path(__file__).with_name("slow_hosts.py"), folder, fault, place]
     environment = {**os.environ, "PYTHONPATH": f"{ROOT / 'tests'}:{CLASSES}"}
     environment["CONCOORD_KEY_FILE"] = str(folder / "key")
-    output = subprocess.check_output([*unshare, *script], env=environment, timeout=400)
+    output = subprocess.check_output([*unshare, *script, *rate], env=environment, timeout=400)
     figures = json.loads(output)
-    print(fault, place, figures)
+    print(fault, place, *rate, figures)
     assert figures["named_s"] is not None
     assert figures["lost_calls"] == figures["lost_points"] == figures["early_timers"] == 0
     assert 1.4 < figures["timer_s"] < 4
@@ -56,3 +56,12 @@ def test_calls_return_soon_after_the_death_of_a_leader_with_two_slow_followers(t
     assert figures["pause_s"] <= 5
     assert figures["pause_after_death_s"] <= 10
     assert figures["has_lock"]
+
+
+def test_slow_follower_costs_little_under_full_load(tmp_path_factory):
+    """The calls sleep, so their rate does not depend on the speed of this machine."""
+    usual, slowed = (
+        run(tmp_path_factory.mktemp(fault), fault, "follower", "1000")["calls_per_s"]
+        for fault in ("none", "worker")
+    )
+    assert slowed >= 0.9 * usual

@@ -192,7 +192,9 @@ def apply(
     index: int, time_ms: int, calls, clock_ms=0, version=VERSION, of=COUNTER, *, notes=False
 ) -> bytes:
     times = varint(index) + varint(time_ms) + varint(clock_ms)
-    return frame(varint(1) + times + bytes([version]) + _calls(calls, of, notes=notes) + _NOT_REWOUND)
+    return frame(
+        varint(1) + times + bytes([version]) + _calls(calls, of, notes=notes) + _NOT_REWOUND
+    )
 
 
 def read(calls, time_ms=0, version=VERSION, of=COUNTER) -> bytes:

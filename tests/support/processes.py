@@ -74,7 +74,7 @@ def runs(process: int) -> bool:
 
 @contextlib.contextmanager
 def slowed_children(pid: int) -> Iterator[None]:
-    """Let the children of a process run for a tenth of the time, also those that it starts later."""
+    """Let the children of a process run for a tenth of the time, also its later ones."""
     is_over = threading.Event()
 
     def signal_all(children: list[int], number: signal.Signals) -> None:
