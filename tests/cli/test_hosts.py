@@ -1,20 +1,24 @@
-"""Hosts that are slow or wrong. `tests/long/test_slow_hosts.py` has the faults that need root."""
+"""Hosts that are slow or wrong. `tests/long/test_slow_hosts.py` has the faults that take long."""
 
 import itertools
 import json
 import os
 import shutil
 import signal
+import subprocess
 import time
 from contextlib import closing
 
 import pytest
 from support.bank import Bank
-from support.paths import CLASSES
+from support.needs import require
+from support.paths import CLASSES, CONCOORD
 from support.processes import children_of, slowed_children
+from support.waiting import until
 from timekeeper import Timekeeper
 
 import concoord
+import concoord.testing
 from concoord.proxy import Lock
 
 DAY = 86_400
@@ -94,7 +98,7 @@ def test_reset_brings_the_time_back_after_all_clocks_were_ahead(tmp_path):
         hosts.until(lambda: hosts.keeper.stamp()[0] > time.time() + 29 * DAY)
         _, monotonic = hosts.keeper.stamp()
         with Lock(session=hosts.session) as token:
-            hosts.archived()
+            future = hosts.archived()
         clock.write_text("0")
         hosts.restart("-o", "timekeeper.Timekeeper")
 
@@ -124,6 +128,26 @@ def test_reset_brings_the_time_back_after_all_clocks_were_ahead(tmp_path):
         saved = ["objects", "show", "Timekeeper", "--state", "--path=items", "--backup", hosts.url]
         assert "after" in hosts.output(*saved)
         assert "after" not in hosts.output(*saved, "--at", before)
+        assert "after" not in hosts.output(*saved, "--at", future)
         history = hosts.ask("objects", "history", "Timekeeper", "--json", "--since", "1h")
         assert json.dumps("after") in history
         hosts.compare()
+
+
+def test_cut_link_is_named_and_allows_no_force_solo():
+    require("root", "nft")
+    with concoord.testing.Cluster(durable=True, separate_hosts=True) as cluster:
+        leader = cluster.replicas.index(cluster.leader)
+        cut_off = cluster.replicas[leader - 1]
+        cluster.partition([leader], [leader - 1])
+
+        def find_faults():
+            faults = cluster.status()["health"]["faults"]
+            return any(it["cause"] == "broken_link" for it in faults) and faults
+
+        faults = {it["address"]: it["text"] for it in until(find_faults)}
+        assert f"the leader {cluster.replicas[leader].address} is cut" in faults[cut_off.address]
+        assert "force-solo" not in str(cluster.status())
+        forcing = [*CONCOORD, "force-solo", "--yes", "-b", cut_off.address]
+        assert subprocess.run(forcing, check=False).returncode != 0
+        assert cluster.status()["recovery_epoch"] == 0

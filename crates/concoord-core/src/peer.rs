@@ -91,15 +91,15 @@ pub enum PeerMessage {
     /// How the host of the sender is doing.
     Pulse(Box<Pulse>),
     /// It was sent right before the pulse with this time, but is not urgent.
-    Mark(Duration),
+    Tracer(Duration),
     /// The next bytes of the frames that have waited for the link. The server joins them, so the core
     /// never gets this.
     Piece(Bytes),
 }
 
 impl PeerMessage {
-    /// Whether this may overtake other messages that wait for a slow link. Elections and sessions depend
-    /// on these, and they on no other message.
+    /// Whether this may overtake other messages that wait for a slow link. Elections and sessions must
+    /// not wait for those.
     #[must_use]
     pub fn is_urgent(&self) -> bool {
         if let Self::Consensus(envelope) = self {
@@ -118,14 +118,14 @@ pub struct Pulse {
     pub wall_ms: u64,
     /// The members whose pulses it gets.
     pub heard: Vec<ReplicaId>,
-    /// How far the marks of the receiver are behind its pulses there.
+    /// How far the tracers of the receiver are behind its pulses there.
     pub backlog: Duration,
     /// Its leader, if it has contact with one.
     pub leader: Option<ReplicaId>,
     /// Its commit index.
     pub committed: u64,
-    /// The longest time of its last writes to the log.
-    pub write_time: Duration,
+    /// The longest time of its last writes to the log; `None` if it has not written lately.
+    pub write_time: Option<Duration>,
     /// What its disk has no space for.
     pub disk_needs: Refusing,
     /// `None` if it has no worker, or that waits for a repair.
@@ -137,18 +137,22 @@ pub struct Pulse {
 pub struct WorkerPulse {
     /// It has run all steps up to this entry.
     pub finished: u64,
-    /// How long ago the member has learned that another worker had run the next one.
+    /// How long ago the member has learned that another worker had run the next one, as far as reads
+    /// don't explain that.
     pub behind: Duration,
-    /// The share of the last seconds that it has spent on steps.
-    pub load_percent: u16,
+    /// The share of the last seconds that it has spent on steps; `None` while it lacks some that others
+    /// have run.
+    pub load_percent: Option<u16>,
     /// The read that it is running.
     pub reading: Option<CallId>,
 }
 
 impl WorkerPulse {
-    /// Whether it is behind by no more than batches and scheduling explain.
+    /// Batches and scheduling explain if a worker is behind by less than this.
+    pub(crate) const JITTER: Duration = Duration::from_millis(200);
+
     pub(crate) fn keeps_up(&self) -> bool {
-        self.behind < Duration::from_millis(200)
+        self.behind < Self::JITTER
     }
 }
 

@@ -255,7 +255,7 @@ impl Replica {
                 self.actions.answer(connection, Answer::Differences(Ok(self.differences())));
             }
             Request::Host => {
-                self.actions.answer(connection, Answer::Host(self.host_report().into()))
+                self.actions.answer(connection, Answer::Host(self.host_report().into()));
             }
             Request::Admin(request) => self.handle_admin_request(connection, &request),
             // A client also sends this to a witness that it asks for its status.
@@ -324,12 +324,12 @@ impl Replica {
             return;
         }
         let now = base.now();
-        if !matches!(message, PeerMessage::Pulse(_) | PeerMessage::Mark(_)) {
+        if !matches!(message, PeerMessage::Pulse(_) | PeerMessage::Tracer(_)) {
             base.liveness.heard(from, now);
         }
         match message {
             PeerMessage::Pulse(pulse) => base.pulses.add(from, *pulse),
-            PeerMessage::Mark(sent_at) => base.pulses.add_mark(from, sent_at),
+            PeerMessage::Tracer(sent_at) => base.pulses.add_tracer(from, sent_at),
             PeerMessage::Piece(_) => {}
             PeerMessage::Consensus(envelope) => self.handle_envelope(from, envelope),
             PeerMessage::ReplicatedIndex(index) => {
@@ -955,7 +955,7 @@ impl Replica {
                         | PeerMessage::Forward(_)
                         | PeerMessage::ActiveSessions(_)
                         | PeerMessage::Pulse(_)
-                        | PeerMessage::Mark(_)
+                        | PeerMessage::Tracer(_)
                 )
                 | Event::Done(..)
                 | Event::Drained(_)

@@ -55,7 +55,7 @@ pub struct WorkerReport {
     pub slow: Vec<(Unit, Duration)>,
     /// How many objects have failed timers now.
     pub failed_timers: u64,
-    /// The part of `busy` that went into steps, which all replicas run.
+    /// The part of `busy` that went into steps, which all replicas run. Loading objects does not count.
     pub stepping: Duration,
 }
 

@@ -93,7 +93,7 @@ pub struct Migration {
     /// A state of version 3 encodes these after the rest.
     #[serde(skip)]
     pub options: UpgradeOptions,
-    /// By how much operators had set the time back. The state has this only once.
+    /// By how much operators had set the time back. It is decoded from the state, which has it anyway.
     #[serde(skip)]
     pub rewound_ms: u64,
 }

@@ -32,6 +32,8 @@ pub enum HostFault {
     WorkerBehind(Duration),
     /// The worker takes so many times as long as another one for the same calls.
     SlowWorker(u32),
+    /// So long ago, the replica was repaired since its worker failed at a call that had run elsewhere.
+    FailedWorker(Duration),
     /// A write takes so long, and much less at another voter.
     SlowDisk(Duration),
     /// The disk has no space for hosted writes, unlike that of another voter.
@@ -50,8 +52,9 @@ pub enum HostFault {
 
 impl HostFault {
     /// All results of [`HostFault::name`].
-    pub const NAMES: [&str; 8] = [
+    pub const NAMES: [&str; 9] = [
         "slow_worker",
+        "failed_worker",
         "slow_disk",
         "full_disk",
         "log_behind",
@@ -66,6 +69,7 @@ impl HostFault {
     pub const fn name(&self) -> &'static str {
         match self {
             Self::WorkerBehind(_) | Self::SlowWorker(_) => "slow_worker",
+            Self::FailedWorker(_) => "failed_worker",
             Self::SlowDisk(_) => "slow_disk",
             Self::FullDisk => "full_disk",
             Self::LogBehind(_) => "log_behind",
@@ -85,6 +89,9 @@ impl fmt::Display for HostFault {
             }
             Self::SlowWorker(factor) => {
                 write!(f, "its worker is slower than the others, by a factor of {factor}")
+            }
+            Self::FailedWorker(age) => {
+                write!(f, "its worker failed {} ago at a call that ran elsewhere", Rounded(*age))
             }
             Self::SlowDisk(time) => {
                 write!(f, "its disk is slower than the others: a write takes {}", Rounded(*time))

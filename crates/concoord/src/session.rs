@@ -620,7 +620,7 @@ impl Session {
             | Answer::Backup(..)
             | Answer::Part(_)
             | Answer::Differences(_)
-| Answer::Host(_)
+            | Answer::Host(_)
             | Answer::Disk(_) | Answer::Retention(_) | Answer::NoBackup(_) => {}
         }
         self.restart_answer_timeout(now);

@@ -53,6 +53,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 fn show(options: &Options) -> Result<(), Failure> {
     let boot = options.cluster.bootstrap();
     let view = first(&boot, options.timeout)?.view.unwrap_or_default();
+    if view.version < Version::V4 {
+        let text = "the replicas compare their clocks only once all run this release";
+        return Err(Failure::new(Exit::Refused, text));
+    }
     let members = view.members.iter().map(|(member, _)| member);
     let hosts = host_status::ask(&boot, members, options.timeout);
     let latest = hosts.iter().map(|(_, report)| report).filter(|it| it.agreed_ms.is_some());

@@ -88,7 +88,9 @@ impl<'a> Verdict<'a> {
     pub(crate) fn to_lines(&self) -> Vec<String> {
         let verdict = match self.tolerance {
             Tolerance::Down => "DOWN  no replica serves calls".into(),
-            Tolerance::TooSmall if self.voters == 1 => "health: a single voter, so no spare".into(),
+            Tolerance::TooSmall if self.voters == 1 => {
+                "health: its only voter must not fail".into()
+            }
             Tolerance::TooSmall => format!("health: a majority needs all {} voters", self.voters),
             Tolerance::AtRisk => "AT RISK  another failure would stop or slow the cluster".into(),
             Tolerance::Survives(1) => "health: survives the failure of any one replica".into(),
@@ -135,7 +137,10 @@ fn findings_of<'a>((member, _, answer): &Answered<'a>, hosts: &Hosts<'_>) -> Vec
         address,
         cause: fault.name(),
         text: fault.to_string(),
-        is_grave: !matches!(fault, HostFault::WrongClock(_) | HostFault::TimeAhead(_)),
+        is_grave: !matches!(
+            fault,
+            HostFault::WrongClock(_) | HostFault::TimeAhead(_) | HostFault::FailedWorker(_)
+        ),
     };
     reports.flat_map(|(_, report)| &report.faults).map(finding).collect()
 }

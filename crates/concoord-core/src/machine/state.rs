@@ -139,7 +139,8 @@ impl State {
     /// before that time. This state may lack steps whose tokens clients have received. The same
     /// applies to the positions of events and of the history.
     pub(crate) fn skip_lost_steps(&mut self, time_ms: u64) {
-        let unreached = time_ms.min(SKIP_MS_MAX) * STEPS_PER_MS;
+        // An earlier skip may have had a time that an operator has since set back.
+        let unreached = time_ms.saturating_add(self.rewound_ms).min(SKIP_MS_MAX) * STEPS_PER_MS;
         self.step = self.step.max(unreached);
         // Version 1 has no events, and its snapshots have no room for their rules.
         if self.has_events() {

@@ -25,7 +25,7 @@ use std::time::Duration;
 use concoord_protocol::address::Address;
 use concoord_protocol::call::CallId;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::host::HostReport;
+use concoord_protocol::host::{HostFault, HostReport};
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::quota::Refusing;
 use concoord_protocol::view::{ReplicaId, Role, View};
@@ -33,7 +33,7 @@ use tracing::Level;
 
 pub(crate) use self::copies::{Circumstances, Copies, CopyAction, PlannedChange, Sighting, Strain};
 pub(crate) use self::divergence::Lineage;
-use self::fitness::{DiskState, Fitness, has_faster_disk};
+use self::fitness::{DiskState, Fitness, are_all_disks_slow};
 use self::surroundings::Surroundings;
 pub(crate) use self::verdicts::Verdicts;
 use self::worker_lag::WorkerLag;
@@ -50,6 +50,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How often the log repeats that a host is unfit. That may last for days.
 const UNFIT_LOG_INTERVAL: Duration = Duration::from_mins(1);
+
+/// How long a worker that has failed alone is reported. Its repair takes only seconds.
+const FAILURE_MEMORY: Duration = Duration::from_hours(24);
 
 /// A replica whose worker or log is so far behind the others is not ready.
 const READY_BEHIND_MAX: Duration = Duration::from_secs(5);
@@ -215,7 +218,7 @@ impl Health {
         let may_send = facts.has_pulses() && facts.phase.has_joined();
         while let Some(to) = self.pulses_due.pop() {
             if may_send && to != facts.id() && facts.view().member(to).is_some() {
-                actions.send(to, PeerMessage::Mark(facts.now()));
+                actions.send(to, PeerMessage::Tracer(facts.now()));
                 actions.send(to, PeerMessage::Pulse(self.pulse(to, copies, facts).into()));
             }
         }
@@ -228,7 +231,7 @@ impl Health {
             wall_ms: facts.clock.own_ms(),
             heard: facts.pulses.iter().map(|(id, _)| id).collect(),
             backlog: facts.pulses.of(to).map_or(Duration::ZERO, |heard| heard.backlog),
-            leader: facts.serving_leader().filter(|_| facts.has_serving_leader()),
+            leader: if facts.has_serving_leader() { facts.serving_leader() } else { None },
             committed: facts.consensus.commit_index(),
             write_time: self.fitness.write_time(self.disk_state(facts.now())),
             disk_needs: self.disk_needs,
@@ -236,10 +239,12 @@ impl Health {
         }
     }
 
-    pub(crate) fn host_report(&self, facts: Facts<'_>) -> HostReport {
+    pub(crate) fn host_report(&self, copies: &Copies, facts: Facts<'_>) -> HostReport {
+        let age = copies.unstuck_at().map(|at| facts.now() - at);
+        let failed = age.filter(|age| *age < FAILURE_MEMORY).map(HostFault::FailedWorker);
         let unfit = self.fitness.fault().cloned();
         HostReport {
-            faults: unfit.into_iter().chain(self.surroundings.faults()).collect(),
+            faults: unfit.into_iter().chain(self.surroundings.faults()).chain(failed).collect(),
             agreed_ms: facts.clock.agreed_ms(),
             clock_ahead_ms: facts.clock.own_ahead_ms(),
             entry_ms: facts.machine.state().time_ms,
@@ -249,9 +254,10 @@ impl Health {
 
     /// Returns how this replica should take part in an election.
     pub(crate) fn candidacy(&self, facts: Facts<'_>) -> Candidacy {
-        let own = self.fitness.write_time(self.disk_state(facts.now()));
+        let own = self.fitness.write_time(self.disk_state(facts.now())).unwrap_or_default();
         let heard = facts.view().voters().filter_map(|voter| facts.pulses.of(voter.id));
-        let mut write_times: Vec<_> = heard.map(|heard| heard.pulse.write_time).collect();
+        let mut write_times: Vec<_> =
+            heard.map(|heard| heard.pulse.write_time.unwrap_or_default()).collect();
         write_times.sort_unstable();
         // A candidate needs its own disk, and the fastest others that make a quorum with it.
         let needed = write_times.into_iter().take(facts.view().voters().count() / 2);
@@ -374,8 +380,8 @@ impl Health {
         let logged_at = logged_at.unwrap_or(now);
         self.last_report = Some(Report { kind, at: now, as_leader: leads, logged_at });
         // Disks that are all slow exceed their limit at different moments.
-        let is_common = facts.has_pulses()
-            && matches!(problem, Problem::SlowDisk(taken) if !has_faster_disk(taken, facts));
+        let is_common =
+            matches!(problem, Problem::SlowDisk(taken) if are_all_disks_slow(taken, facts));
         // `Copies` decides whether a diverged leader stays one.
         if leads
             && kind != HealthProblem::NeedsRepair
@@ -462,11 +468,10 @@ impl Health {
         match facts.consensus.leader() {
             Some(leader) if leader == me.id => Some(NotReady::NewLeader),
             Some(leader) if facts.is_reachable(leader) && !is_unheard => None,
-            _ => leader_of_others(facts)
-                .filter(|_| is_unheard || has_lost_leader)
-                .map(NotReady::CutOff)
-                .or_else(|| facts.missing_voters().map(NotReady::NoQuorum))
-                .or(Some(NotReady::Electing)),
+            _ => match leader_of_others(facts) {
+                Some(leader) if is_unheard || has_lost_leader => Some(NotReady::CutOff(leader)),
+                _ => Some(facts.missing_voters().map_or(NotReady::Electing, NotReady::NoQuorum)),
+            },
         }
     }
 

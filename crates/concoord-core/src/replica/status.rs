@@ -189,7 +189,7 @@ impl Replica {
     /// Returns how the host of this replica is doing.
     #[must_use]
     pub fn host_report(&self) -> HostReport {
-        self.health.host_report(self.base.facts())
+        self.health.host_report(&self.copies, self.base.facts())
     }
 
     /// Returns the time on which the clocks of the voters agree, milliseconds since 1970; `None` until this

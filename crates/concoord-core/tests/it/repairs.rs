@@ -1,6 +1,7 @@
 //! Followers whose copies differ, or whose workers are slow or stuck. They stay members, and are repaired.
 
 use concoord_protocol::difference::DifferenceKind;
+use concoord_protocol::host::HostFault;
 use concoord_protocol::view::ReplicaId;
 
 use crate::sim::{
@@ -353,6 +354,7 @@ fn leader_keeps_its_view_for_a_follower_whose_store_is_slow() {
     world.break_worker(slow);
     run_calls(&mut world, 20);
     world.wait_for(1000 * SECOND, |world| world.repairs(slow) > 0);
+    assert!(matches!(world.host_faults(slow)[..], [.., HostFault::FailedWorker(_)]));
     world.store_delays.clear();
     check_equal(&mut world);
 }

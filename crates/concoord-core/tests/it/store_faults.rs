@@ -109,6 +109,7 @@ fn cluster_says_why_a_damaged_replica_waits_for_a_dead_one() {
     for seed in 0..5 {
         let mut world = World::new(seed);
         (world.durable, world.same_host) = (true, false);
+        world.removes_durable = false;
         cluster(&mut world, 3);
         let (leader, dead) = (world.leader(), world.follower());
         let damaged = 3 - leader - dead;

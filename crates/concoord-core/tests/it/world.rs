@@ -244,6 +244,7 @@ pub(crate) struct World {
 }
 
 impl World {
+    #[expect(clippy::too_many_lines, reason = "it has a line for each field")]
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let same_host = random.chance(70);

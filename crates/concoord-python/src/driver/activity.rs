@@ -145,8 +145,14 @@ impl Activity {
     /// limit of the running unit.
     pub(crate) fn while_loading<T>(&self, load: impl FnOnce() -> T) -> T {
         let was_loading = self.0.with(|state| state.set_loading(true));
+        let start = Instant::now();
         let loaded = load();
-        self.0.with(|state| state.set_loading(was_loading));
+        self.0.with(|state| {
+            state.set_loading(was_loading);
+            if !was_loading {
+                state.times.add_loading(start.elapsed());
+            }
+        });
         loaded
     }
 

@@ -11,7 +11,8 @@
 //!    A right clock keeps its offset.
 //! 2. With the clocks of a majority of the voters, the median counts. Of two in the middle, the one counts
 //!    that is nearer to the last result. After a start, the time of the last entry stands in for that.
-//! 3. With fewer clocks, the last result stays. After a start, there is none.
+//! 3. With fewer clocks, the last result stays. After a start, there is none. It also stays at a replica
+//!    that has become the only voter, until the clock is corrected that the others had overruled.
 //! 4. If this replica's own clock is near the result, it is used instead: it has no delay.
 //!
 //! # Invariant
@@ -27,6 +28,8 @@ const TOLERANCE_MS: u64 = 500;
 #[derive(Default)]
 pub(super) struct AgreedTime {
     offset_ms: Option<i64>,
+    /// The own clock at the last update, if it was not used.
+    overruled_ms: Option<i64>,
     /// The clocks of the last update. It keeps its memory.
     sorted: Vec<i64>,
 }
@@ -47,14 +50,17 @@ impl AgreedTime {
         self.sorted.extend(clocks.of_voters_ms);
         self.sorted.sort_unstable();
         let mut result = self.offset_ms;
-        if 2 * self.sorted.len() > clocks.voters {
+        let is_near_own = |offset_ms: i64| offset_ms.abs_diff(clocks.own_ms) <= TOLERANCE_MS;
+        let has_only_wrong_clock =
+            self.sorted == [clocks.own_ms] && self.overruled_ms.is_some_and(is_near_own);
+        if 2 * self.sorted.len() > clocks.voters && !has_only_wrong_clock {
             let expected = self.offset_ms.unwrap_or(clocks.last_entry_ms);
             let outer = (self.sorted.len() - 1) / 2;
             let middle = self.sorted.iter().skip(outer).take(self.sorted.len() - 2 * outer);
             result = middle.copied().min_by_key(|offset| offset.abs_diff(expected));
         }
-        let is_own_right = result.is_some_and(|it| it.abs_diff(clocks.own_ms) <= TOLERANCE_MS);
-        self.offset_ms = if is_own_right { Some(clocks.own_ms) } else { result };
+        self.overruled_ms = result.filter(|it| !is_near_own(*it)).map(|_| clocks.own_ms);
+        self.offset_ms = result.map(|it| if is_near_own(it) { clocks.own_ms } else { it });
     }
 
     /// Returns the agreed time at that local time, milliseconds since 1970.
@@ -107,6 +113,22 @@ mod tests {
         assert_eq!(agree(&mut AgreedTime::default(), HOUR, &[]), None);
         for wrong in [1000, 9000 * HOUR, -9000 * HOUR] {
             assert_eq!(agree(&mut AgreedTime::default(), wrong, &[0]), Some(0));
+        }
+    }
+
+    #[test]
+    fn overruled_clock_stays_so_when_it_is_the_only_one() {
+        let time = &mut AgreedTime::default();
+        assert_eq!(agree(time, HOUR, &[0, 0]), Some(0));
+        for (own, expected) in [(HOUR, 0), (HOUR, 0), (0, 0), (HOUR, HOUR)] {
+            let own_ms = RIGHT + own;
+            time.update(Clocks {
+                own_ms,
+                of_voters_ms: [own_ms].into_iter(),
+                voters: 1,
+                last_entry_ms: 0,
+            });
+            assert_eq!(time.at(Duration::ZERO), Some((RIGHT + expected).cast_unsigned()));
         }
     }
 

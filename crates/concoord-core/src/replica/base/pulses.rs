@@ -1,7 +1,7 @@
 //! What the other members have said about their hosts, from cluster version 4 on.
 //!
 //! With each heartbeat interval, every member sends every other one a [`Pulse`], which
-//! [overtakes](crate::peer::PeerMessage::is_urgent) entries and calls. It also sends a *mark*, which does
+//! [overtakes](crate::peer::PeerMessage::is_urgent) entries and calls. It also sends a *tracer*, which does
 //! not. So the distance between the two shows how far a slow link is behind.
 //!
 //! A pulse is no sign of life for [`Liveness`](super::Liveness): its sender may hear nothing.
@@ -25,8 +25,8 @@ pub(crate) struct Pulses {
     heard: BTreeMap<ReplicaId, Heard>,
     /// The pulses since the last turn. Only a turn knows the time: the process may have been paused.
     arrived: Vec<(ReplicaId, Pulse)>,
-    /// When each member has sent its last mark that has arrived, in its own local time.
-    marks: BTreeMap<ReplicaId, Duration>,
+    /// When each member has sent its last tracer that has arrived, in its own local time.
+    tracers: BTreeMap<ReplicaId, Duration>,
 }
 
 /// The last pulse of a member.
@@ -57,28 +57,28 @@ impl Pulses {
         self.arrived.push((from, pulse));
     }
 
-    pub(crate) fn add_mark(&mut self, from: ReplicaId, sent_at: Duration) {
-        self.marks.insert(from, sent_at);
+    pub(crate) fn add_tracer(&mut self, from: ReplicaId, sent_at: Duration) {
+        self.tracers.insert(from, sent_at);
     }
 
     /// A stream to or from that member broke. It may have died.
     pub(crate) fn forget(&mut self, id: ReplicaId) {
         self.arrived.retain(|(from, _)| *from != id);
         self.heard.remove(&id);
-        self.marks.remove(&id);
+        self.tracers.remove(&id);
     }
 
     /// Takes the new pulses of members, and forgets the old ones.
     pub(super) fn turn(&mut self, view: &View, now: Duration) {
         for (from, pulse) in self.arrived.drain(..) {
-            let marked_at = *self.marks.entry(from).or_insert(pulse.sent_at);
-            let backlog = pulse.sent_at.saturating_sub(marked_at);
+            let traced_at = *self.tracers.entry(from).or_insert(pulse.sent_at);
+            let backlog = pulse.sent_at.saturating_sub(traced_at);
             let stalled = self.heard.get(&from).filter(|last| is_stalled(&last.pulse, &pulse));
             let advanced_at = stalled.map_or(now, |last| last.advanced_at);
             self.heard.insert(from, Heard { pulse, at: now, advanced_at, backlog });
         }
         self.heard.retain(|id, heard| now < heard.at + LIFETIME && view.member(*id).is_some());
-        self.marks.retain(|id, _| view.member(*id).is_some());
+        self.tracers.retain(|id, _| view.member(*id).is_some());
     }
 
     pub(crate) fn of(&self, id: ReplicaId) -> Option<&Heard> {

@@ -61,6 +61,8 @@ mod offers;
 mod source;
 mod visit;
 
+use std::time::Duration;
+
 use concoord_protocol::difference::{Difference, DifferenceKind};
 use concoord_protocol::message::TYPES_KEY;
 use concoord_protocol::view::{ReplicaId, View};
@@ -186,6 +188,11 @@ impl Copies {
     /// Returns the differences of the last day, the latest first.
     pub(crate) fn differences(&self) -> Vec<Difference> {
         self.differences.list()
+    }
+
+    /// Returns when this replica was last repaired because no worker could reach its state.
+    pub(crate) const fn unstuck_at(&self) -> Option<Duration> {
+        self.follower.unstuck_at()
     }
 
     pub(crate) const fn repair_count(&self) -> u64 {

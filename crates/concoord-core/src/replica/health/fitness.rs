@@ -12,7 +12,8 @@
 //! | the disk is full | another one has room |
 //! | the log is behind | the next entries were committed seconds ago |
 //!
-//! Time in which the worker runs a read does not count: the others don't run it.
+//! The others don't run the reads of this worker. So their time does not count, and the worker gets as long
+//! again to catch up.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -43,7 +44,7 @@ const SLOW_DISK_FACTOR: u32 = 4;
 /// An older write says nothing about the disk.
 const WRITE_LIFETIME: Duration = Duration::from_mins(1);
 
-/// A slow worker or disk counts as such for this much longer. A repair puts a slow worker level for a moment.
+/// A slow worker or disk counts as such for this much longer. After a repair, a slow worker is not behind for a moment.
 const PROBATION: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -52,8 +53,8 @@ pub(super) struct Fitness {
     log: Chase,
     /// The read that the worker is running.
     reading: Option<CallId>,
-    /// Advances with local time, except during reads.
-    step_clock: Duration,
+    /// The time of reads since the worker last had all steps that others had run.
+    read_time: Duration,
     measured_at: Duration,
     load: f32,
     /// Since when the load has been much higher than another.
@@ -134,15 +135,17 @@ impl Fitness {
         let now = facts.now();
         let passed = now.saturating_sub(std::mem::replace(&mut self.measured_at, now));
         self.load *= 1.0 - passed.div_duration_f32(LOAD_TIME).min(1.0);
-        if self.reading.is_none() {
-            self.step_clock += passed;
-        }
         self.writes.retain(|write| now < write.ended_at + WRITE_LIFETIME);
 
         // The worker can't run what the replica has not applied.
         let applied = facts.consensus.applied_index();
         let best = workers(facts).map(|worker| worker.finished.min(applied)).max().unwrap_or(0);
-        self.steps.update(facts.machine.steps().finished(applied), best, self.step_clock);
+        self.steps.update(facts.machine.steps().finished(applied), best, now);
+        if self.steps.behind(now) < WorkerPulse::JITTER {
+            self.read_time = Duration::ZERO;
+        } else if self.reading.is_some() {
+            self.read_time += passed;
+        }
         let committed = voters(facts).map(|pulse| pulse.committed).max().unwrap_or(0);
         self.log.update(facts.consensus.commit_index(), committed, now);
         if self.slowness(facts).is_none() {
@@ -178,13 +181,12 @@ impl Fitness {
             return Some(HostFault::WorkerBehind(self.worker_behind()));
         }
         let has_lasted = self.heavier_since.is_some_and(|since| now >= since + SLOW_WORKER_TIME);
-        self.slowness(facts).filter(|_| has_lasted).map(HostFault::SlowWorker)
+        if has_lasted { self.slowness(facts).map(HostFault::SlowWorker) } else { None }
     }
 
     /// Returns the factor by which the load exceeds that of a worker that keeps up, if that is large.
     fn slowness(&self, facts: Facts<'_>) -> Option<u32> {
-        let level = workers(facts).filter(|worker| worker.keeps_up());
-        let lightest = level.map(|worker| worker.load_percent).min()?;
+        let lightest = workers(facts).filter_map(|worker| worker.load_percent).min()?;
         let factor = 100.0 * self.load / f32::from(lightest.max(1));
         (self.load >= SLOW_LOAD && factor >= SLOW_WORKER_FACTOR).then_some(factor as u32)
     }
@@ -197,7 +199,7 @@ impl Fitness {
     }
 
     pub(super) fn worker_behind(&self) -> Duration {
-        self.steps.behind(self.step_clock)
+        self.steps.behind(self.measured_at).saturating_sub(2 * self.read_time)
     }
 
     pub(super) fn log_behind(&self, now: Duration) -> Duration {
@@ -205,23 +207,40 @@ impl Fitness {
     }
 
     /// Returns the longest time of the last writes and the present one.
-    pub(super) fn write_time(&self, disk: DiskState) -> Duration {
-        self.writes.iter().map(|write| write.taken).fold(disk.writing, Duration::max)
+    pub(super) fn write_time(&self, disk: DiskState) -> Option<Duration> {
+        let present = Some(disk.writing).filter(|time| *time >= SLOW_WRITE);
+        self.writes
+            .iter()
+            .map(|write| write.taken)
+            .max()
+            .map(|last| last.max(disk.writing))
+            .or(present)
     }
 
     pub(super) fn worker_pulse(&self, facts: Facts<'_>) -> WorkerPulse {
+        let is_level = self.steps.behind(facts.now()) < WorkerPulse::JITTER;
         WorkerPulse {
             finished: facts.machine.steps().finished(facts.consensus.applied_index()),
             behind: self.worker_behind(),
-            load_percent: (100.0 * self.load).ceil() as u16,
+            load_percent: is_level.then(|| (100.0 * self.load).ceil() as u16),
             reading: self.reading,
         }
     }
 }
 
-/// Whether another voter takes much less than this time for each write.
-pub(super) fn has_faster_disk(taken: Duration, facts: Facts<'_>) -> bool {
-    voters(facts).any(|pulse| pulse.write_time.saturating_mul(SLOW_DISK_FACTOR) <= taken)
+/// Whether another voter is known to take much less than this time for each write.
+fn has_faster_disk(taken: Duration, facts: Facts<'_>) -> bool {
+    voters(facts).filter_map(|pulse| pulse.write_time).any(|time| is_much_faster(time, taken))
+}
+
+/// Whether all other voters are known to take about this time for a write, or longer.
+pub(super) fn are_all_disks_slow(taken: Duration, facts: Facts<'_>) -> bool {
+    let is_slow = |pulse: &Pulse| pulse.write_time.is_some_and(|time| !is_much_faster(time, taken));
+    facts.has_pulses() && voters(facts).all(is_slow)
+}
+
+fn is_much_faster(time: Duration, than: Duration) -> bool {
+    time.saturating_mul(SLOW_DISK_FACTOR) <= than
 }
 
 /// Returns the pulses of the other voters that could lead.

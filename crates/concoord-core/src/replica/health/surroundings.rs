@@ -92,7 +92,9 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
     if ahead_ms != 0 {
         symptoms.push((Subject::Clock, HostFault::WrongClock(ahead_ms)));
     }
-    if let Some(agreed_ms) = facts.clock.agreed_ms().filter(|_| facts.is_serving_leader()) {
+    if facts.is_serving_leader()
+        && let Some(agreed_ms) = facts.clock.agreed_ms()
+    {
         let ahead_ms = facts.machine.state().time_ms.saturating_sub(agreed_ms);
         if ahead_ms > TIME_AHEAD_MS {
             symptoms.push((Subject::Time, HostFault::TimeAhead(Duration::from_millis(ahead_ms))));

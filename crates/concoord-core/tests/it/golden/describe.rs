@@ -104,7 +104,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         | PeerMessage::Disk(_)
         | PeerMessage::LongLog
         | PeerMessage::Pulse(_)
-        | PeerMessage::Mark(_)
+        | PeerMessage::Tracer(_)
         | PeerMessage::Piece(_)
         | PeerMessage::ReadsDropped
         | PeerMessage::WorkerProgress(_) => return None,

@@ -63,6 +63,7 @@ impl Cluster {
     }
 
     /// Runs the next request of the worker.
+    #[expect(clippy::too_many_lines, reason = "it has an arm for each request")]
     pub(super) fn work(&mut self, node: usize) {
         let has_sets = self.options.sets;
         let mut counter = self.node(node).counter.clone();

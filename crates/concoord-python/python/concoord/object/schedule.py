@@ -496,7 +496,8 @@ class Schedule:
         self.attempts += 1
         self._watch_sessions()
         # Tokens start from the time, so they also grow if the object is removed and created again.
-        self.token = max(self.token + 1, _now_ms() * 1000)
+        # In a cluster, the monotonic clock is that time without the resets of operators.
+        self.token = max(self.token + 1, _now_ms() * 1000, time.monotonic_ns() // 1000)
         span = self._current_span()
         return {
             "rule": span.rule,

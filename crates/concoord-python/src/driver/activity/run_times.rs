@@ -27,6 +27,8 @@ pub(super) struct RunTimes {
     busy_since: Option<Instant>,
     /// Whether that time goes into steps.
     is_stepping: bool,
+    /// The part of that time in which objects were loaded. It depends on the cache, and so on the reads.
+    loading: Duration,
 }
 
 impl RunTimes {
@@ -47,9 +49,14 @@ impl RunTimes {
 
     fn add_busy(&mut self, time: Duration) {
         self.report.busy += time;
+        let loading = std::mem::take(&mut self.loading);
         if self.is_stepping {
-            self.report.stepping += time;
+            self.report.stepping += time.saturating_sub(loading);
         }
+    }
+
+    pub(super) fn add_loading(&mut self, time: Duration) {
+        self.loading += time;
     }
 
     pub(super) fn add_run(&mut self, unit: &Unit, time: Duration) {

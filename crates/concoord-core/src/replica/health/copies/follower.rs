@@ -78,6 +78,8 @@ pub(super) struct Follower {
     is_last_offer_partial: bool,
     pacing: Pacing,
     repair_count: u64,
+    /// When the last repair of a stuck worker has ended.
+    unstuck_at: Option<Duration>,
 }
 
 struct PlannedRepair {
@@ -137,6 +139,10 @@ impl Follower {
 
     pub(super) fn is_replacing_state(&self) -> bool {
         self.visit.as_ref().is_some_and(Visit::is_writing)
+    }
+
+    pub(super) const fn unstuck_at(&self) -> Option<Duration> {
+        self.unstuck_at
     }
 
     pub(super) const fn repair_count(&self) -> u64 {
@@ -278,6 +284,9 @@ impl Follower {
         visit.end(true, actions);
         self.pacing.record(facts.now().saturating_sub(since), facts);
         self.repair_count += 1;
+        if cause == RepairCause::StuckWorker {
+            self.unstuck_at = Some(facts.now());
+        }
     }
 
     /// The worker gets the leader's objects, unless it has them already.
@@ -303,13 +312,8 @@ impl Follower {
     }
 
     pub(super) fn state_replaced(&mut self) {
-        let pacing = std::mem::take(&mut self.pacing);
-        *self = Self {
-            source: self.source,
-            pacing,
-            repair_count: self.repair_count,
-            ..Self::default()
-        };
+        let Self { source, pacing, repair_count, unstuck_at, .. } = std::mem::take(self);
+        *self = Self { source, pacing, repair_count, unstuck_at, ..Self::default() };
     }
 
     fn visit_at(&mut self, index: u64) -> Option<&mut Visit> {

@@ -148,7 +148,8 @@ impl Delegation {
             }
             let is_silent = member.silent_since.is_some_and(|since| since + BEGIN_TIMEOUT < now);
             member.is_stalled = is_silent && worker.reading.is_none();
-            if !member.is_stalled && !(has_free_member && member.has_waited(now, BEGIN_TIMEOUT)) {
+            let is_too_busy = has_free_member && member.has_waited(now, BEGIN_TIMEOUT);
+            if !member.is_stalled && !is_too_busy {
                 continue;
             }
             let is_late = |_: &u64, sent: &mut SentRead| {
