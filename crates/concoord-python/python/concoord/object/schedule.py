@@ -173,8 +173,11 @@ class Schedule:
                 raise
         if self.rule is not None and not replace:
             return True
+        if _rewound_ms() and _now_ms() < first_due_ms < self.due_ms:
+            # These due times were set before a `concoord clock reset`.
+            self.backlog, self.new_rule_due_ms = [], None
         # Another timetable for the same rule comes from newer time zone data.
-        if (rule, task, timetable) == (self.rule, self.task, self.timetable):
+        elif (rule, task, timetable) == (self.rule, self.task, self.timetable):
             return True
         known = [each for each, _ in earlier or ()]
         is_incomplete = task is not None and any(it not in known for it in self.untimed_rules())
@@ -329,7 +332,8 @@ class Schedule:
 
     def __concoord_holders__(self) -> dict[int, float]:
         """Return the session that has the run, and since when: a token begins with that time."""
-        return {self.holder.session: self.token // 1000 / 1000} if self.holder else {}
+        since_ms = self.token // 1000 - _rewound_ms()
+        return {self.holder.session: since_ms / 1000} if self.holder else {}
 
     def __concoord_migrate__(self) -> None:
         """Add what release 2.0 lacks, and watch the sessions that it has stored."""
@@ -383,7 +387,8 @@ class Schedule:
 
     def _is_past(self, due_ms: int) -> bool:
         """Return whether a time is one that earlier rules cover."""
-        return due_ms <= max([self.last_assigned_ms, *(it.until_ms for it in self.backlog[-1:])])
+        covered_ms = max([self.last_assigned_ms, *(it.until_ms for it in self.backlog[-1:])])
+        return due_ms <= min(covered_ms, _now_ms())
 
     def _end_rule(self, until_ms: int) -> None:
         """Move the due times of the rule that have come to the backlog."""
@@ -496,8 +501,7 @@ class Schedule:
         self.attempts += 1
         self._watch_sessions()
         # Tokens start from the time, so they also grow if the object is removed and created again.
-        # In a cluster, the monotonic clock is that time without the resets of operators.
-        self.token = max(self.token + 1, _now_ms() * 1000, time.monotonic_ns() // 1000)
+        self.token = max(self.token + 1, (_now_ms() + _rewound_ms()) * 1000)
         span = self._current_span()
         return {
             "rule": span.rule,
@@ -561,6 +565,11 @@ def job_id(name: str, due_ms: int) -> str:
     due = datetime.datetime.fromtimestamp(due_ms // 1000, datetime.timezone.utc)
     fraction = f".{due_ms % 1000:03}" if due_ms % 1000 else ""
     return f"{name}@{due:%Y-%m-%dT%H:%M:%S}{fraction}Z"
+
+
+def _rewound_ms() -> int:
+    """Return how far `concoord clock reset` has set the time back, but not the monotonic clock."""
+    return max(0, time.monotonic_ns() // 1_000_000 - _now_ms())
 
 
 def _now_ms() -> int:
