@@ -44,12 +44,18 @@ impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str, interrupt: Interrupt) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         // A bucket at an `http://` endpoint works on a host without certificates.
-        let system = SystemAccess::new().unwrap_or_else(|_| SystemAccess::without_authorities());
+        let system = SystemAccess::new();
+        let lacks_authorities = system.is_err();
+        let system = system.unwrap_or_else(|_| SystemAccess::without_authorities());
         let keys = Arc::new(Keys::new(&system));
         let builder = runtime
             .block_on(settings::builder(&system))?
             .with_credentials(Arc::<Keys>::clone(&keys))
             .with_bucket_name(bucket)
+            .with_config(
+                Setting::Client(ClientConfigKey::NoSystemCertificates),
+                lacks_authorities.to_string(),
+            )
             .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
             // Only an endpoint that names `http://` is used without TLS.
             .with_allow_http(true)

@@ -76,6 +76,12 @@ fn numbers<const N: usize>(name: &str, suffix: &str) -> Option<[u64; N]> {
 }
 
 impl Chain {
+    /// Returns the cluster and the recovery epoch, within which indexes only grow.
+    #[must_use]
+    pub fn log(&self) -> (&str, u64) {
+        (self.cluster(), self.recovery_epoch)
+    }
+
     /// Returns the folder of its cluster. It is empty if that is the root.
     #[must_use]
     pub fn cluster(&self) -> &str {
@@ -123,13 +129,6 @@ struct Dated<'a> {
     time_ms: u64,
 }
 
-impl<'a> Dated<'a> {
-    /// Returns the cluster and the recovery epoch, within which indexes only grow.
-    fn log(&self) -> (&'a str, u64) {
-        (self.chain.cluster(), self.chain.recovery_epoch)
-    }
-}
-
 impl Listing {
     /// Lists the folder of a cluster. The empty name lists all.
     ///
@@ -171,8 +170,8 @@ impl Listing {
         let all =
             self.0.iter().flat_map(|chain| chain.points.values().map(move |it| dated(chain, it)));
         let mut all = Vec::from_iter(all);
-        all.sort_by_key(|it| (it.log(), it.point.index, it.time_ms));
-        for of_log in all.chunk_by_mut(|one, other| one.log() == other.log()) {
+        all.sort_by_key(|it| (it.chain.log(), it.point.index, it.time_ms));
+        for of_log in all.chunk_by_mut(|one, other| one.chain.log() == other.chain.log()) {
             let mut next_ms = u64::MAX;
             for dated in of_log.iter_mut().rev() {
                 dated.time_ms = dated.time_ms.min(next_ms);
@@ -191,7 +190,8 @@ impl Listing {
         let last_before =
             timeline.iter().rfind(|it| it.point.is_complete && it.point.time_ms <= cutoff_ms);
         let Some(Dated { chain: kept, .. }) = last_before else { return Vec::new() };
-        // Only a time that is still in the future is known to be wrong. The later points may be the wrong ones.
+        // If a later point has an earlier time, either may be wrong. So the earlier time counts only while
+        // the point's own is in the future.
         let is_old_point = |it: &Dated<'_>| {
             it.point.time_ms <= cutoff_ms || it.point.time_ms > now_ms && it.time_ms <= cutoff_ms
         };

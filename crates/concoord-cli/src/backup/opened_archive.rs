@@ -119,12 +119,11 @@ impl Opened {
     /// It never guesses: the later of two clusters may be a copy for a test.
     fn choose(&self, at_ms: Option<u64>) -> Result<(&Chain, Point), Failure> {
         let (mut points, mut clusters) = (self.listing.points(), BTreeMap::new());
-        if let Some(at) = at_ms.filter(|at| *at > wall_ms() + CLOCK_SKEW_MS) {
-            // A point from before a `clock reset` may have such a time.
-            let Some(named) = points.iter().rposition(|(_, point)| point.time_ms == at) else {
-                return Err(Failure::usage(format!("--at is in the future: {}", utc(at))));
-            };
-            points.truncate(named + 1);
+        if let Some(&(chain, point)) = points.iter().rfind(|(_, it)| Some(it.time_ms) == at_ms) {
+            // After a `clock reset`, later points of its log have earlier times.
+            points.retain(|(other, it)| other.log() != chain.log() || it.index <= point.index);
+        } else if let Some(at) = at_ms.filter(|at| *at > wall_ms() + CLOCK_SKEW_MS) {
+            return Err(Failure::usage(format!("--at is in the future: {}", utc(at))));
         }
         let at_ms = at_ms.unwrap_or(u64::MAX);
         for (chain, point) in &points {

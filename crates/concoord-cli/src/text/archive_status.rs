@@ -49,7 +49,10 @@ pub(crate) fn to_line(archives: &Archives<'_>) -> Option<String> {
         Some(Duration::ZERO) => format!("archive: {url} has all changes"),
         Some(lag) => {
             let label = if lag > 3 * *interval { "ARCHIVE LATE " } else { "archive:" };
-            format!("{label} {url} lacks the changes of the last {}", in_words(lag.as_secs()))
+            format!(
+                "{label} {url} lacks the changes of at least the last {}",
+                in_words(lag.as_secs())
+            )
         }
     }];
     parts.extend(archives.iter().filter_map(|(address, archive)| match archive {

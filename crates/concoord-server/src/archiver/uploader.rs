@@ -263,7 +263,8 @@ impl Thread {
         let writer = &mut self.open()?.writer;
         let mut write = |writer: &mut Writer| {
             *report = Report::Failed;
-            let index = writer.write(&store, &upload.key, upload.now_ms, facts_of)?;
+            let index = writer
+                .write(&store, &upload.key, upload.now_ms, |head| facts_of(head, upload.now_ms))?;
             *report = index.map_or(Report::Paused, Report::Archived);
             Ok(())
         };
@@ -286,7 +287,7 @@ impl Thread {
     }
 }
 
-fn facts_of(head: &Head) -> StateFacts {
+fn facts_of(head: &Head, now_ms: u64) -> StateFacts {
     let summary =
         Snapshot::from(head.clone()).summary().expect("this replica has encoded the state");
     let SnapshotSummary { view, default_class: class, calls, time_ms, is_paused, .. } = summary;
@@ -295,7 +296,8 @@ fn facts_of(head: &Head) -> StateFacts {
         recovery_epoch: view.recovery_epoch,
         class,
         calls,
-        time_ms,
+        // A new cluster has no time before its first call.
+        time_ms: if time_ms == 0 { now_ms } else { time_ms },
         is_paused,
     }
 }
