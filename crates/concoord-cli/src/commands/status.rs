@@ -233,16 +233,17 @@ fn to_text(
     } else {
         "divergence: none now, but within the last day".to_owned()
     };
-    for line in difference_lines.iter().chain(usage_lines) {
+    // Scripts find the other lines by their positions.
+    for line in difference_lines.iter().chain(usage_lines).chain(&verdict.fault_lines()) {
         summary += &format!("\n{line}");
     }
     // Without the list, a cluster that has no default class may still have others.
     let class = default_class(answers).filter(|class| classes.is_some() || !class.is_empty());
     let mut text = format!(
-        "{}  {}\n{}\n{summary}\n\n{}",
+        "{}  {}  {}\n{summary}\n\n{}",
         escape::line(&classes_in_words(class.unwrap_or("?"), classes.unwrap_or_default())),
         title(view),
-        verdict.to_lines().join("\n"),
+        verdict.in_words(),
         table(&rows)
     );
     let dns = dns_statuses(answers);
@@ -424,10 +425,9 @@ mod tests {
             (&c, Role::Learner, Err("nothing listens there".to_owned())),
         ];
         let expected = "\
-concoord.object.counter.Counter  cluster 0000000000c0ffee  view 3  recovery epoch 0
-health: a majority needs all 2 voters
-FAULT  127.0.0.1:14002: nothing listens there
+concoord.object.counter.Counter  cluster 0000000000c0ffee  view 3  recovery epoch 0  health: a majority needs all 2 voters
 divergence: none found
+FAULT  127.0.0.1:14002: nothing listens there
 
 REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS  CALLS/S  UP
 127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
