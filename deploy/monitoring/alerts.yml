@@ -13,10 +13,14 @@ groups:
         annotations:
           summary: "Prometheus finds no replica at all"
       - alert: ConcoordHostFault
-        expr: max_over_time(concoord_host_fault[1m]) == 1
+        expr: max_over_time(concoord_host_fault{cause!="failed_worker"}[1m]) == 1
         for: 2m
         annotations:
           summary: "{{ $labels.instance }} has the fault {{ $labels.cause }}: see `concoord status`"
+      - alert: ConcoordWorkerFailed
+        expr: concoord_host_fault{cause="failed_worker"} > min_over_time(concoord_host_fault[30m])
+        annotations:
+          summary: "The worker of {{ $labels.instance }} failed where the others did not, and was repaired: see its log"
       - alert: ConcoordReplicaMissing
         expr: min(concoord_voters) < 3
         for: 5m

@@ -20,6 +20,7 @@ from timekeeper import Timekeeper
 import concoord
 import concoord.testing
 from concoord.proxy import Lock
+from concoord.proxy.schedule import Schedule
 
 DAY = 86_400
 
@@ -42,21 +43,22 @@ def test_status_begins_with_the_failures_that_the_cluster_survives(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
         hosts.until(lambda: hosts.status()["health"]["survives_failures"] == 1)
-        assert hosts.ask("status").splitlines()[1].startswith("health: survives the failure")
+        assert "health: survives the failure" in hosts.ask("status").splitlines()[0]
         assert hosts.ask("clock").count("agrees") == 3
 
         hosts.kill(2)
         hosts.until(lambda: hosts.status()["health"]["serves"] and len(hosts.faults()) == 1)
-        verdict, fault = hosts.ask("status").splitlines()[1:3]
-        assert verdict.startswith("AT RISK")
+        title, *_, fault = hosts.ask("status").split("\n\n")[0].splitlines()
+        assert "  AT RISK  " in title
         assert fault.startswith(f"FAULT  {hosts.addresses[2]}: ")
 
         hosts.kill(1)
         hosts.until(lambda: "force-solo" in hosts.run("status", "-b", hosts.bootstrap).stdout)
-        assert "\nDOWN  " in hosts.run("status", "-b", hosts.bootstrap).stdout
+        assert "  DOWN  " in hosts.run("status", "-b", hosts.bootstrap).stdout
 
 
-def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path):
+@pytest.mark.parametrize("seconds", [0, 0.005])
+def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path, seconds):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
         slow, items = hosts.leader(), itertools.count()
@@ -64,7 +66,7 @@ def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path):
 
         def work_until_named():
             for _ in range(20):
-                hosts.keeper.work(next(items), 0.005)
+                hosts.keeper.work(next(items), seconds)
             return hosts.leader() != slow and hosts.metrics(slow)[gauge]
 
         with slowed_children(hosts.replicas[slow].pid):
@@ -132,6 +134,24 @@ def test_reset_brings_the_time_back_after_all_clocks_were_ahead(tmp_path):
         history = hosts.ask("objects", "history", "Timekeeper", "--json", "--since", "1h")
         assert json.dumps("after") in history
         hosts.compare()
+
+
+def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path):
+    clock = tmp_path / "clock"
+    with Hosts(tmp_path / "hosts", size=1, interval=None) as hosts:
+        hosts.environment["CONCOORD_TEST_CLOCK"] = str(clock)
+        clock.write_text(str(DAY * 1000))
+        hosts.open("-o", "concoord.object.schedule.Schedule")
+        for name in "same", "other":
+            Schedule(session=hosts.session, name=name, every=1).take().complete()
+        clock.write_text("0")
+        hosts.restart()
+        hosts.until(hosts.faults)
+        hosts.ask("clock", "reset")
+        for name, every in ("same", 1), ("other", 2):
+            schedule = Schedule(session=hosts.session, name=name, every=every)
+            assert schedule.next_due().timestamp() == pytest.approx(time.time(), abs=600)
+            schedule.take().complete()
 
 
 def test_cut_link_is_named_and_allows_no_force_solo():

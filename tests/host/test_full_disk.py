@@ -275,9 +275,9 @@ def test_leader_whose_disk_is_filled_hands_over(depot):
     depot.ask("members", "lead", depot.addresses[0])
     depot.fill_disk(0)
     longest = 0
-    for _ in range(30):
+    for number in range(24):
         start = time.monotonic()
-        depot.parcel().pack(bytes(MIB))
+        depot.parcel(str(number)).pack(bytes(MIB))
         longest = max(longest, time.monotonic() - start)
     print(f"the longest call took {longest:.2f} s")
     depot.until(lambda: "its disk is full, unlike the others: transferring" in depot.log(0))

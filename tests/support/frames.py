@@ -314,7 +314,7 @@ def compare_types(described: bytes) -> Restore:
 
 
 def migrate_page(page: bytes, version: int = VERSION, upgrade: int = 1) -> Restore:
-    made = Restore(frame(varint(12) + varint(upgrade) + bytes([0, 0, version])))
+    made = Restore(frame(varint(12) + varint(upgrade) + bytes([0, 0, version]) + _NOT_REWOUND))
     made.state = page
     return made
 

@@ -137,18 +137,20 @@ pub struct Pulse {
 pub struct WorkerPulse {
     /// It has run all steps up to this entry.
     pub finished: u64,
-    /// How long ago the member has learned that another worker had run the next one, as far as reads
-    /// don't explain that.
+    /// How long ago the member has learned that another worker had run the next one. The time of
+    /// recent reads does not count.
     pub behind: Duration,
-    /// The share of the last seconds that it has spent on steps; `None` while it lacks some that others
+    /// The share of the last seconds that steps have taken at most; `None` while it lacks some that others
     /// have run.
     pub load_percent: Option<u16>,
     /// The read that it is running.
     pub reading: Option<CallId>,
+    /// Whether it has been level with all others since its replica started.
+    pub has_caught_up: bool,
 }
 
 impl WorkerPulse {
-    /// Batches and scheduling explain if a worker is behind by less than this.
+    /// A smaller lag is normal.
     pub(crate) const JITTER: Duration = Duration::from_millis(200);
 
     pub(crate) fn keeps_up(&self) -> bool {

@@ -203,7 +203,7 @@ impl Replica {
             Event::AnswerChanged(step) => self.handle_changed_answer(*step),
             Event::WorkerReport(report) => {
                 requests.learn_costs(&report);
-                health.add_step_time(report.stepping);
+                health.add_report(&report);
             }
             Event::Reading(read) => health.set_reading(read),
             Event::Snapshot(id, result) => {
@@ -679,6 +679,7 @@ impl Replica {
         }
         if self.base.phase() != Phase::Stopped {
             self.advance();
+            self.health.watch_steps(self.base.facts());
         }
         if self.peers.take_may_have_changed() && self.base.phase() != Phase::Stopped {
             self.peers.report_contacts(self.contacts(), &mut self.actions);

@@ -91,7 +91,11 @@ impl fmt::Display for HostFault {
                 write!(f, "its worker is slower than the others, by a factor of {factor}")
             }
             Self::FailedWorker(age) => {
-                write!(f, "its worker failed {} ago at a call that ran elsewhere", Rounded(*age))
+                write!(
+                    f,
+                    "its worker failed where the others did not, and was repaired {} ago",
+                    Rounded(*age)
+                )
             }
             Self::SlowDisk(time) => {
                 write!(f, "its disk is slower than the others: a write takes {}", Rounded(*time))

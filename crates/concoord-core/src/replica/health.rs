@@ -22,6 +22,7 @@ mod worker_lag;
 
 use std::time::Duration;
 
+use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::address::Address;
 use concoord_protocol::call::CallId;
 use concoord_protocol::error::ExternalError;
@@ -201,8 +202,13 @@ impl Health {
         self.unpersisted.update(facts.consensus.oldest_unpersisted(), facts.now());
     }
 
-    pub(crate) fn add_step_time(&mut self, time: Duration) {
-        self.fitness.add_step_time(time);
+    pub(crate) fn add_report(&mut self, report: &WorkerReport) {
+        self.fitness.add_report(report);
+    }
+
+    /// Call it after each event.
+    pub(crate) fn watch_steps(&mut self, facts: Facts<'_>) {
+        self.fitness.watch_steps(facts);
     }
 
     pub(crate) const fn set_reading(&mut self, read: Option<CallId>) {
@@ -240,7 +246,7 @@ impl Health {
     }
 
     pub(crate) fn host_report(&self, copies: &Copies, facts: Facts<'_>) -> HostReport {
-        let age = copies.unstuck_at().map(|at| facts.now() - at);
+        let age = copies.worker_repaired_at().map(|at| facts.now() - at);
         let failed = age.filter(|age| *age < FAILURE_MEMORY).map(HostFault::FailedWorker);
         let unfit = self.fitness.fault().cloned();
         HostReport {

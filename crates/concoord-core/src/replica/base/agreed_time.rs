@@ -11,8 +11,8 @@
 //!    A right clock keeps its offset.
 //! 2. With the clocks of a majority of the voters, the median counts. Of two in the middle, the one counts
 //!    that is nearer to the last result. After a start, the time of the last entry stands in for that.
-//! 3. With fewer clocks, the last result stays. After a start, there is none. It also stays at a replica
-//!    that has become the only voter, until the clock is corrected that the others had overruled.
+//! 3. With fewer clocks, the last result stays. After a start, there is none. A replica that has become
+//!    the only voter keeps ignoring its overruled clock, until that jumps or the replica restarts.
 //! 4. If this replica's own clock is near the result, it is used instead: it has no delay.
 //!
 //! # Invariant
@@ -28,7 +28,7 @@ const TOLERANCE_MS: u64 = 500;
 #[derive(Default)]
 pub(super) struct AgreedTime {
     offset_ms: Option<i64>,
-    /// The own clock at the last update, if it was not used.
+    /// The own clock when the clocks of a majority last counted, if they gave another time.
     overruled_ms: Option<i64>,
     /// The clocks of the last update. It keeps its memory.
     sorted: Vec<i64>,
@@ -58,8 +58,8 @@ impl AgreedTime {
             let outer = (self.sorted.len() - 1) / 2;
             let middle = self.sorted.iter().skip(outer).take(self.sorted.len() - 2 * outer);
             result = middle.copied().min_by_key(|offset| offset.abs_diff(expected));
+            self.overruled_ms = (!result.is_some_and(is_near_own)).then_some(clocks.own_ms);
         }
-        self.overruled_ms = result.filter(|it| !is_near_own(*it)).map(|_| clocks.own_ms);
         self.offset_ms = result.map(|it| if is_near_own(it) { clocks.own_ms } else { it });
     }
 
@@ -87,6 +87,17 @@ mod tests {
         let last_entry_ms = RIGHT - HOUR;
         time.update(Clocks { own_ms: RIGHT + own, of_voters_ms, voters: 3, last_entry_ms });
         Some(time.at(Duration::ZERO)?.cast_signed() - RIGHT)
+    }
+
+    #[test]
+    fn last_voter_takes_a_clock_that_nobody_has_overruled() {
+        let mut time = AgreedTime::default();
+        agree(&mut time, 0, &[0, 0]);
+        assert_eq!(agree(&mut time, HOUR, &[]), Some(0));
+        let own_ms = RIGHT + HOUR;
+        let of_voters_ms = [own_ms].into_iter();
+        time.update(Clocks { own_ms, of_voters_ms, voters: 1, last_entry_ms: RIGHT });
+        assert_eq!(time.at(Duration::ZERO), Some(own_ms.cast_unsigned()));
     }
 
     #[test]

@@ -191,8 +191,8 @@ impl Copies {
     }
 
     /// Returns when this replica was last repaired because no worker could reach its state.
-    pub(crate) const fn unstuck_at(&self) -> Option<Duration> {
-        self.follower.unstuck_at()
+    pub(crate) const fn worker_repaired_at(&self) -> Option<Duration> {
+        self.follower.worker_repaired_at()
     }
 
     pub(crate) const fn repair_count(&self) -> u64 {

@@ -7,17 +7,19 @@
 //! | fault | evidence |
 //! | --- | --- |
 //! | the worker is behind | another one had run the next steps seconds ago |
-//! | the worker is slow | it is busy with steps three times as long as one that keeps up. A leader is never behind, since it admits only what it can run |
+//! | the worker is slow | steps take three times as long there as at one that keeps up. A leader is never behind, since it admits only what it can run |
 //! | the disk is slow | its last writes all took four times as long as any recent one elsewhere |
-//! | the disk is full | another one has room |
+//! | the disk is full | it refuses calls, and another one has room |
 //! | the log is behind | the next entries were committed seconds ago |
 //!
 //! The others don't run the reads of this worker. So their time does not count, and the worker gets as long
-//! again to catch up.
+//! again to catch up. After a start, it has more to do than the others. So its load counts only once it has
+//! caught up.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::call::CallId;
 use concoord_protocol::host::HostFault;
 use concoord_protocol::quota::Refusing;
@@ -53,15 +55,49 @@ pub(super) struct Fitness {
     log: Chase,
     /// The read that the worker is running.
     reading: Option<CallId>,
-    /// The time of reads since the worker last had all steps that others had run.
-    read_time: Duration,
+    /// The lag that reads explain. A read adds its time twice, so that the worker can catch up.
+    excused: Duration,
     measured_at: Duration,
-    load: f32,
+    /// Whether the worker has been level with all others since the start.
+    has_caught_up: bool,
+    load: Load,
     /// Since when the load has been much higher than another.
     heavier_since: Option<Duration>,
     writes: VecDeque<Write>,
     /// The fault, and when it was last observed.
     fault: Option<(HostFault, Duration)>,
+}
+
+/// The shares of the last seconds that the worker has spent in different ways.
+#[derive(Default)]
+struct Load {
+    /// On steps, as it reports.
+    stepping: f32,
+    /// On other work, as it reports.
+    other_work: f32,
+    /// With unfinished steps, as the replica sees it. A worker does not notice that it is woken late.
+    unfinished: f32,
+    /// The start of such a time that is not counted yet.
+    unfinished_since: Option<Duration>,
+}
+
+impl Load {
+    fn decay(&mut self, passed: Duration) {
+        let factor = 1.0 - passed.div_duration_f32(LOAD_TIME).min(1.0);
+        self.stepping *= factor;
+        self.other_work *= factor;
+        self.unfinished *= factor;
+    }
+
+    /// Returns the share that steps have taken at least.
+    fn lowest(&self) -> f32 {
+        self.stepping.max(self.unfinished - self.other_work)
+    }
+
+    /// Returns the share that steps have taken at most.
+    fn highest(&self) -> f32 {
+        self.stepping.max(self.unfinished)
+    }
 }
 
 struct Write {
@@ -112,9 +148,22 @@ impl Fitness {
         self.reading = read;
     }
 
-    /// The worker has spent this time on steps.
-    pub(super) fn add_step_time(&mut self, time: Duration) {
-        self.load += time.div_duration_f32(LOAD_TIME);
+    pub(super) fn add_report(&mut self, report: &WorkerReport) {
+        let other_work = report.busy.saturating_sub(report.stepping);
+        self.load.stepping += report.stepping.div_duration_f32(LOAD_TIME);
+        self.load.other_work += other_work.div_duration_f32(LOAD_TIME);
+    }
+
+    /// Call it after each event.
+    pub(super) fn watch_steps(&mut self, facts: Facts<'_>) {
+        if let Some(since) = self.load.unfinished_since.take() {
+            self.load.unfinished += facts.now().saturating_sub(since).div_duration_f32(LOAD_TIME);
+        }
+        let applied = facts.consensus.applied_index();
+        // A long read is reported only at its end.
+        if self.reading.is_none() && facts.machine.steps().finished(applied) < applied {
+            self.load.unfinished_since = Some(facts.now());
+        }
     }
 
     pub(super) fn add_write(&mut self, taken: Duration, now: Duration) {
@@ -134,17 +183,28 @@ impl Fitness {
     pub(super) fn measure(&mut self, disk: DiskState, has_healthy_voter: bool, facts: Facts<'_>) {
         let now = facts.now();
         let passed = now.saturating_sub(std::mem::replace(&mut self.measured_at, now));
-        self.load *= 1.0 - passed.div_duration_f32(LOAD_TIME).min(1.0);
+        self.load.decay(passed);
         self.writes.retain(|write| now < write.ended_at + WRITE_LIFETIME);
 
         // The worker can't run what the replica has not applied.
         let applied = facts.consensus.applied_index();
-        let best = workers(facts).map(|worker| worker.finished.min(applied)).max().unwrap_or(0);
-        self.steps.update(facts.machine.steps().finished(applied), best, now);
+        let finished = facts.machine.steps().finished(applied);
+        let best = workers(facts).map(|worker| worker.finished).max().unwrap_or(0);
+        self.steps.update(finished, best.min(applied), now);
+        // The first pulse may come from one that is behind, too.
+        let is_heard = |id| id == facts.id() || facts.pulses.of(id).is_some();
+        let hears_leader = facts.serving_leader().is_some_and(is_heard);
+        if !self.has_caught_up && hears_leader && finished >= best {
+            self.has_caught_up = true;
+            self.load = Load::default();
+            self.fault.take_if(|(fault, _)| matches!(fault, HostFault::WorkerBehind(_)));
+        }
         if self.steps.behind(now) < WorkerPulse::JITTER {
-            self.read_time = Duration::ZERO;
+            self.excused = Duration::ZERO;
         } else if self.reading.is_some() {
-            self.read_time += passed;
+            self.excused += 2 * passed;
+        } else {
+            self.excused = self.excused.saturating_sub(passed);
         }
         let committed = voters(facts).map(|pulse| pulse.committed).max().unwrap_or(0);
         self.log.update(facts.consensus.commit_index(), committed, now);
@@ -166,7 +226,7 @@ impl Fitness {
     fn observed_fault(&self, disk: DiskState, facts: Facts<'_>) -> Option<HostFault> {
         let now = facts.now();
         let has_room = |pulse: &Pulse| pulse.disk_needs == Refusing::Nothing;
-        if disk.needs == Refusing::Writes && voters(facts).any(has_room) {
+        if disk.needs != Refusing::Nothing && voters(facts).any(has_room) {
             return Some(HostFault::FullDisk);
         }
         let quickest = self.writes.iter().map(|write| write.taken).min().unwrap_or_default();
@@ -187,8 +247,10 @@ impl Fitness {
     /// Returns the factor by which the load exceeds that of a worker that keeps up, if that is large.
     fn slowness(&self, facts: Facts<'_>) -> Option<u32> {
         let lightest = workers(facts).filter_map(|worker| worker.load_percent).min()?;
-        let factor = 100.0 * self.load / f32::from(lightest.max(1));
-        (self.load >= SLOW_LOAD && factor >= SLOW_WORKER_FACTOR).then_some(factor as u32)
+        let load = self.load.lowest();
+        let factor = 100.0 * load / f32::from(lightest.max(1));
+        let is_slow = self.has_caught_up && load >= SLOW_LOAD && factor >= SLOW_WORKER_FACTOR;
+        is_slow.then_some(factor as u32)
     }
 }
 
@@ -199,7 +261,7 @@ impl Fitness {
     }
 
     pub(super) fn worker_behind(&self) -> Duration {
-        self.steps.behind(self.measured_at).saturating_sub(2 * self.read_time)
+        self.steps.behind(self.measured_at).saturating_sub(self.excused)
     }
 
     pub(super) fn log_behind(&self, now: Duration) -> Duration {
@@ -222,8 +284,9 @@ impl Fitness {
         WorkerPulse {
             finished: facts.machine.steps().finished(facts.consensus.applied_index()),
             behind: self.worker_behind(),
-            load_percent: is_level.then(|| (100.0 * self.load).ceil() as u16),
+            load_percent: is_level.then(|| (100.0 * self.load.highest()).ceil() as u16),
             reading: self.reading,
+            has_caught_up: self.has_caught_up,
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! If the leader dies, hosted calls wait until a follower has run all that is in the log. So while most
 //! workers are behind, the gate lets them have only a little work. One slow follower holds nothing back.
-//! Nor does a worker that stands still: it is like a dead one, and is repaired.
+//! Nor does a worker that stands still: it is like a dead one, and is repaired. Nor does one that catches
+//! up after a start: the return of a replica must not cost more than its absence.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -60,7 +61,8 @@ fn last_of_majority(facts: Facts<'_>) -> Option<WorkerPulse> {
     }
     let heard = facts.other_voters_with_objects().filter_map(|id| facts.pulses.of(id));
     let running = heard.filter(|heard| facts.now() < heard.advanced_at + STALL_TIME);
-    let mut followers: Vec<_> = running.filter_map(|heard| heard.pulse.worker).collect();
+    let workers = running.filter_map(|heard| heard.pulse.worker);
+    let mut followers: Vec<_> = workers.filter(|worker| worker.has_caught_up).collect();
     followers.sort_by_key(|worker| Reverse(worker.finished));
     // The slowest one never counts, so a single follower does not.
     followers.pop();

@@ -79,7 +79,7 @@ pub(super) struct Follower {
     pacing: Pacing,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
-    unstuck_at: Option<Duration>,
+    worker_repaired_at: Option<Duration>,
 }
 
 struct PlannedRepair {
@@ -141,8 +141,8 @@ impl Follower {
         self.visit.as_ref().is_some_and(Visit::is_writing)
     }
 
-    pub(super) const fn unstuck_at(&self) -> Option<Duration> {
-        self.unstuck_at
+    pub(super) const fn worker_repaired_at(&self) -> Option<Duration> {
+        self.worker_repaired_at
     }
 
     pub(super) const fn repair_count(&self) -> u64 {
@@ -285,7 +285,7 @@ impl Follower {
         self.pacing.record(facts.now().saturating_sub(since), facts);
         self.repair_count += 1;
         if cause == RepairCause::StuckWorker {
-            self.unstuck_at = Some(facts.now());
+            self.worker_repaired_at = Some(facts.now());
         }
     }
 
@@ -312,8 +312,8 @@ impl Follower {
     }
 
     pub(super) fn state_replaced(&mut self) {
-        let Self { source, pacing, repair_count, unstuck_at, .. } = std::mem::take(self);
-        *self = Self { source, pacing, repair_count, unstuck_at, ..Self::default() };
+        let Self { source, pacing, repair_count, worker_repaired_at, .. } = std::mem::take(self);
+        *self = Self { source, pacing, repair_count, worker_repaired_at, ..Self::default() };
     }
 
     fn visit_at(&mut self, index: u64) -> Option<&mut Visit> {
