@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -39,22 +40,22 @@ class Hosts(Bank):
         return {(it["address"], it["cause"]) for it in self.status()["health"]["faults"]}
 
 
-def test_status_begins_with_the_failures_that_the_cluster_survives(tmp_path):
+def test_status_tells_the_failures_that_the_cluster_survives(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
         hosts.until(lambda: hosts.status()["health"]["survives_failures"] == 1)
-        assert "health: survives the failure" in hosts.ask("status").splitlines()[0]
+        assert "\nhealth: survives the failure" in hosts.ask("status")
         assert hosts.ask("clock").count("agrees") == 3
 
         hosts.kill(2)
         hosts.until(lambda: hosts.status()["health"]["serves"] and len(hosts.faults()) == 1)
-        title, *_, fault = hosts.ask("status").split("\n\n")[0].splitlines()
-        assert "  AT RISK  " in title
+        *_, verdict, fault = hosts.ask("status").split("\n\n")[0].splitlines()
+        assert verdict.startswith("AT RISK")
         assert fault.startswith(f"FAULT  {hosts.addresses[2]}: ")
 
         hosts.kill(1)
         hosts.until(lambda: "force-solo" in hosts.run("status", "-b", hosts.bootstrap).stdout)
-        assert "  DOWN  " in hosts.run("status", "-b", hosts.bootstrap).stdout
+        assert "\nDOWN  " in hosts.run("status", "-b", hosts.bootstrap).stdout
 
 
 @pytest.mark.parametrize("seconds", [0, 0.005])
@@ -73,6 +74,46 @@ def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path, seconds):
             hosts.until(work_until_named)
         assert "its worker is slower than the others" in hosts.log(slow)
         hosts.until(lambda: not hosts.faults())
+
+
+@pytest.mark.alone
+def test_equal_hosts_get_no_fault_under_light_or_full_load(tmp_path):
+    with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
+        hosts.open()
+
+        def call(pause):
+            end = time.monotonic() + 6
+            while time.monotonic() < end:
+                hosts.keeper.stamp()
+                time.sleep(pause)
+
+        call(0.004)
+        with ThreadPoolExecutor(16) as threads:
+            list(threads.map(call, [0] * 16))
+        assert not [n for n in range(3) if "slower than the others" in hosts.log(n)]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(180)
+def test_replica_that_returns_beside_a_slow_one_delays_nothing_and_is_not_blamed(tmp_path):
+    with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
+        hosts.open()
+        slow, returning = (n for n in range(3) if n != hosts.leader())
+
+        def longest_call(seconds):
+            longest, end = 0, time.monotonic() + seconds
+            while (start := time.monotonic()) < end:
+                hosts.keeper.work(start, 0.01)
+                longest = max(longest, time.monotonic() - start)
+                time.sleep(0.02)
+            return longest
+
+        with slowed_children(hosts.replicas[slow].pid):
+            hosts.kill(returning)
+            longest_call(20)
+            hosts.launch(returning, "replica", "-b", hosts.bootstrap)
+            assert longest_call(20) < 1.5
+        assert "by a factor" not in hosts.log(returning)
 
 
 def test_read_that_a_stalled_follower_has_not_begun_goes_elsewhere(tmp_path):
@@ -144,6 +185,7 @@ def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path):
         hosts.open("-o", "concoord.object.schedule.Schedule")
         for name in "same", "other":
             Schedule(session=hosts.session, name=name, every=1).take().complete()
+        Schedule(session=hosts.session, name="same").take().release()
         clock.write_text("0")
         hosts.restart()
         hosts.until(hosts.faults)

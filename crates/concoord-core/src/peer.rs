@@ -145,7 +145,7 @@ pub struct WorkerPulse {
     pub load_percent: Option<u16>,
     /// The read that it is running.
     pub reading: Option<CallId>,
-    /// Whether it has been level with all others since its replica started.
+    /// Whether it has been level with the others since its replica started or returned.
     pub has_caught_up: bool,
 }
 

@@ -234,16 +234,15 @@ fn to_text(
         "divergence: none now, but within the last day".to_owned()
     };
     // Scripts find the other lines by their positions.
-    for line in difference_lines.iter().chain(usage_lines).chain(&verdict.fault_lines()) {
+    for line in difference_lines.iter().chain(usage_lines).chain(&verdict.to_lines()) {
         summary += &format!("\n{line}");
     }
     // Without the list, a cluster that has no default class may still have others.
     let class = default_class(answers).filter(|class| classes.is_some() || !class.is_empty());
     let mut text = format!(
-        "{}  {}  {}\n{summary}\n\n{}",
+        "{}  {}\n{summary}\n\n{}",
         escape::line(&classes_in_words(class.unwrap_or("?"), classes.unwrap_or_default())),
         title(view),
-        verdict.in_words(),
         table(&rows)
     );
     let dns = dns_statuses(answers);
@@ -425,8 +424,9 @@ mod tests {
             (&c, Role::Learner, Err("nothing listens there".to_owned())),
         ];
         let expected = "\
-concoord.object.counter.Counter  cluster 0000000000c0ffee  view 3  recovery epoch 0  health: a majority needs all 2 voters
+concoord.object.counter.Counter  cluster 0000000000c0ffee  view 3  recovery epoch 0
 divergence: none found
+health: a majority needs all 2 voters
 FAULT  127.0.0.1:14002: nothing listens there
 
 REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS  CALLS/S  UP

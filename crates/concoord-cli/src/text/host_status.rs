@@ -85,8 +85,8 @@ impl<'a> Verdict<'a> {
         Self { tolerance, voters: count, findings }
     }
 
-    pub(crate) fn in_words(&self) -> String {
-        match self.tolerance {
+    pub(crate) fn to_lines(&self) -> Vec<String> {
+        let verdict = match self.tolerance {
             Tolerance::Down => "DOWN  no replica serves calls".into(),
             Tolerance::TooSmall if self.voters == 1 => {
                 "health: its only voter must not fail".into()
@@ -97,12 +97,9 @@ impl<'a> Verdict<'a> {
             Tolerance::Survives(spare) => {
                 format!("health: survives the failure of any {spare} replicas")
             }
-        }
-    }
-
-    pub(crate) fn fault_lines(&self) -> Vec<String> {
+        };
         let line = |it: &Finding<'_>| format!("FAULT  {}: {}", it.address, escape::line(&it.text));
-        self.findings.iter().map(line).collect()
+        std::iter::once(verdict).chain(self.findings.iter().map(line)).collect()
     }
 
     pub(crate) fn to_json(&self) -> Json {

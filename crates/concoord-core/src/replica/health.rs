@@ -206,7 +206,7 @@ impl Health {
         self.fitness.add_report(report);
     }
 
-    /// Call it after each event.
+    /// Call it in each turn.
     pub(crate) fn watch_steps(&mut self, facts: Facts<'_>) {
         self.fitness.watch_steps(facts);
     }
@@ -248,7 +248,11 @@ impl Health {
     pub(crate) fn host_report(&self, copies: &Copies, facts: Facts<'_>) -> HostReport {
         let age = copies.worker_repaired_at().map(|at| facts.now() - at);
         let failed = age.filter(|age| *age < FAILURE_MEMORY).map(HostFault::FailedWorker);
-        let unfit = self.fitness.fault().cloned();
+        let mut unfit = self.fitness.fault().cloned();
+        // Equal disks pass this mark to and fro with their checkpoints, so it must not move the role.
+        if self.disk_needs == Refusing::Additions && fitness::has_disk_with_room(facts) {
+            unfit.get_or_insert(HostFault::FullDisk);
+        }
         HostReport {
             faults: unfit.into_iter().chain(self.surroundings.faults()).chain(failed).collect(),
             agreed_ms: facts.clock.agreed_ms(),

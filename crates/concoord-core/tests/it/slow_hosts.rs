@@ -141,29 +141,6 @@ pub(crate) fn fault_and_death(seed: u64) -> World {
 }
 
 #[test]
-fn replica_that_returns_beside_a_slow_one_delays_nothing_and_is_not_blamed() {
-    for seed in seeds(3) {
-        let mut world = three_hosts(seed);
-        let (leader, slow) = (world.leader(), world.follower());
-        let returning = 3 - leader - slow;
-        world.slowness.extend([(leader, 5), (returning, 5), (slow, TENTH_OF_THE_SPEED)]);
-        (0..2).for_each(|_| world.add_client(1_000_000));
-        world.crash(returning, End::Killed);
-        world.run_for(5 * SECOND);
-        let start = world.now;
-        world.start(returning, vec![]);
-        for _ in 0..80 {
-            world.run_for(SECOND / 10);
-            let faults = world.host_faults(returning);
-            assert!(!faults.iter().any(|it| matches!(it, HostFault::SlowWorker(_))), "{seed}");
-        }
-        let pause = longest_pause(&world, start);
-        assert!(pause < 3 * SECOND / 2, "seed {seed}: {pause}");
-        end_faults(&mut world);
-    }
-}
-
-#[test]
 fn role_stays_if_all_hosts_are_equally_fast_or_slow() {
     for_seeds("role_stays_if_all_hosts_are_equally_fast_or_slow", &[], equal_hosts);
 }

@@ -9,7 +9,7 @@
 //! | the worker is behind | another one had run the next steps seconds ago |
 //! | the worker is slow | steps take three times as long there as at one that keeps up. A leader is never behind, since it admits only what it can run |
 //! | the disk is slow | its last writes all took four times as long as any recent one elsewhere |
-//! | the disk is full | it refuses calls, and another one has room |
+//! | the disk is full | it has no room for writes, and another one has |
 //! | the log is behind | the next entries were committed seconds ago |
 //!
 //! The others don't run the reads of this worker. So their time does not count, and the worker gets as long
@@ -38,6 +38,9 @@ const SLOW_LOAD: f32 = 0.5;
 const SLOW_WORKER_FACTOR: f32 = 3.0;
 const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
 
+/// A shorter wait for a step is normal: a follower collects steps for a tick, and a leader serves clients.
+const LONG_WAIT: Duration = Duration::from_millis(50);
+
 /// A disk is slow if so many writes in a row take this time, and so many times that of another disk.
 const WRITES: usize = 3;
 const SLOW_WRITE: Duration = Duration::from_millis(250);
@@ -58,7 +61,7 @@ pub(super) struct Fitness {
     /// The lag that reads explain. A read adds its time twice, so that the worker can catch up.
     excused: Duration,
     measured_at: Duration,
-    /// Whether the worker has been level with all others since the start.
+    /// Whether the worker has been level with those that are heard, since this replica started or returned.
     has_caught_up: bool,
     load: Load,
     /// Since when the load has been much higher than another.
@@ -75,10 +78,11 @@ struct Load {
     stepping: f32,
     /// On other work, as it reports.
     other_work: f32,
-    /// With unfinished steps, as the replica sees it. A worker does not notice that it is woken late.
-    unfinished: f32,
-    /// The start of such a time that is not counted yet.
-    unfinished_since: Option<Duration>,
+    /// In [long waits](LONG_WAIT) for a step, as the replica sees them. A worker does not notice that it
+    /// is woken late.
+    waiting: f32,
+    /// The entry whose steps are awaited.
+    awaited: Option<Goal>,
 }
 
 impl Load {
@@ -86,17 +90,17 @@ impl Load {
         let factor = 1.0 - passed.div_duration_f32(LOAD_TIME).min(1.0);
         self.stepping *= factor;
         self.other_work *= factor;
-        self.unfinished *= factor;
+        self.waiting *= factor;
     }
 
     /// Returns the share that steps have taken at least.
     fn lowest(&self) -> f32 {
-        self.stepping.max(self.unfinished - self.other_work)
+        self.stepping.max(self.waiting - self.other_work)
     }
 
     /// Returns the share that steps have taken at most.
     fn highest(&self) -> f32 {
-        self.stepping.max(self.unfinished)
+        self.stepping.max(self.waiting)
     }
 }
 
@@ -154,15 +158,20 @@ impl Fitness {
         self.load.other_work += other_work.div_duration_f32(LOAD_TIME);
     }
 
-    /// Call it after each event.
+    /// Call it in each turn.
     pub(super) fn watch_steps(&mut self, facts: Facts<'_>) {
-        if let Some(since) = self.load.unfinished_since.take() {
-            self.load.unfinished += facts.now().saturating_sub(since).div_duration_f32(LOAD_TIME);
-        }
+        let now = facts.now();
         let applied = facts.consensus.applied_index();
-        // A long read is reported only at its end.
-        if self.reading.is_none() && facts.machine.steps().finished(applied) < applied {
-            self.load.unfinished_since = Some(facts.now());
+        let finished = facts.machine.steps().finished(applied);
+        if let Some(goal) = self.load.awaited.take_if(|goal| goal.index <= finished)
+            && now >= goal.since + LONG_WAIT
+        {
+            self.load.waiting += now.saturating_sub(goal.since).div_duration_f32(LOAD_TIME);
+        }
+        if self.reading.is_some() {
+            self.load.awaited = None;
+        } else if finished < applied {
+            self.load.awaited.get_or_insert(Goal { index: finished + 1, since: now });
         }
     }
 
@@ -175,7 +184,8 @@ impl Fitness {
 
     /// The process was paused until now, and maybe its worker too.
     pub(super) fn reset(&mut self, now: Duration) {
-        *self = Self { reading: self.reading, measured_at: now, ..Self::default() };
+        let Self { reading, has_caught_up, .. } = *self;
+        *self = Self { reading, has_caught_up, measured_at: now, ..Self::default() };
     }
 
     /// Call it at each tick. Without `has_healthy_voter`, a fault ends as soon as its evidence does: this
@@ -208,6 +218,9 @@ impl Fitness {
         }
         let committed = voters(facts).map(|pulse| pulse.committed).max().unwrap_or(0);
         self.log.update(facts.consensus.commit_index(), committed, now);
+        if self.log_behind(now) >= BEHIND {
+            self.has_caught_up = false;
+        }
         if self.slowness(facts).is_none() {
             self.heavier_since = None;
         } else {
@@ -225,8 +238,7 @@ impl Fitness {
 
     fn observed_fault(&self, disk: DiskState, facts: Facts<'_>) -> Option<HostFault> {
         let now = facts.now();
-        let has_room = |pulse: &Pulse| pulse.disk_needs == Refusing::Nothing;
-        if disk.needs != Refusing::Nothing && voters(facts).any(has_room) {
+        if disk.needs == Refusing::Writes && has_disk_with_room(facts) {
             return Some(HostFault::FullDisk);
         }
         let quickest = self.writes.iter().map(|write| write.taken).min().unwrap_or_default();
@@ -289,6 +301,10 @@ impl Fitness {
             has_caught_up: self.has_caught_up,
         }
     }
+}
+
+pub(super) fn has_disk_with_room(facts: Facts<'_>) -> bool {
+    voters(facts).any(|pulse| pulse.disk_needs == Refusing::Nothing)
 }
 
 /// Whether another voter is known to take much less than this time for each write.

@@ -175,7 +175,9 @@ class Schedule:
             return True
         if _rewound_ms() and _now_ms() < first_due_ms < self.due_ms:
             # These due times were set before a `concoord clock reset`.
+            self._end_attempt(has_failed=False)
             self.backlog, self.new_rule_due_ms = [], None
+            self.retry_at_ms = self.attempts = self.failures = 0
         # Another timetable for the same rule comes from newer time zone data.
         elif (rule, task, timetable) == (self.rule, self.task, self.timetable):
             return True
