@@ -292,7 +292,9 @@ impl Fitness {
     }
 
     pub(super) fn worker_pulse(&self, facts: Facts<'_>) -> WorkerPulse {
-        let is_level = self.steps.behind(facts.now()) < WorkerPulse::JITTER;
+        // A worker that waits for entries is idle, but not fast.
+        let behind = self.steps.behind(facts.now()).max(self.log_behind(facts.now()));
+        let is_level = behind < WorkerPulse::JITTER;
         WorkerPulse {
             finished: facts.machine.steps().finished(facts.consensus.applied_index()),
             behind: self.worker_behind(),
