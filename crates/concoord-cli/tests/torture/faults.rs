@@ -232,7 +232,7 @@ impl Fault {
             Self::SlowWorker => slow_worker(cluster, *random.choose(&cluster.hosts()), hold),
             Self::SlowLink => slow_link(cluster, *random.choose(&cluster.hosts()), hold),
             Self::LargePackets => {
-                drop_large_packets(cluster, *random.choose(&cluster.hosts()), hold)
+                drop_large_packets(cluster, *random.choose(&cluster.hosts()), hold);
             }
         }
     }

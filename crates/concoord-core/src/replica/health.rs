@@ -241,7 +241,7 @@ impl Health {
             committed: facts.consensus.commit_index(),
             write_time: self.fitness.write_time(self.disk_state(facts.now())),
             disk_needs: self.disk_needs,
-            worker: has_worker.then(|| self.fitness.worker_pulse(facts)),
+            worker: if has_worker { Some(self.fitness.worker_pulse(facts)) } else { None },
         }
     }
 

@@ -262,7 +262,7 @@ impl Fitness {
         let load = self.load.lowest();
         let factor = 100.0 * load / f32::from(lightest.max(1));
         let is_slow = self.has_caught_up && load >= SLOW_LOAD && factor >= SLOW_WORKER_FACTOR;
-        is_slow.then_some(factor as u32)
+        if is_slow { Some(factor as u32) } else { None }
     }
 }
 
@@ -295,10 +295,11 @@ impl Fitness {
         // A worker that waits for entries is idle, but not fast.
         let behind = self.steps.behind(facts.now()).max(self.log_behind(facts.now()));
         let is_level = behind < WorkerPulse::JITTER;
+        let load_percent = (100.0 * self.load.highest()).ceil() as u16;
         WorkerPulse {
             finished: facts.machine.steps().finished(facts.consensus.applied_index()),
             behind: self.worker_behind(),
-            load_percent: is_level.then(|| (100.0 * self.load.highest()).ceil() as u16),
+            load_percent: if is_level { Some(load_percent) } else { None },
             reading: self.reading,
             has_caught_up: self.has_caught_up,
         }

@@ -25,7 +25,7 @@ pub(super) fn source(circumstances: Circumstances<'_>, facts: Facts<'_>) -> Opti
     let leader = facts.serving_leader()?;
     if leader != facts.id() && !lacks_worker(Some(leader), reported, facts) {
         let is_usable = !has_no_usable_copy(reported.of(leader, facts.now()));
-        return (is_usable && facts.is_reachable(leader)).then_some(leader);
+        return if is_usable && facts.is_reachable(leader) { Some(leader) } else { None };
     }
     let has_worker =
         |id: &ReplicaId| facts.pulses.of(*id).is_some_and(|it| it.pulse.worker.is_some());
