@@ -126,7 +126,8 @@ impl Requests {
         if !to_run.is_empty() {
             // No read sees an earlier time than the writes before it.
             let time_ms = machine.state().time_ms.max(wall_ms);
-            let (version, rewound_ms) = (machine.state().view.version, machine.state().rewound_ms);
+            let version = machine.state().view.version;
+            let rewound_ms = machine.state().rewound_ms;
             let read = WorkerAction::Read { time_ms, rewound_ms, version, calls: to_run };
             actions.push(Action::Worker(read));
         }
