@@ -38,6 +38,9 @@ const SLOW_LOAD: f32 = 0.5;
 const SLOW_WORKER_FACTOR: f32 = 3.0;
 const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
 
+/// A worker has caught up if it lacks at most so many entries. A slow one is never quite level.
+const NEAR_ENTRIES: u64 = 32;
+
 /// A shorter wait for a step is normal: a follower collects steps for a tick, and a leader serves clients.
 const LONG_WAIT: Duration = Duration::from_millis(50);
 
@@ -204,7 +207,7 @@ impl Fitness {
         // The first pulse may come from one that is behind, too.
         let is_heard = |id| id == facts.id() || facts.pulses.of(id).is_some();
         let hears_leader = facts.serving_leader().is_some_and(is_heard);
-        if !self.has_caught_up && hears_leader && finished >= best {
+        if !self.has_caught_up && hears_leader && finished + NEAR_ENTRIES >= best {
             self.has_caught_up = true;
             self.load = Load::default();
             self.fault.take_if(|(fault, _)| matches!(fault, HostFault::WorkerBehind(_)));
