@@ -186,7 +186,8 @@ impl Listing {
 
     /// Returns the chains of one cluster that no restore to the time `keep_ms` ago, or to a later one, needs.
     pub(crate) fn expired(&self, now_ms: u64, keep_ms: u64) -> Vec<&Chain> {
-        let (timeline, cutoff_ms) = (self.timeline(), now_ms.saturating_sub(keep_ms));
+        let timeline = self.timeline();
+        let cutoff_ms = now_ms.saturating_sub(keep_ms);
         let last_before =
             timeline.iter().rfind(|it| it.point.is_complete && it.point.time_ms <= cutoff_ms);
         let Some(Dated { chain: kept, .. }) = last_before else { return Vec::new() };

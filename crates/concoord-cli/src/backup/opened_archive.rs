@@ -118,7 +118,8 @@ impl Opened {
 
     /// It never guesses: the later of two clusters may be a copy for a test.
     fn choose(&self, at_ms: Option<u64>) -> Result<(&Chain, Point), Failure> {
-        let (mut points, mut clusters) = (self.listing.points(), BTreeMap::new());
+        let mut points = self.listing.points();
+        let mut clusters = BTreeMap::new();
         if let Some(&(chain, point)) = points.iter().rfind(|(_, it)| Some(it.time_ms) == at_ms) {
             // After a `clock reset`, later points of its log have earlier times.
             points.retain(|(other, it)| other.log() != chain.log() || it.index <= point.index);

@@ -61,7 +61,8 @@ fn show(options: &Options) -> Result<(), Failure> {
     let hosts = host_status::ask(&boot, members, options.timeout);
     let latest = hosts.iter().map(|(_, report)| report).filter(|it| it.agreed_ms.is_some());
     let latest = latest.max_by_key(|report| report.entry_ms).ok_or_else(no_time)?;
-    let (agreed_ms, ahead) = (latest.agreed_ms.unwrap_or_default(), time_ahead(latest));
+    let agreed_ms = latest.agreed_ms.unwrap_or_default();
+    let ahead = time_ahead(latest);
 
     let mut text = format!("agreed time: {}", utc(agreed_ms));
     if let Some(ahead) = ahead {
@@ -98,7 +99,8 @@ fn in_words(report: &HostReport) -> String {
 }
 
 fn reset(options: &Options) -> Result<(), Failure> {
-    let (boot, timeout) = (options.cluster.bootstrap(), options.timeout);
+    let boot = options.cluster.bootstrap();
+    let timeout = options.timeout;
     let client = Client::connect(&boot, ClientOptions { timeout, ..ClientOptions::default() })?;
     require_version(&client, Version::V4)?;
     let member = client.status()?.replica;

@@ -437,7 +437,8 @@ fn slow_syncs(cluster: &mut Cluster, random: &mut Random, hold: Duration) {
 }
 
 fn slow_worker(cluster: &mut Cluster, host: u8, hold: Duration) {
-    let (replica, end) = (cluster.replica(host), Instant::now() + hold);
+    let replica = cluster.replica(host);
+    let end = Instant::now() + hold;
     while Instant::now() < end {
         replica.signal_workers(Signal::STOP);
         sleep(Duration::from_millis(90));

@@ -79,7 +79,8 @@ impl Base {
 
     /// Takes the pulses that have arrived, and derives the agreed time. The clock must have advanced.
     pub(crate) fn agree_on_time(&mut self) {
-        let (me, has_pulses) = (self.id(), self.facts().has_pulses());
+        let me = self.id();
+        let has_pulses = self.facts().has_pulses();
         let Self { clock, pulses, machine, .. } = self;
         let state = machine.state();
         pulses.turn(&state.view, clock.now());

@@ -239,7 +239,9 @@ impl EntryEffects<'_> {
                 self.calls.push(call);
             }
             Effect::HostDeferred(index, Times { time_ms, clock_ms }, call) => {
-                let (rewound_ms, version, calls) = (self.rewound_ms, self.version, vec![call]);
+                let rewound_ms = self.rewound_ms;
+                let version = self.version;
+                let calls = vec![call];
                 let apply =
                     WorkerAction::Apply { index, time_ms, rewound_ms, clock_ms, version, calls };
                 self.actions.push(Action::Worker(apply));

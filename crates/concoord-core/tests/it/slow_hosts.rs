@@ -109,7 +109,8 @@ pub(crate) fn fault_and_death(seed: u64) -> World {
     (0..2).for_each(|_| world.add_client(1_000_000));
     world.run_for(SECOND);
 
-    let (start, term) = (world.now, world.term());
+    let start = world.now;
+    let term = world.term();
     fault.cause(&mut world, node);
     let time = world.random.within(&(9 * SECOND..12 * SECOND));
     world.run_for(time);
