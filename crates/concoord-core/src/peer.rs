@@ -145,8 +145,8 @@ pub struct WorkerPulse {
     pub load_percent: Option<u16>,
     /// The read that it is running.
     pub reading: Option<CallId>,
-    /// Whether it has been level with the others since its replica started or returned.
-    pub has_caught_up: bool,
+    /// How many steps it has run since its replica has loaded a state.
+    pub steps_run: u64,
 }
 
 impl WorkerPulse {

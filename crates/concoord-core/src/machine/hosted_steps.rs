@@ -38,6 +38,8 @@ pub(crate) struct HostedSteps {
     bytes: usize,
     /// Bytes of the arguments of all steps so far.
     sent_bytes: u64,
+    /// How many steps the worker has finished.
+    ended: u64,
     /// The last number that was assigned to a step or a read.
     last_number: u64,
     /// The log time at which the next timer of the worker fires, as it reported last.
@@ -257,6 +259,7 @@ impl HostedSteps {
         // A step may end other calls before it ends itself.
         if progress.is_last() {
             self.unfinished.remove(position);
+            self.ended += 1;
             self.erased.remove(&number);
             self.bytes -= step.bytes + STEP_BYTES;
             if self.unfinished.is_empty() {
@@ -360,7 +363,12 @@ impl HostedSteps {
         self.unfinished.len()
     }
 
-    /// Returns the approximate memory of these steps.
+    /// Returns how many it has finished since the state was loaded.
+    pub(crate) const fn ended(&self) -> u64 {
+        self.ended
+    }
+
+    /// Returns the approximate memory of the unfinished steps.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }

@@ -234,6 +234,29 @@ fn leader_keeps_the_pace_of_two_slow_followers() {
 }
 
 #[test]
+fn slow_follower_that_returns_sets_the_pace_without_a_pause() {
+    for seed in seeds(10) {
+        let mut world = three_hosts(seed);
+        let leader = world.leader();
+        let returning = world.follower();
+        for node in (0..3).filter(|node| *node != leader) {
+            Fault::Worker.cause(&mut world, node);
+        }
+        (0..3).for_each(|_| world.add_client(1_000_000));
+        world.run_for(3 * SECOND);
+        world.crash(returning, End::Killed);
+        world.run_for(3 * SECOND);
+        let start = world.now;
+        world.start(returning, vec![]);
+        world.run_for(90 * SECOND);
+        assert!(longest_pause(&world, start) < 4 * SECOND, "{}", world.dump());
+        world.crash(leader, End::Killed);
+        world.run_for(11 * SECOND);
+        assert!(longest_pause(&world, start) < 10 * SECOND, "{}", world.dump());
+    }
+}
+
+#[test]
 fn one_slow_follower_holds_nothing_back() {
     let calls = |is_slow| {
         let mut world = three_hosts(2);
@@ -273,6 +296,16 @@ fn leader_whose_disk_is_filled_hands_over_at_once() {
     world.measure_disk(leader, 1 << 20);
     world.run_for(SECOND / 2);
     assert!(!world.leads(leader));
+    assert_eq!(world.host_faults(leader), [HostFault::FullDisk]);
+}
+
+#[test]
+fn nearly_full_disk_is_named_but_moves_no_role() {
+    let mut world = three_hosts(0);
+    let leader = world.leader();
+    world.measure_disk(leader, 200 << 20);
+    world.run_for(3 * SECOND);
+    assert!(world.leads(leader));
     assert_eq!(world.host_faults(leader), [HostFault::FullDisk]);
 }
 

@@ -304,7 +304,7 @@ impl Fitness {
             behind: self.worker_behind(),
             load_percent: if is_level { Some(load_percent) } else { None },
             reading: self.reading,
-            has_caught_up: self.has_caught_up,
+            steps_run: facts.machine.steps().ended(),
         }
     }
 }

@@ -160,7 +160,7 @@ impl Gate {
                 self.calls_max_until = now + WINDOW_TIME;
             }
             self.logged -= batch.cost;
-            self.majority.add(batch.last_index, batch.cost.share);
+            self.majority.add(batch.last_index, batch.cost);
         }
     }
 
@@ -181,12 +181,13 @@ impl Gate {
             None => {
                 let bytes = queued.bytes + logged.bytes.max(parts.machine.steps().bytes());
                 let deferred = parts.machine.state().deferred_bytes();
+                let calls = queued.calls + logged.calls;
                 queued.share < BUDGET / 2
                     && queued.share + logged.share < BUDGET
-                    && queued.calls + logged.calls < self.window(parts.now)
+                    && calls < self.window(parts.now)
                     && bytes < parts.bytes_max.min(UNFINISHED_BYTES_MAX / 2)
                     && bytes + deferred < DEFERRED_BYTES_MAX / 2
-                    && !self.majority.must_wait()
+                    && self.majority.has_room(calls)
             }
         }
     }
