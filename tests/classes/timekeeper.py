@@ -12,11 +12,15 @@ class Timekeeper:
         self.rings = 0
 
     def work(self, item, seconds=0.0, _ballast=b""):
+        self.ponder(seconds)
+        self.items.add(item)
+
+    @concoord.readonly
+    def ponder(self, seconds):
         # It stands for a computation, without taking the processor from other replicas.
         lock = threading.Lock()
         lock.acquire()
         lock.acquire(timeout=seconds)
-        self.items.add(item)
 
     @concoord.readonly
     def missing(self, items):

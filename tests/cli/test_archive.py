@@ -1,5 +1,6 @@
 """The archive in a folder. `tests/long/test_archive_in_s3.py` uses a bucket."""
 
+import datetime
 import http.server
 import itertools
 import json
@@ -127,6 +128,15 @@ def test_commands_read_the_last_point_before_a_time(bank):
     early = bank.run("export", "--backup", bank.url, "--at", "2 days ago")
     assert "has no point up to" in early.stderr
     assert "has all changes" in bank.ask("status")
+
+
+def test_first_point_has_the_present_time(tmp_path):
+    start = time.time()
+    with Bank(tmp_path / "bank") as bank:
+        bank.open()
+        bank.archived()
+        first = datetime.datetime.fromisoformat(bank.points()[0]["time"].replace("Z", "+00:00"))
+        assert first.timestamp() > start - 1
 
 
 def test_idle_cluster_uploads_nothing_and_an_increment_has_only_changes(bank):

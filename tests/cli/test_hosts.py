@@ -116,6 +116,29 @@ def test_replica_that_returns_beside_a_slow_one_delays_nothing_and_is_not_blamed
         assert "by a factor" not in hosts.log(returning)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(180)
+def test_long_read_excuses_a_worker_only_until_it_could_catch_up(tmp_path):
+    with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts, ThreadPoolExecutor() as threads:
+        hosts.open()
+        session = hosts.enter_context(closing(concoord.Session(hosts.bootstrap, reads="followers")))
+        read = threads.submit(concoord.proxy_for(Timekeeper)(session=session).ponder, 5)
+        while not read.done():
+            hosts.keeper.work(0, 0.005)
+        read.result()
+        assert not [n for n in range(3) if "slower than the others" in hosts.log(n)]
+
+        followers = [n for n in range(3) if n != hosts.leader()]
+
+        def work_until_named():
+            hosts.keeper.work(0, 0.005)
+            return all("slower than the others" in hosts.log(n) for n in followers)
+
+        first, second = (slowed_children(hosts.replicas[n].pid) for n in followers)
+        with first, second:
+            hosts.until(work_until_named)
+
+
 def test_read_that_a_stalled_follower_has_not_begun_goes_elsewhere(tmp_path):
     with Hosts(tmp_path / "hosts", "--apply-timeout=300", size=3, interval=None) as hosts:
         hosts.open()
