@@ -42,3 +42,9 @@ class Timekeeper:
     @concoord.readonly
     def count_rings(self):
         return self.rings
+
+    def tick(self, seconds):
+        """Work in a chain of timers that never ends."""
+        self.ponder(seconds)
+        self.rings += 1
+        concoord.call_later(seconds, "tick", seconds)

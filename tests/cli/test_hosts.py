@@ -139,6 +139,22 @@ def test_long_read_excuses_a_worker_only_until_it_could_catch_up(tmp_path):
             hosts.until(work_until_named)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(180)
+def test_timers_keep_the_pace_of_two_slow_followers(tmp_path):
+    with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
+        hosts.open()
+        leader = hosts.leader()
+        first, second = (slowed_children(hosts.replicas[n].pid) for n in range(3) if n != leader)
+        with first, second:
+            hosts.keeper.tick(0.03)
+            time.sleep(9)  # Without a pace, the followers would now lack 30 s of work.
+            hosts.kill(leader)
+            start = time.monotonic()
+            hosts.keeper.stamp()
+            assert time.monotonic() - start < 10
+
+
 def test_read_that_a_stalled_follower_has_not_begun_goes_elsewhere(tmp_path):
     with Hosts(tmp_path / "hosts", "--apply-timeout=300", size=3, interval=None) as hosts:
         hosts.open()

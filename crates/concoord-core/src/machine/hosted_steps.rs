@@ -363,7 +363,7 @@ impl HostedSteps {
         self.unfinished.len()
     }
 
-    /// Returns how many it has finished since the state was loaded.
+    /// Returns how many steps the worker has finished since the state was loaded.
     pub(crate) const fn ended(&self) -> u64 {
         self.ended
     }

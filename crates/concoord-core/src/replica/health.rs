@@ -55,7 +55,7 @@ const UNFIT_LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// How long a worker that has failed alone is reported. Its repair takes only seconds.
 const FAILURE_MEMORY: Duration = Duration::from_hours(24);
 
-/// A replica whose worker or log is so far behind the others is not ready. Its clients wait that long.
+/// A replica whose worker or log is so far behind the others is not ready. Until then, its clients wait.
 const READY_BEHIND_MAX: Duration = Duration::from_secs(3);
 
 /// The time limit of a checkpoint, as a multiple of the limit of a write to the log.

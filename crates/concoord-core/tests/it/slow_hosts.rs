@@ -46,6 +46,10 @@ impl Fault {
 
 /// Three durable replicas on separate hosts, with the timeouts of the server.
 fn three_hosts(seed: u64) -> World {
+    hosts(seed, 3)
+}
+
+fn hosts(seed: u64, count: usize) -> World {
     let mut world = World::new(seed ^ 0x510E_0000);
     world.hosted = true;
     world.durable = true;
@@ -53,7 +57,7 @@ fn three_hosts(seed: u64) -> World {
     world.removes_durable = false;
     world.has_default_timeouts = true;
     world.snapshot_bytes = 8 << 20;
-    cluster(&mut world, 3);
+    cluster(&mut world, count);
     world
 }
 
@@ -234,21 +238,23 @@ fn leader_keeps_the_pace_of_two_slow_followers() {
 }
 
 #[test]
-fn slow_follower_that_returns_sets_the_pace_without_a_pause() {
+fn slow_followers_that_return_set_the_pace_without_a_pause() {
     for seed in seeds(10) {
-        let mut world = three_hosts(seed);
+        let count = if seed.is_multiple_of(2) { 3 } else { 5 };
+        let mut world = hosts(seed, count);
         let leader = world.leader();
-        let returning = world.follower();
-        for node in (0..3).filter(|node| *node != leader) {
+        let followers = Vec::from_iter((0..count).filter(|node| *node != leader));
+        let returning = &followers[..count / 2];
+        for &node in &followers {
             Fault::Worker.cause(&mut world, node);
         }
         (0..3).for_each(|_| world.add_client(1_000_000));
         world.run_for(3 * SECOND);
-        world.crash(returning, End::Killed);
+        returning.iter().for_each(|&node| world.crash(node, End::Killed));
         world.run_for(3 * SECOND);
         let start = world.now;
-        world.start(returning, vec![]);
-        world.run_for(90 * SECOND);
+        returning.iter().for_each(|&node| world.start(node, vec![]));
+        world.run_for(60 * SECOND);
         assert!(longest_pause(&world, start) < 4 * SECOND, "{}", world.dump());
         world.crash(leader, End::Killed);
         world.run_for(11 * SECOND);

@@ -98,5 +98,7 @@ impl Pulses {
 /// Whether a worker has been behind from one pulse to the next, without any progress.
 fn is_stalled(earlier: &Pulse, later: &Pulse) -> bool {
     let (Some(earlier), Some(later)) = (earlier.worker, later.worker) else { return false };
-    earlier.finished == later.finished && !later.behind.is_zero()
+    // One entry may have many steps.
+    let has_advanced = earlier.finished != later.finished || earlier.steps_run != later.steps_run;
+    !has_advanced && !later.behind.is_zero()
 }

@@ -40,7 +40,11 @@ pub(super) struct Cost {
 
 impl Cost {
     pub(super) fn of(call: &Call, time: Duration) -> Self {
-        Self { time, share: time.min(BUDGET / 2), bytes: call.size() + CALL_BYTES, calls: 1 }
+        Self { bytes: call.size() + CALL_BYTES, ..Self::of_step(time) }
+    }
+
+    pub(super) fn of_step(time: Duration) -> Self {
+        Self { time, share: time.min(BUDGET / 2), bytes: 0, calls: 1 }
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! The majority may lack much more than that, such as after the return of a replica. Calls must not pause
 //! until it has caught up. So one passes for each two steps that it runs, and the backlog still shrinks.
+//! A turn of timers counts as one call.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,8 +21,8 @@ use crate::replica::base::Facts;
 /// The work that the majority may lack, by the estimates for the worker of the leader.
 const WORK_MAX: Duration = BUDGET.saturating_mul(3);
 
-/// Beyond that, the majority must run so many steps for each further call.
-const STEPS_PER_CALL: u64 = 2;
+/// Beyond that, each step of the workers that are behind makes room for so many calls.
+const CALLS_PER_STEP: f32 = 0.5;
 
 /// A worker stands still if it has been behind for this time without any progress.
 const STALL_TIME: Duration = Duration::from_secs(3);
@@ -30,13 +31,13 @@ const STALL_TIME: Duration = Duration::from_secs(3);
 pub(super) struct MajorityPace {
     /// The running workers of the other voters, at the last tick.
     workers: BTreeMap<ReplicaId, WorkerPulse>,
-    /// Whether the last worker of the majority is behind.
+    /// Whether the slowest worker of the fastest majority is behind.
     is_behind: bool,
     /// What the leader has run, and that worker has not.
     lacking: VecDeque<Work>,
     sum: Duration,
-    /// The steps that it has run while it lacked too much, minus those that calls have used up.
-    credit: u64,
+    /// How many calls may pass although it lacks too much.
+    credit: f32,
 }
 
 struct Work {
@@ -48,31 +49,41 @@ impl MajorityPace {
     /// Call it at each tick.
     pub(super) fn follow(&mut self, facts: Facts<'_>) {
         let earlier = std::mem::replace(&mut self.workers, running_workers(facts));
-        let Some((id, last)) = last_of_majority(&self.workers) else {
-            *self = Self { workers: std::mem::take(&mut self.workers), ..Self::default() };
-            return;
-        };
-        while let Some(work) = self.lacking.pop_front_if(|work| work.last_index <= last.finished) {
+        let slowest = slowest_of_majority(&self.workers);
+        let finished = slowest.map_or(u64::MAX, |worker| worker.finished);
+        while let Some(work) = self.lacking.pop_front_if(|work| work.last_index <= finished) {
             self.sum -= work.time;
         }
-        self.is_behind = !last.keeps_up();
+        self.is_behind = slowest.is_some_and(|worker| !worker.keeps_up());
+        let earned = CALLS_PER_STEP * self.progress_since(&earlier);
         if !self.lacks_too_much() {
-            self.credit = 0;
-        } else if let Some(earlier) = earlier.get(&id) {
-            self.credit += last.steps_run.saturating_sub(earlier.steps_run);
+            self.credit = 0.0;
+        } else if earned > 0.0 {
+            // Unused credit must not add up to a burst.
+            self.credit = self.credit.min(earned.max(1.0)) + earned;
         }
+    }
+
+    /// Returns the mean number of steps of the workers that are behind. Those that are about level
+    /// overtake each other with each pulse, so no single one can set the pace.
+    fn progress_since(&self, earlier: &BTreeMap<ReplicaId, WorkerPulse>) -> f32 {
+        let behind = || self.workers.iter().filter(|(_, worker)| !worker.keeps_up());
+        let steps = behind()
+            .filter_map(|(id, worker)| worker.steps_run.checked_sub(earlier.get(id)?.steps_run));
+        steps.sum::<u64>() as f32 / behind().count().max(1) as f32
     }
 
     /// The worker of the leader has run the calls up to that entry.
     pub(super) fn add(&mut self, last_index: u64, cost: Cost) {
         self.lacking.push_back(Work { last_index, time: cost.share });
         self.sum += cost.share;
-        self.credit = self.credit.saturating_sub(STEPS_PER_CALL * cost.calls as u64);
+        // A call and a turn of timers may have taken the same credit.
+        self.credit = (self.credit - cost.calls as f32).max(-1.0);
     }
 
     /// Whether a call may pass, beside those that the worker of the leader has not finished.
     pub(super) fn has_room(&self, unfinished_calls: usize) -> bool {
-        !self.lacks_too_much() || (unfinished_calls as u64) < self.credit / STEPS_PER_CALL
+        !self.lacks_too_much() || self.credit - unfinished_calls as f32 >= 1.0
     }
 
     /// Estimates may be far too high. So they count only while the majority really is behind.
@@ -93,12 +104,10 @@ fn running_workers(facts: Facts<'_>) -> BTreeMap<ReplicaId, WorkerPulse> {
     facts.other_voters_with_objects().filter_map(worker_of).collect()
 }
 
-/// Returns the last worker of the majority; `None` if that is the leader's own.
-fn last_of_majority(
-    workers: &BTreeMap<ReplicaId, WorkerPulse>,
-) -> Option<(ReplicaId, WorkerPulse)> {
-    let mut followers: Vec<_> = workers.iter().map(|(id, worker)| (*id, *worker)).collect();
-    followers.sort_by_key(|(_, worker)| Reverse(worker.finished));
+/// Returns the slowest worker of the fastest majority; `None` if that is the leader's own.
+fn slowest_of_majority(workers: &BTreeMap<ReplicaId, WorkerPulse>) -> Option<WorkerPulse> {
+    let mut followers: Vec<_> = workers.values().copied().collect();
+    followers.sort_by_key(|worker| Reverse(worker.finished));
     // The slowest one never counts, so a single follower does not.
     followers.pop();
     followers.get(followers.len() / 2).copied()

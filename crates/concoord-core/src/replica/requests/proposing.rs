@@ -105,7 +105,8 @@ impl Requests {
         let times = parts.clock.entry_times(parts.consensus.term(), state.clock_ms);
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if capacity == Capacity::Any {
-            if let Some(command) = self.timers.next(times.clock_ms, parts) {
+            if let Some(command) = self.timers.next(times.clock_ms, &mut self.gate.majority, parts)
+            {
                 self.queue.push(command);
             }
             self.drop_abandoned();

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use concoord_protocol::activity::RunTime;
 
+use super::costs::Cost;
+use super::majority_pace::MajorityPace;
 use crate::format::entry::Command;
 use crate::replica::base::Proposing;
 
@@ -48,7 +50,12 @@ impl TimerTurns {
     }
 
     /// Returns a command for an entry with that log time, if timers need one.
-    pub(super) fn next(&mut self, entry_ms: u64, parts: &mut Proposing<'_>) -> Option<Command> {
+    pub(super) fn next(
+        &mut self,
+        entry_ms: u64,
+        majority: &mut MajorityPace,
+        parts: &mut Proposing<'_>,
+    ) -> Option<Command> {
         let machine = parts.machine;
         let applied_ms = machine.state().clock_ms;
         if !machine.state().has_containment() {
@@ -58,13 +65,17 @@ impl TimerTurns {
 
         // The open turn ends when the worker has run it, or with its term.
         let finished = machine.steps().finished(parts.consensus.applied_index());
-        let has_run = matches!(self.open, OpenTurn::Proposed(index) if index <= finished);
-        if has_run || self.term != parts.consensus.term() {
+        if self.term != parts.consensus.term() {
             self.open = OpenTurn::None;
+        } else if let OpenTurn::Proposed(index) = self.open
+            && index <= finished
+        {
+            self.open = OpenTurn::None;
+            majority.add(index, Cost::of_step(self.cost * self.last_count.unwrap_or(1)));
         }
         self.term = parts.consensus.term();
 
-        let may_begin_turn = self.open == OpenTurn::None;
+        let may_begin_turn = self.open == OpenTurn::None && majority.has_room(0);
         let worker_due = if may_begin_turn { machine.worker_due() } else { None };
         if worker_due.is_some_and(|due| due <= entry_ms) {
             return Some(self.begin_turn());
