@@ -44,6 +44,7 @@ mod methods;
 pub(crate) mod migration;
 mod object;
 pub(crate) mod objects;
+mod partly_run;
 pub(crate) mod parts;
 pub(crate) mod python;
 pub(crate) mod queries;

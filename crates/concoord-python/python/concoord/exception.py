@@ -1,6 +1,7 @@
 """The exceptions of ConCoord.
 
 All errors derive from `ConcoordError`, and from the matching built-in exception if there is one.
+One that leaves changes of its call in place is also a `PartlyRunError`.
 
 If a method raises an exception on the replicas, the caller gets an exception of the same class if
 the class is built-in or imported here. Otherwise it gets a `RemoteError` that is also derived from
@@ -43,6 +44,7 @@ __all__ = [
     "ObjectCrashedError",
     "ObjectRemovedError",
     "OverloadedError",
+    "PartlyRunError",
     "QuotaError",
     "RateLimitedError",
     "RefusedError",
@@ -59,6 +61,14 @@ __all__ = [
 
 class ConcoordError(Exception):
     """The base class of all errors between a proxy and its object."""
+
+
+class PartlyRunError(Exception):
+    """The method has begun, and what it has changed stays. Don't simply repeat the call.
+
+    This is a second base class of the error, which keeps its own class and message. It overrides
+    what that class promises, so catch it first. Only an atomic method or a transaction is undone.
+    """
 
 
 class BootstrapError(ConcoordError, ValueError):
@@ -85,7 +95,7 @@ class SessionExpiredError(ConcoordError, ConnectionError):
 
 
 class RefusedError(ConcoordError):
-    """The replicas refused the call or request, and it has no effect.
+    """The call or request was refused. It has no effect, unless this is a `PartlyRunError`.
 
     For example, the object may have another class.
     """
@@ -245,7 +255,7 @@ class TooLargeError(RefusedError, ValueError):
     """The arguments of the call are too large, or a transaction exceeds a limit."""
 
 
-class ResultTooLargeError(ConcoordError, ValueError):
+class ResultTooLargeError(ConcoordError, ValueError, PartlyRunError):
     """The result is too large for a reply. The call was executed."""
 
 

@@ -24,7 +24,7 @@ use super::python::{Any, Arguments, Atomicity, JsonArguments};
 use super::runner::Runner;
 use super::runner::duties::Kind;
 use super::runner::unit::{Access, Cause, Done, Reply, Unit};
-use super::{method_ends, methods, repair};
+use super::{method_ends, methods, partly_run, repair};
 
 pub(super) struct ClientCall<'a, 'py> {
     pub(super) py: Python<'py>,
@@ -106,8 +106,9 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             return Ok(Reply::Ended(outcome.unwrap_or_else(|| (**refusal).clone())));
         }
         let returned = if matches!(step, HostedStep::Delete(_)) {
-            let existed = methods::remove(self.py, self.runner, frame)?;
-            Returned { result: existed.into_bound_py_any(self.py), wants_json: false }
+            let existed = methods::remove(self.py, self.runner, frame);
+            let result = existed.and_then(|existed| existed.into_bound_py_any(self.py));
+            Returned { result, wants_json: false }
         } else if let Some(object) = frame.changed() {
             self.call_changing(frame, object)?
         } else {
@@ -185,7 +186,13 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         code: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
     ) -> Result<Returned<'py>, Failure> {
         self.with_arguments(|given| {
-            method_ends::run(self.py, self.runner, frame, atomicity, || code(given))
+            method_ends::run(self.py, self.runner, frame, atomicity, || {
+                let result = code(given);
+                if !Signal::Failure.is_in(self.py, &result) {
+                    frame.set_keeps_changes(true);
+                }
+                result
+            })
         })
     }
 
@@ -208,11 +215,14 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             given.kwargs.as_ref(),
         )?;
         drop(given);
+        let to_json = |value: &Any<'py>| {
+            host.json_result(py, value).map_err(|it| partly_run::unsendable(py, self.runner, it))
+        };
         let result = match code(Arguments { args, kwargs }) {
-            Ok(value) if wants_json => host.json_result(py, &value),
+            Ok(value) if wants_json => to_json(&value),
             Err(error) if wants_json && Signal::of(py, &error) == Signal::Wake => {
                 let signal = error.value(py);
-                let value = host.json_result(py, &signal.getattr("returnvalue")?)?;
+                let value = to_json(&signal.getattr("returnvalue")?)?;
                 signal.setattr("returnvalue", value)?;
                 Err(error)
             }
@@ -283,7 +293,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             && codec.can_park()
         {
             if !runner.removals().is_empty() {
-                return Err(removed(py, &frame.key.name).into());
+                return Err(partly_run::raised(py, runner, removed(py, &frame.key.name)).into());
             }
             if runner.objects().classes().can_wake
                 && let Some(object) = frame.changed()
@@ -294,6 +304,11 @@ impl<'a, 'py> ClientCall<'a, 'py> {
                 return Ok(Reply::Parked);
             }
         }
-        Ok(Reply::Ended(codec.outcome(py, methods::wake_calls(py, runner, returned.result))))
+        let encoded = match methods::wake_calls(py, runner, returned.result) {
+            Ok(value) => codec.result(&value).map_err(|it| partly_run::unsendable(py, runner, it)),
+            Err(error) => Err(partly_run::raised(py, runner, error)),
+        };
+        Ok(encoded
+            .map_or_else(|error| self.fail(error.into()), |it| Reply::Ended(Outcome::Returned(it))))
     }
 }

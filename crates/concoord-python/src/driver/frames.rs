@@ -58,6 +58,8 @@ pub(crate) struct Frame {
     open_items: Slot<PyDict>,
     /// Whether the outermost method of the object is atomic, until [`Frame::begin_atomic`].
     atomicity: Exclusive<Atomicity>,
+    /// Whether its code may have made changes that an exception does not undo.
+    keeps_changes: Exclusive<bool>,
 }
 
 impl Frame {
@@ -68,6 +70,7 @@ impl Frame {
             route,
             open_items: Slot::empty(),
             atomicity: Exclusive::default(),
+            keeps_changes: Exclusive::default(),
         }
     }
 
@@ -93,6 +96,14 @@ impl Frame {
             return None;
         }
         self.route.caller.as_deref()
+    }
+
+    pub(crate) fn keeps_changes(&self) -> bool {
+        self.changed().is_some() && self.keeps_changes.with(|keeps| *keeps)
+    }
+
+    pub(crate) fn set_keeps_changes(&self, keeps: bool) {
+        self.keeps_changes.with(|own| *own = keeps);
     }
 
     /// Begins the outermost method of its object.

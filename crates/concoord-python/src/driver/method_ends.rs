@@ -17,6 +17,7 @@ use super::object::Object;
 use super::objects::index_entries;
 use super::python::Atomicity;
 use super::runner::savepoints::Owner;
+use super::runner::undo::Image;
 use super::runner::{Runner, undo};
 
 /// Runs all code that may change the object of the frame that was just entered.
@@ -41,7 +42,8 @@ pub(super) fn run<T>(
         // A wholly atomic method takes an image, which this savepoint then takes over.
         let needs_image = atomicity != Atomicity::Whole || !object.exists();
         // A method must be able to repair an object that can't be pickled.
-        let image = if needs_image { undo::prepare_any(py, runner, object) } else { Ok(()) };
+        let image =
+            if needs_image { undo::prepare_any(py, runner, object) } else { Ok(Image::Whole) };
         let result = save_items(py, runner, object, code());
         if runner.removals().contains(&frame.key) {
             return result;
@@ -51,8 +53,9 @@ pub(super) fn run<T>(
             return result;
         };
         is_refused.set(true);
-        if let Err(reason) = image {
-            runner.host().fail_undo(py, reason.value(py))?;
+        match image {
+            Ok(image) => frame.set_keeps_changes(image == Image::WithoutOpaqueParts),
+            Err(reason) => runner.host().fail_undo(py, reason.value(py))?,
         }
         Err(in_place_of(py, result, error))
     };

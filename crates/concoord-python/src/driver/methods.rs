@@ -30,6 +30,7 @@ pub(super) fn call<'py>(
         let kwargs = arguments.kwargs.get_or_insert_with(|| PyDict::new(py));
         kwargs.set_item(intern!(py, "_concoord_command"), command(py, runner, frame)?)?;
     }
+    frame.set_keeps_changes(method.atomicity != Atomicity::Whole);
     let bound = method.bind.bind(py).call1((instance, &frame.key.class.cls))?;
     arguments.pass_to(&bound)
 }
@@ -172,6 +173,8 @@ pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult
         let hook = || call_removing_hook(py, runner, frame);
         if let Err(error) = method_ends::run(py, runner, frame, Atomicity::Plain, hook) {
             if error.value(py).is_exact_instance_of::<RefusedError>() {
+                let hook = PyString::new(py, REMOVING_HOOK);
+                frame.set_keeps_changes(!key.class.python.is_wholly_atomic(py, &hook)?);
                 return Err(error);
             }
             // A broken object must not be able to stay for ever.

@@ -76,6 +76,9 @@ python_class! {
         fn copy_parts(error: &Any<'py>) -> Py<PyAny>;
         fn replace_parts(error: &Any<'py>, copies: &Py<PyAny>);
 
+        fn mark_partly_run(error: &Any<'py>) -> Any<'py>;
+        fn mark_if_own(error: &Any<'py>) -> Any<'py>;
+
         fn layout(value: &Any<'py>) -> Any<'py>;
         fn attributes_of(instance: &Any<'py>) -> Option<Py<PyAny>>;
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
@@ -332,6 +335,7 @@ pub(crate) struct Rules {
     pub(crate) indexes_copies: bool,
     pub(crate) survives_zone_changes: bool,
     pub(crate) contains_load_failures: bool,
+    pub(crate) marks_partly_run: bool,
 }
 
 impl Rules {

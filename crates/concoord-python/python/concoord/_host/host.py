@@ -32,7 +32,10 @@ from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
 from concoord._unrecorded import unrecorded_methods
-from concoord._values import exceptions  # noqa: F401 - in version 1, a step may be unable to import it
+from concoord._values import (
+    exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
+    partly_run,
+)
 from concoord._values.effort import call_budget
 
 if TYPE_CHECKING:
@@ -81,6 +84,9 @@ class Host:
     raised_again = staticmethod(copies.raised_again)
     copy_parts = staticmethod(copies.copy_parts)
     replace_parts = staticmethod(copies.replace_parts)
+
+    mark_partly_run = staticmethod(partly_run.marked)
+    mark_if_own = staticmethod(partly_run.marked_if_own)
 
     attributes_of = staticmethod(layouts.attributes_of)
     refill = staticmethod(layouts.refill)

@@ -74,6 +74,8 @@ class Rules:
     """BLAS computes in one thread, unless the operator has set a number."""
     contains_load_failures: bool = True
     """An object that can't be loaded raises the reason, and can be removed."""
+    marks_partly_run: bool = True
+    """An error of ConCoord that leaves changes of its call in place is a `PartlyRunError`."""
 
 
 LATEST = Rules()
@@ -86,6 +88,7 @@ VERSION_3 = dataclasses.replace(
     has_secret=False,
     limits_blas=False,
     contains_load_failures=False,
+    marks_partly_run=False,
 )
 VERSION_2 = dataclasses.replace(
     VERSION_3,

@@ -12,6 +12,7 @@ from concoord._interface import module_name
 from concoord._values import (
     attrs_classes,
     errors,
+    partly_run,
 )
 from concoord._values.adapter import (
     Attributes,
@@ -30,7 +31,7 @@ def serialize_exception(
     """Return module and name of the class, arguments, names of built-in bases, and attributes."""
     if isinstance(error, RemoteError):
         return error._parts()  # noqa: SLF001 - of this package
-    cls = type(error)
+    cls = partly_run.original_class(error)
     if errors.is_validation_error(error) and rules.current.knows_models:
         message, attributes = errors.parts(error)
         return *errors.NAME, message, [ValueError.__name__], attributes
@@ -75,7 +76,8 @@ def deserialize_exception(
             object.__setattr__(instance, attribute, value)
         else:
             add_attribute(instance, attribute, value)
-    return instance
+    is_marked = vars(instance).get(partly_run.ATTRIBUTE) is True and rules.current.marks_partly_run
+    return partly_run.marked(instance) if is_marked else instance
 
 
 def _create_exception(cls: Any, args: tuple[Any, ...]) -> BaseException | None:

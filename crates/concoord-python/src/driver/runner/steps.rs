@@ -13,6 +13,7 @@ use super::unit::Reply;
 use super::woken::WokenCall;
 use crate::driver::classes::Key;
 use crate::driver::codec::Codec;
+use crate::driver::partly_run;
 
 pub(crate) enum Seed<'a> {
     Step(&'a HostedStep),
@@ -104,7 +105,7 @@ impl<'a, 'py> Step<'a, 'py> {
     pub(crate) fn add_woken(&mut self) -> PyResult<()> {
         let Self { py, runner, codec, .. } = *self;
         for WokenCall { id, key, method, value } in runner.woken.take(py, runner.host())? {
-            let outcome = codec.woken(value.into_bound(py));
+            let outcome = codec.woken(partly_run::woken(runner, value.into_bound(py))?);
             runner.notes.add_wait_end(&key.class.name, &key.name, &method, id, &outcome);
             self.add_ended(id, outcome);
         }

@@ -104,15 +104,26 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
     Ok(())
 }
 
-/// As [`prepare`], also for an object that can't be pickled. Its opaque parts are then not restored.
-pub(crate) fn prepare_any(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
+/// What an undo restores of an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Image {
+    Whole,
+    WithoutOpaqueParts,
+}
+
+/// As [`prepare`], also for an object that can't be pickled.
+pub(crate) fn prepare_any(
+    py: Python<'_>,
+    runner: &Runner,
+    object: &Arc<Object>,
+) -> PyResult<Image> {
     let prepared = prepare(py, runner, object);
     if prepared.is_ok() || !runner.rules().undoes_unpicklable {
-        return prepared;
+        return prepared.map(|()| Image::Whole);
     }
     let image = BeforeImage::take_without_pickle(py, &runner.objects, object)?;
     runner.savepoints.add(object.key.clone(), image);
-    Ok(())
+    Ok(Image::WithoutOpaqueParts)
 }
 
 fn take_image(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<BeforeImage> {

@@ -1,0 +1,63 @@
+"""Makes an error a `PartlyRunError`, too.
+
+It becomes an instance of a subclass with the same name. On the wire, it has its original class and
+the attribute `partly_run`, which clients of earlier releases accept like any other.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+from concoord import exception
+from concoord.exception import ConcoordError, PartlyRunError
+
+ATTRIBUTE = "partly_run"
+
+
+def is_own(error: BaseException) -> bool:
+    """Return whether the class is one of ConCoord's. The classes of users promise nothing."""
+    cls = type(error)
+    is_listed = vars(exception).get(cls.__name__) is cls
+    return is_listed and issubclass(cls, ConcoordError) and cls is not exception.RemoteError
+
+
+def marked(error: BaseException) -> BaseException:
+    """Return a copy that is a `PartlyRunError`. A method may have stored the original."""
+    if isinstance(error, PartlyRunError):
+        return error
+    if not is_own(error) and type(error) not in (TypeError, ValueError):
+        return error
+    copied = _create(type(error), error.args)
+    vars(copied).update(vars(error))
+    setattr(copied, ATTRIBUTE, True)
+    copied.__cause__ = error.__cause__
+    copied.__context__ = error.__context__
+    copied.__suppress_context__ = error.__suppress_context__
+    return copied.with_traceback(error.__traceback__)
+
+
+def marked_if_own(error: BaseException) -> BaseException:
+    """Mark the exception of a method."""
+    return marked(error) if is_own(error) else error
+
+
+def original_class(error: BaseException) -> type[BaseException]:
+    """Return the class that an exception had before it was marked."""
+    cls = type(error)
+    return cls.__bases__[0] if vars(cls).get("__reduce__") is _reduce else cls
+
+
+def _create(cls: type[Exception], args: tuple[Any, ...]) -> Exception:
+    subclass = _subclass(cls)
+    return subclass.__new__(subclass, *args)
+
+
+def _reduce(error: Exception) -> tuple[Any, ...]:
+    return _create, (original_class(error), error.args), vars(error)
+
+
+@functools.cache
+def _subclass(cls: type[Exception]) -> type[Exception]:
+    members = {"__module__": cls.__module__, "__reduce__": _reduce}
+    return type(cls.__name__, (cls, PartlyRunError), members)

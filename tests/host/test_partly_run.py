@@ -1,0 +1,113 @@
+"""The class of an error tells the truth about the effect of its call."""
+
+import contextlib
+import pickle
+import random
+
+import pytest
+from halfway import Halfway
+
+import concoord
+import concoord.testing
+from concoord import exception
+from concoord.exception import (
+    ConcoordError,
+    PartlyRunError,
+    RefusedError,
+    RemoteError,
+    TooLargeError,
+)
+
+ERRORS = [
+    name
+    for name in exception.__all__
+    if issubclass(cls := getattr(exception, name), ConcoordError) and cls is not RemoteError
+]
+METHODS = "plain", "whole", "wrapped"
+TOO_LARGE = 5 << 20
+
+
+@pytest.fixture(scope="module")
+def session():
+    with (
+        concoord.testing.Cluster(1, Halfway) as cluster,
+        contextlib.closing(concoord.Session(cluster.address)) as session,
+    ):
+        at(session, "owner").plain([("key", "taken")])
+        yield session
+
+
+def at(session, name):
+    return concoord.proxy_for(Halfway)(session=session, name=name)
+
+
+def draw_plan(draws, failure, *, may_get, depth=0):
+    """Return changes, with the failure somewhere in them or in a nested method."""
+    plan = [(draws.choice(["mark", "item"]), draws.random()) for _ in range(draws.randrange(3))]
+    if depth < 3 and draws.random() < 0.5:
+        method = draws.choice([*METHODS, "other"] if may_get else METHODS)
+        may_get = may_get or method in ("whole", "wrapped")
+        failure = method, draw_plan(draws, failure, may_get=may_get, depth=depth + 1)
+    plan.insert(draws.randint(0, len(plan)), failure)
+    return plan
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_state_agrees_with_what_the_error_promises(session, seed):
+    draws = random.Random(seed)
+    failures = [("raise", name) for name in ERRORS if name != "ResultTooLargeError"]
+    failures += [("key", "taken"), ("emit", TOO_LARGE)]
+    for number, failure in enumerate(failures * 4):
+        objects = [at(session, f"{seed}-{number}" + "+" * depth) for depth in range(4)]
+        method = draws.choice(METHODS)
+        plan = draw_plan(draws, failure, may_get=method != "plain")
+        is_transaction = draws.random() < 0.2
+        before = [each.state() for each in objects]
+        block = session.transaction() if is_transaction else contextlib.nullcontext()
+        with pytest.raises(ConcoordError) as raised, block:
+            getattr(objects[0], method)(plan)
+        if failure[0] == "raise":
+            assert isinstance(raised.value, getattr(exception, failure[1]))
+        if isinstance(raised.value, PartlyRunError):
+            assert method != "whole", plan
+            assert not is_transaction, plan
+        else:
+            assert [each.state() for each in objects] == before, (method, plan)
+
+
+@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("result", ["unsendable", TOO_LARGE])
+def test_result_that_cannot_be_sent_tells_whether_the_change_stays(session, method, result):
+    halfway = at(session, f"{method}-{result}")
+    with pytest.raises(TypeError if result == "unsendable" else ValueError) as raised:
+        getattr(halfway, method)([("mark", 1), ("return", result)])
+    is_partly_run = isinstance(raised.value, PartlyRunError)
+    assert is_partly_run == (1 in halfway.state()[0])
+
+
+def test_refusal_of_a_plain_hook_is_partly_run(session):
+    halfway = at(session, "hook")
+    halfway.plain([])
+    with pytest.raises(RefusedError) as raised:
+        concoord.remove(halfway)
+    assert isinstance(raised.value, PartlyRunError)
+    assert halfway.state()[0] == ["hook"]
+
+
+def test_error_keeps_its_name_and_survives_pickle(session):
+    with pytest.raises(TooLargeError) as raised:
+        at(session, "pickled").plain([("emit", TOO_LARGE)])
+    copy = pickle.loads(pickle.dumps(raised.value))
+    assert isinstance(copy, TooLargeError)
+    assert isinstance(copy, PartlyRunError)
+    assert repr(copy) == repr(TooLargeError(*raised.value.args))
+    assert "in _follow" in str(raised.value.__cause__)
+
+
+def test_local_objects_mark_errors_too():
+    halfway = concoord.testing.LocalObjects(Halfway).get(Halfway, "a")
+    with pytest.raises(PartlyRunError):
+        halfway.plain([("mark", 1), ("raise", "QuotaError")])
+    with pytest.raises(RefusedError) as raised:
+        halfway.whole([("mark", 2), ("raise", "QuotaError")])
+    assert not isinstance(raised.value, PartlyRunError)
