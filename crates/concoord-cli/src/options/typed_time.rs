@@ -1,6 +1,7 @@
 //! Parses a point in time, as people type it.
 
-use jiff::civil::{DateTime, Time};
+use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, ZonedDateTime};
 
@@ -16,38 +17,78 @@ pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
 /// Times without an offset are local. One without a date is the latest such time.
 fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let text = concoord_os::unquoted(text).trim();
-    if let Some(text) = text.strip_suffix("UTC") {
-        return parse_time(text, &now.with_time_zone(TimeZone::UTC));
+    if let Ok(time) = text.parse() {
+        return Some(time);
     }
-    if let Some((time, abbreviation)) = text.rsplit_once(' ')
-        && let Some(zone) = local_zone(abbreviation, now)
-    {
-        return parse_time(time, &now.with_time_zone(zone));
+    match split_zone(text, now) {
+        Some(Zoned { time, zone }) => parse_without_zone(time.trim(), &now.with_time_zone(zone)),
+        None => parse_without_zone(text, now),
     }
+}
+
+fn parse_without_zone(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if text == "now" {
         return Some(now.timestamp());
     }
     if let Some(age) = text.strip_suffix(" ago") {
         return Some(now.checked_sub(age.parse::<Span>().ok()?).ok()?.timestamp());
     }
-    for (word, day) in [("today ", now.date()), ("yesterday ", now.date().yesterday().ok()?)] {
-        if let Some((hour, rest)) = text.strip_prefix(word).and_then(|it| it.split_once(':')) {
-            return parse_time(&format!("{day} {hour:0>2}:{rest}"), now);
-        }
+    if text.contains(':') {
+        return now.time_zone().to_timestamp(with_time_of_day(text, now)?).ok();
     }
-    if let Ok(time) = text.parse() {
-        return Some(time);
+    if !text.contains('[')
+        && let Ok(date) = text.parse::<DateTime>()
+    {
+        return now.time_zone().to_timestamp(date).ok();
     }
-    let zoned = if let Ok(time) = text.parse::<DateTime>() {
-        time.to_zoned_datetime(now.time_zone().clone()).ok()?
-    } else if let Some((hour, rest)) = text.split_once(':') {
-        let time = format!("{hour:0>2}:{rest}").parse::<Time>().ok()?;
-        let day = if time <= now.time() { now.date() } else { now.date().yesterday().ok()? };
-        day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok()?
-    } else {
-        now.checked_sub(concoord_os::parse_duration(text.trim_start_matches('-'))?).ok()?
+    let age = concoord_os::parse_duration(text.trim_start_matches('-'))?;
+    Some(now.checked_sub(age).ok()?.timestamp())
+}
+
+/// Parses a time of day, which may follow a date or a word for one.
+fn with_time_of_day(text: &str, now: &ZonedDateTime) -> Option<DateTime> {
+    let (day, time) = text.rsplit_once([' ', 'T', 't']).unwrap_or(("", text));
+    let time = time_of_day(time)?;
+    let day = match day.trim() {
+        "" if time <= now.time() => now.date(),
+        "today" => now.date(),
+        "" | "yesterday" => now.date().yesterday().ok()?,
+        date if date.contains([' ', 'T', 't', '[']) => return None,
+        date => date.parse::<Date>().ok()?,
     };
-    Some(zoned.timestamp())
+    Some(day.to_datetime(time))
+}
+
+/// Refuses all that follows the time. The parser of a `Time` would drop an offset.
+fn time_of_day(text: &str) -> Option<Time> {
+    let (hour, rest) = text.trim().split_once(':')?;
+    let is_plain = rest.chars().all(|it| it.is_ascii_digit() || ":.,".contains(it));
+    format!("{hour:0>2}:{rest}").parse().ok().filter(|_| is_plain)
+}
+
+struct Zoned<'a> {
+    time: &'a str,
+    zone: TimeZone,
+}
+
+/// Takes a name, an offset or an abbreviation off the end of a text.
+fn split_zone<'a>(text: &'a str, now: &ZonedDateTime) -> Option<Zoned<'a>> {
+    if let Some((time, name)) = text.strip_suffix(']').and_then(|it| it.split_once('[')) {
+        let zone = DateTimeParser::new().parse_time_zone(name).ok()?;
+        return Some(Zoned { time, zone });
+    }
+    if let Some(time) = ["UTC", "GMT", "Z"].iter().find_map(|name| text.strip_suffix(name)) {
+        return Some(Zoned { time, zone: TimeZone::UTC });
+    }
+    // The signs of a date come before the first colon.
+    let colon = text.find(':').unwrap_or(usize::MAX);
+    if let Some(sign) = text.rfind(['+', '-']).filter(|sign| *sign > colon) {
+        let (time, offset) = text.split_at(sign);
+        let zone = DateTimeParser::new().parse_time_zone(offset).ok()?;
+        return Some(Zoned { time, zone });
+    }
+    let (time, abbreviation) = text.rsplit_once(' ')?;
+    Some(Zoned { time, zone: local_zone(abbreviation, now)? })
 }
 
 /// Resolves an abbreviation that the local zone had in the last year, as the history prints it.
@@ -60,7 +101,11 @@ fn local_zone(abbreviation: &str, now: &ZonedDateTime) -> Option<TimeZone> {
 
 #[cfg(test)]
 mod tests {
+    use concoord_json::time_to_json;
+    use concoord_server::date::timestamp;
+
     use super::*;
+    use crate::text::time::{local, utc};
 
     #[test]
     fn times_are_ages_or_local() {
@@ -79,11 +124,50 @@ mod tests {
             ("2027-01-02", "2027-01-01T22:00:00Z"),
             ("2027-01-02 03:00", "2027-01-02T01:00:00Z"),
             ("2027-01-02T03:00:00Z", "2027-01-02T03:00:00Z"),
+            ("2027-01-02 9:05", "2027-01-02T07:05:00Z"),
+            ("2027-01-02 14:05:00 +0100", "2027-01-02T13:05:00Z"),
+            ("2027-01-02T14:05[-05:00]", "2027-01-02T19:05:00Z"),
+            ("2027-01-02[UTC]", "2027-01-02T00:00:00Z"),
+            ("14:05+00:00", "2027-01-30T14:05:00Z"),
+            ("09:05-05:00", "2027-01-30T14:05:00Z"),
+            ("7:00Z", "2027-01-31T07:00:00Z"),
+            ("yesterday 9:00 -03", "2027-01-30T12:00:00Z"),
         ] {
             assert_eq!(parse_time(text, &now).unwrap().to_string(), expected, "{text}");
         }
-        for text in ["", "3", "25:00", "yesterday", "99999y"] {
+        for text in [
+            "",
+            "3",
+            "25:00",
+            "yesterday",
+            "99999y",
+            "9:00 PST",
+            "9:00+1:2:3:4",
+            "9:00[Mars/Olympus]",
+            "9:00+01:00 UTC",
+        ] {
             assert_eq!(parse_time(text, &now), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn each_printed_time_is_read_back() {
+        for zone in ["CET-1CEST,M3.5.0,M10.5.0/3", "<-03>3", "<+1030>-10:30<+11>-11,M10.1.0,M4.1.0"]
+        {
+            let zone = TimeZone::posix(zone).unwrap();
+            let now = "2027-01-31T00:00:00Z"
+                .parse::<Timestamp>()
+                .unwrap()
+                .to_zoned_datetime(zone.clone());
+            // Each hour of two years is met, also one that occurs twice.
+            for hour in 1..2 * 365 * 24 {
+                let ms = now.timestamp().as_millisecond() as u64 - hour * 3_599_993;
+                let time = timestamp(ms).to_zoned_datetime(zone.clone());
+                let read = |text: &str| parse_time(text, &now).map(|it| it.as_millisecond() as u64);
+                assert_eq!(read(&local(&time)), Some(ms), "{time}");
+                assert_eq!(read(time_to_json(ms).as_str().unwrap()), Some(ms));
+                assert_eq!(read(&utc(ms)), Some(ms - ms % 1000));
+            }
         }
     }
 

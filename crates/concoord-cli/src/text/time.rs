@@ -1,6 +1,7 @@
 //! Text for points in time and durations.
 
 use concoord_server::date::{timestamp, wall_ms};
+use jiff::ZonedDateTime;
 
 /// Returns how long ago the time was: `3 min ago`.
 pub(crate) fn ago(since_ms: u64) -> String {
@@ -20,6 +21,12 @@ pub(crate) fn in_words(seconds: u64) -> String {
 /// Formats milliseconds since 1970 as date and time in UTC: `2026-11-22T23:30:45Z`.
 pub(crate) fn utc(since_ms: u64) -> String {
     format!("{:.0}", timestamp(since_ms))
+}
+
+/// Formats a local time: `2026-11-22 23:30:45.120`. In an hour that occurs twice, its offset follows.
+pub(crate) fn local(time: &ZonedDateTime) -> String {
+    let is_ambiguous = time.time_zone().to_ambiguous_timestamp(time.datetime()).is_ambiguous();
+    time.strftime(if is_ambiguous { "%F %T%.3f%:z" } else { "%F %T%.3f" }).to_string()
 }
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ impl Printer {
     }
 
     fn time(&self, time_ms: u64) -> String {
-        self.local(time_ms).strftime("%F %T%.3f").to_string()
+        crate::text::time::local(&self.local(time_ms))
     }
 
     fn local(&self, time_ms: u64) -> ZonedDateTime {
