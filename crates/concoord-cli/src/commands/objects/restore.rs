@@ -123,6 +123,10 @@ pub(crate) fn run(
         (code, &interfaces),
         (pythons, direction),
     )?;
+    let missing = Vec::from_iter(named.difference(&selected.names));
+    for name in &missing {
+        note(format!("{name:?} is not in the backup, and stays as it is."));
+    }
     if selected.names.is_empty() {
         return Err(Failure::new(Exit::Missing, "the backup has no such object"));
     }
@@ -131,10 +135,6 @@ pub(crate) fn run(
     note(
         "Existing objects keep their timers. Removed ones get their old timers, and come back even if they were erased.",
     );
-    let missing = Vec::from_iter(named.difference(&selected.names));
-    for name in &missing {
-        note(format!("{name:?} is not in the backup, and stays as it is."));
-    }
     done?;
     match missing.len() {
         0 => Ok(()),
@@ -145,12 +145,11 @@ pub(crate) fn run(
 }
 
 fn read_names() -> Result<BTreeSet<String>, Failure> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     io::stdin()
-        .read_to_string(&mut text)
+        .read_to_end(&mut bytes)
         .map_err(|error| Failure::usage(format!("the names can't be read: {error}")))?;
-    Ok(text
-        .trim_start_matches('\u{feff}')
+    Ok(concoord_os::decode_text(&bytes)
         .lines()
         .filter(|it| !it.is_empty())
         .map(Into::into)
