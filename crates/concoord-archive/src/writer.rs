@@ -57,6 +57,7 @@ pub struct Writer {
     files: Box<dyn Files>,
     interrupt: Interrupt,
     keep_ms: u64,
+    spared_until_ms: u64,
     part_bytes: usize,
     /// The changes since the last point of the chain.
     tracker: Tracker,
@@ -90,12 +91,20 @@ impl Writer {
             files,
             interrupt,
             keep_ms,
+            spared_until_ms: 0,
             part_bytes: PART_BYTES,
             tracker: Tracker::default(),
             chain: None,
             leftovers: Vec::new(),
             new_term: None,
         }
+    }
+
+    /// Makes it keep each chain that has begun before this time.
+    #[must_use]
+    pub const fn sparing_until(mut self, time_ms: u64) -> Self {
+        self.spared_until_ms = time_ms;
+        self
     }
 
     /// Sets the size of parts, so that tests get several with little data.
@@ -314,7 +323,8 @@ impl Writer {
         let Some(own) = &self.chain else { return Ok(true) };
         let listing = Listing::read(&*self.files, &own.owner.0.to_string())?;
         let expired = listing.expired(now_ms, self.keep_ms);
-        for chain in expired.into_iter().filter(|chain| chain.folder != own.folder) {
+        let unspared = expired.into_iter().filter(|chain| chain.start_ms >= self.spared_until_ms);
+        for chain in unspared.filter(|chain| chain.folder != own.folder) {
             // In this order, each point that is left is complete.
             let points = chain.points.values().rev().map(|point| point.file(&chain.folder));
             for name in

@@ -10,3 +10,4 @@ pub(crate) mod etcd;
 pub(crate) mod listen_address;
 pub(crate) mod parse;
 pub(crate) mod typed_time;
+pub(crate) mod units;

@@ -12,14 +12,12 @@ use concoord_protocol::version::Version;
 use crate::cluster_calls::require_version;
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::{ClusterOptions, with_address};
-use crate::options::parse::{quota, seconds, wait};
+use crate::options::parse::{quota, seconds};
+use crate::options::units::{Retention, warn_if_tiny};
 use crate::output::{grouped, note, say_result, table};
 use crate::replica_connection::ReplicaConnection;
 use crate::text::archive_status::retention;
 use crate::text::time::in_words;
-
-/// Nobody means a smaller quota or cache.
-const TINY_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
@@ -37,8 +35,8 @@ pub(crate) struct Options {
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     events: Option<u64>,
     /// Set the age at which events are dropped, such as 30d; 0 drops them only for space
-    #[arg(long, value_parser = wait, value_name = "DURATION")]
-    events_keep: Option<Duration>,
+    #[arg(long, value_parser = Retention::parse_or_zero, value_name = "DURATION")]
+    events_keep: Option<Retention>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -58,6 +56,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     }
     let chosen = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     warn_of_tiny_quotas(chosen);
+    warn_if_tiny("--events", options.events, "readers will miss events");
     if chosen != ChosenQuotas::default()
         || options.events.is_some()
         || options.events_keep.is_some()
@@ -66,6 +65,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         arguments.keyword.extend(options.events.map(|bytes| (LIMIT_KEYWORD.into(), bytes.into())));
         if let Some(keep) = options.events_keep {
             require_version(&client, Version::V3)?;
+            let keep = keep.checked("--events-keep");
             arguments.keyword.push((
                 KEEP_KEYWORD.into(),
                 i64::try_from(keep.as_millis()).unwrap_or(i64::MAX).into(),
@@ -95,13 +95,6 @@ pub(crate) fn ask(boot: &str, timeout: Duration) -> Result<Option<QuotaStatus>, 
         if let Answer::Quotas(status) = connection.receive(timeout).map_err(Failure::failed)? {
             return Ok(status);
         }
-    }
-}
-
-/// Warns of sizes that probably lack their unit. `effect` says what they cause.
-pub(crate) fn warn_if_tiny(option: &str, size: Option<u64>, effect: &str) {
-    if let Some(bytes @ 1..TINY_BYTES) = size {
-        note(format!("WARNING: {option} is {bytes} bytes, so {effect}. Did you mean {bytes}MiB?"));
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
 use self::ready_notice::report_serving;
 use crate::commands::logger;
-use crate::commands::quota::{warn_if_tiny, warn_of_tiny_quotas};
+use crate::commands::quota::warn_of_tiny_quotas;
 use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions, report_restored};
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::address::AddressOptions;
@@ -46,6 +46,7 @@ use crate::options::dns::DnsOptions;
 use crate::options::etcd::EtcdOptions;
 use crate::options::listen_address::host_and_port;
 use crate::options::parse::{cache_limit, history_limit, package_rule, quota, seconds, size};
+use crate::options::units::{Retention, warn_if_tiny};
 use crate::output::note;
 use crate::python;
 use crate::replica_connection::ReplicaConnection;
@@ -128,8 +129,8 @@ pub(crate) struct Options {
     #[arg(long, value_parser = history_limit, value_name = "SIZE")]
     history: Option<u64>,
     /// Delete records of the history at this age [default: only for space]
-    #[arg(long, value_parser = seconds, value_name = "DURATION")]
-    history_keep: Option<Duration>,
+    #[arg(long, value_parser = Retention::parse, value_name = "DURATION")]
+    history_keep: Option<Retention>,
     #[command(flatten)]
     archive: ArchiveOptions,
     /// The space on the disk that new data may not take [default: 256MiB, or less on a small disk]
@@ -158,7 +159,7 @@ pub(crate) struct Options {
     /// Cache no objects, and replace the worker now and then; for `concoord dev` and tests
     #[arg(long, hide = true)]
     forgetful: bool,
-    /// End when this parent process does; for `concoord dev`
+    /// End when this parent process does; for `concoord dev` and test clusters
     #[arg(long, hide = true)]
     parent: Option<i32>,
     /// Remain a learner, which has no vote, until `concoord members promote`
@@ -521,8 +522,9 @@ fn configure(
     config.compare_interval = options.compare_every.unwrap_or(config.compare_interval);
     config.audit_log.clone_from(&options.audit_log);
     config.history_bytes = options.history;
-    config.history_keep = options.history_keep;
+    config.history_keep = options.history_keep.map(|keep| keep.checked("--history-keep"));
     config.disk_margin = options.disk_margin;
+    warn_if_tiny("--disk-margin", options.disk_margin, "the disk can fill up");
     config.quotas = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     warn_of_tiny_quotas(config.quotas);
     config.learner = options.learner;

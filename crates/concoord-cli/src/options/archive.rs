@@ -1,16 +1,21 @@
 //! The options of `concoord replica` for the archive.
 
+use std::ffi::OsString;
 use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_archive::{Listing, Location};
+use concoord_server::date::wall_ms;
 use concoord_server::node::config::{ArchiveSpec, ReplicaConfig};
 use concoord_server::storage::stored_class;
+use percent_encoding::percent_decode;
 
 use crate::exit::{Exit, Failure};
 use crate::options::parse::seconds;
+use crate::options::units::Retention;
 use crate::output::note;
 
 const INTERVAL: Duration = Duration::from_mins(1);
@@ -26,8 +31,8 @@ pub(crate) struct ArchiveOptions {
     #[arg(long, value_parser = seconds, value_name = "DURATION", requires = "archive")]
     archive_interval: Option<Duration>,
     /// How long the archive keeps each point [default: 7d]
-    #[arg(long, value_parser = seconds, value_name = "DURATION", requires = "archive")]
-    archive_keep: Option<Duration>,
+    #[arg(long, value_parser = Retention::parse, value_name = "DURATION", requires = "archive")]
+    archive_keep: Option<Retention>,
 }
 
 impl ArchiveOptions {
@@ -37,8 +42,13 @@ impl ArchiveOptions {
         let Some(location) = self.archive.as_deref().map(location).transpose()? else {
             return Ok(None);
         };
-        let (interval, keep) =
-            (self.archive_interval.unwrap_or(INTERVAL), self.archive_keep.unwrap_or(KEEP));
+        let interval = self.archive_interval.unwrap_or(INTERVAL);
+        let keep = self.archive_keep.map_or(KEEP, |keep| keep.checked("--archive-keep"));
+        let mut spared_until_ms = 0;
+        if self.archive_keep.is_some_and(|keep| keep.is_doubtful) {
+            note("Until then, the backups that the archive has now are kept.");
+            spared_until_ms = wall_ms();
+        }
         if interval > INTERVAL_MAX || keep < interval {
             let text = "--archive-interval is at most 1d, and at most --archive-keep. A number without a unit is seconds";
             return Err(Failure::usage(text));
@@ -60,7 +70,12 @@ impl ArchiveOptions {
         };
         let has_cluster =
             data_dir.and_then(stored_class).is_none() && probe(&location).map_err(unusable)?;
-        Ok(Some(ArchiveSpec { location, interval, keep, has_cluster }))
+        if let Location::Folder(folder) = &location
+            && folder.is_relative()
+        {
+            note(format!("The archive is the folder {}.", absolute(folder)?.display()));
+        }
+        Ok(Some(ArchiveSpec { location, interval, keep, spared_until_ms, has_cluster }))
     }
 }
 
@@ -96,6 +111,41 @@ pub(crate) fn refuse_empty_cluster(config: &ReplicaConfig) -> Result<(), Failure
 
 /// Parses a URL. An error of clap would quote it, with any password in it.
 pub(crate) fn location(url: &Path) -> Result<Location, Failure> {
-    let parsed = url.to_str().map_or_else(|| Ok(Location::Folder(url.into())), str::parse);
+    let Some(text) = url.to_str() else { return Ok(Location::Folder(url.into())) };
+    // Release 2.2 took these texts literally, so their folders may have an archive.
+    let parsed = match text.parse() {
+        Ok(Location::Folder(folder)) if is_remote(text) && !folder.exists() => {
+            Err("it looks like a folder of another host. Mount that, or begin a local name with ./")
+        }
+        Ok(Location::Folder(folder))
+            if text.contains("://") && text.contains('%') && !folder.exists() =>
+        {
+            let decoded = percent_decode(folder.as_os_str().as_bytes()).collect();
+            Ok(Location::Folder(OsString::from_vec(decoded).into()))
+        }
+        other => other,
+    };
     parsed.map_err(|advice| Failure::usage(format!("the URL of the archive is invalid: {advice}")))
+}
+
+/// Whether a text has a form that `scp` takes for another host: `user@host:path`, or `host:/path`.
+fn is_remote(text: &str) -> bool {
+    let Some((host, path)) = text.split_once(':') else { return false };
+    let is_url = path.starts_with("//");
+    !is_url && !host.contains('/') && (host.contains('@') || path.starts_with(['/', '~']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn url_of_a_folder_is_decoded_and_another_host_is_refused() {
+        let folder = |text: &str| location(Path::new(text)).ok().map(|it| it.to_string());
+        assert_eq!(folder("file:///x/new%20archive").unwrap(), "/x/new archive");
+        for text in ["/x/new%20archive", "./backup@nas:archive", "backup-12:00"] {
+            assert_eq!(folder(text).unwrap(), text);
+        }
+        assert_eq!(["backup@nas:archive", "nas:/archive"].map(folder), [None, None]);
+    }
 }

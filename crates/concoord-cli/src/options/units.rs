@@ -1,0 +1,72 @@
+//! Warns of values that probably lack their unit, or have another one than was meant.
+
+use std::time::Duration;
+
+use concoord_os::unpadded;
+
+use super::parse::{seconds, wait};
+use crate::output::note;
+
+/// Nobody means a smaller size.
+const TINY_BYTES: u64 = 64 << 10;
+
+/// A plain number below this is probably one of days.
+const PLAIN_SECONDS_MIN: u64 = 86_400;
+
+/// For how long data is kept.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retention {
+    pub(crate) time: Duration,
+    /// Whether it is written as people write days or months: `90`, or `3m`.
+    pub(crate) is_doubtful: bool,
+}
+
+impl Retention {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        seconds(text).map(|time| Self::new(time, text))
+    }
+
+    /// Also accepts 0.
+    pub(crate) fn parse_or_zero(text: &str) -> Result<Self, &'static str> {
+        wait(text).map(|time| Self::new(time, text))
+    }
+
+    fn new(time: Duration, text: &str) -> Self {
+        let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
+        let text = unpadded(text);
+        let may_be_days = is_number(text) && time.as_secs() < PLAIN_SECONDS_MIN;
+        let may_be_months = text.strip_suffix('m').is_some_and(is_number);
+        Self { time, is_doubtful: !time.is_zero() && (may_be_days || may_be_months) }
+    }
+
+    /// Returns the time, after a warning if it is doubtful.
+    pub(crate) fn checked(self, option: &str) -> Duration {
+        if self.is_doubtful {
+            let seconds = self.time.as_secs_f64();
+            note(format!(
+                "WARNING: {option} is {seconds} seconds, so older data is deleted. Write days as in \
+                 90d, or confirm it with {seconds}s."
+            ));
+        }
+        self.time
+    }
+}
+
+/// Warns of a size that probably lacks its unit. `effect` says what it causes.
+pub(crate) fn warn_if_tiny(option: &str, size: Option<u64>, effect: &str) {
+    if let Some(bytes @ 1..TINY_BYTES) = size {
+        note(format!("WARNING: {option} is {bytes} bytes, so {effect}. Did you mean {bytes}MiB?"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_looks_like_days_or_months_is_doubtful() {
+        let is_doubtful = |text| Retention::parse_or_zero(text).unwrap().is_doubtful;
+        assert!(["90", "3650", "3m", " 12m\r"].into_iter().all(is_doubtful));
+        assert!(!["0", "90s", "90d", "1h30m", "500ms", "604800"].into_iter().any(is_doubtful));
+    }
+}
