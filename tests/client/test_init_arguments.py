@@ -16,7 +16,7 @@ from support.cluster import Cluster as Replicas
 
 import concoord
 from concoord import aio
-from concoord.exception import ConcoordError, LimitError
+from concoord.exception import ConcoordError, LimitError, LockLost
 from concoord.proxy.barrier import Barrier
 from concoord.proxy.counter import Counter
 from concoord.proxy.semaphore import Semaphore
@@ -31,6 +31,23 @@ def replica() -> Iterator[Replicas]:
     with Replicas() as cluster:
         cluster.start("tencounter.TenCounter")
         yield cluster
+
+
+def test_release_after_a_reset_frees_no_permit(replica: Replicas) -> None:
+    former = Semaphore(replica.bootstrap, name="reset", value=1)
+    present = Semaphore(replica.bootstrap, name="reset")
+    former.acquire()
+    present.__concoordinit__(value=1)
+    present.acquire()
+    with pytest.raises(LockLost):
+        former.release()
+    assert not former.acquire(blocking=False)
+    present.release()
+    assert former.acquire(blocking=False)
+    former.release()
+    assert former.getvalue() == 1
+    former.close()
+    present.close()
 
 
 def test_semaphore_is_created_with_its_limit_once(replica: Replicas) -> None:

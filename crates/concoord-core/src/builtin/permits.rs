@@ -14,7 +14,13 @@ pub(crate) struct Permits {
     by_token: BTreeMap<u64, Permit>,
     by_caller: BTreeSet<(Caller, u64)>,
     by_session: BTreeSet<(SessionId, u64)>,
+    /// What a reset has taken from callers that have not released it yet, by token. It is stored with
+    /// the held permits, as those without levels.
+    revoked: BTreeMap<u64, Caller>,
 }
+
+/// The most revoked permits that an object remembers. Their callers may have died.
+const REVOKED_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Permit {
@@ -47,6 +53,26 @@ impl Permits {
         for permit in std::mem::take(self).by_token.into_values() {
             context.free(permit.caller.session);
         }
+    }
+
+    /// As [`Permits::take_all`], but remembers who had them.
+    pub(crate) fn revoke_all(&mut self, context: &mut Context<'_>) {
+        let mut revoked = std::mem::take(&mut self.revoked);
+        revoked.extend(self.by_token.iter().map(|(token, permit)| (*token, permit.caller)));
+        while revoked.len() > REVOKED_MAX {
+            revoked.pop_first();
+        }
+        self.take_all(context);
+        self.revoked = revoked;
+    }
+
+    /// Forgets one revoked permit of a caller for which `is_its` holds. Returns whether there was one.
+    pub(crate) fn forget_revoked(&mut self, is_its: impl Fn(Caller) -> bool) -> bool {
+        self.revoked.extract_if(.., |_, caller| is_its(*caller)).next().is_some()
+    }
+
+    pub(crate) fn has_revoked(&self) -> bool {
+        !self.revoked.is_empty()
     }
 
     /// Takes back all permits of an ended session. Returns their number.
@@ -108,15 +134,19 @@ impl Permits {
 }
 
 impl From<BTreeMap<u64, Permit>> for Permits {
-    fn from(by_token: BTreeMap<u64, Permit>) -> Self {
+    fn from(mut by_token: BTreeMap<u64, Permit>) -> Self {
+        let revoked = by_token.extract_if(.., |_, permit| permit.levels == 0);
+        let revoked = revoked.map(|(token, permit)| (token, permit.caller)).collect();
         let by_caller = by_token.iter().map(|(token, permit)| (permit.caller, *token));
         let by_session = by_token.iter().map(|(token, permit)| (permit.caller.session, *token));
-        Self { by_caller: by_caller.collect(), by_session: by_session.collect(), by_token }
+        Self { by_caller: by_caller.collect(), by_session: by_session.collect(), by_token, revoked }
     }
 }
 
 impl From<Permits> for BTreeMap<u64, Permit> {
     fn from(permits: Permits) -> Self {
-        permits.by_token
+        let revoked = permits.revoked.into_iter();
+        let revoked = revoked.map(|(token, caller)| (token, Permit { caller, levels: 0 }));
+        permits.by_token.into_iter().chain(revoked).collect()
     }
 }

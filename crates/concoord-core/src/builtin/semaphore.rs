@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use concoord_protocol::call::{CallId, Caller, SessionId};
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
@@ -32,6 +33,8 @@ pub const BOUNDED: &str = concoord_protocol::builtin::BOUNDED_SEMAPHORE;
 /// 3. the latest permit of the session;
 /// 4. the permit that has been held longest;
 /// 5. a new one, unless the semaphore is bounded.
+///
+/// In 2 and 3, a permit that a reset has revoked counts last. Its release frees nothing, and raises `LockLost`.
 ///
 /// So a semaphore does not grow if one client only acquires and another only releases. Its memory
 /// grows with the number of held permits and waiting calls.
@@ -80,7 +83,11 @@ impl Semaphore {
             Some(value) => u64::try_from(value)
                 .map_err(|_| value_error("semaphore initial value must be >= 0"))?,
         };
-        self.held.take_all(context);
+        if context.step.version >= Version::V4 {
+            self.held.revoke_all(context);
+        } else {
+            self.held.take_all(context);
+        }
         for waiter in self.waiters.take() {
             context.answer(waiter.call, Ok(Value::Bool(false)));
         }
@@ -112,25 +119,39 @@ impl Semaphore {
             ));
         };
         // As in Python, a caller may release more permits than were acquired. These are new ones.
-        for _ in 0..n.min(self.held.len() as u64) {
-            self.take_back(context.caller, context);
+        let mut lost = 0;
+        for _ in 0..n {
+            match self.take_back(context.caller, context) {
+                TakenBack::Held => {}
+                TakenBack::Revoked => lost += 1,
+                TakenBack::Nothing => break,
+            }
         }
-        self.value = value;
+        self.value = value - lost;
         self.pass_on(context);
+        if lost > 0 {
+            let words = "the semaphore was reset while the caller held a permit";
+            let args = vec![words.into(), "released".into()];
+            return Err(Exception { args, ..Exception::of("concoord.exception", "LockLost", "") });
+        }
         Ok(())
     }
 
-    /// Takes back one held permit, chosen as [`Semaphore`] describes.
-    fn take_back(&mut self, caller: Caller, context: &mut Context<'_>) {
-        let held = &self.held;
+    /// Takes back one permit, chosen as [`Semaphore`] describes.
+    fn take_back(&mut self, caller: Caller, context: &mut Context<'_>) -> TakenBack {
+        let held = &mut self.held;
         let named = context.guard.take().filter(|token| held.contains(*token));
-        let token = named
-            .or_else(|| held.of_caller(caller))
-            .or_else(|| held.of_session(caller.session))
-            .or_else(|| held.oldest());
-        if let Some(token) = token {
-            self.held.take(token, context);
+        let own = named.or_else(|| held.of_caller(caller));
+        if own.is_none() && held.forget_revoked(|holder| holder == caller) {
+            return TakenBack::Revoked;
         }
+        let of_session = own.or_else(|| held.of_session(caller.session));
+        if of_session.is_none() && held.forget_revoked(|holder| holder.session == caller.session) {
+            return TakenBack::Revoked;
+        }
+        let Some(token) = of_session.or_else(|| held.oldest()) else { return TakenBack::Nothing };
+        held.take(token, context);
+        TakenBack::Held
     }
 
     /// Grants the free permits to the calls that have waited longest.
@@ -143,6 +164,13 @@ impl Semaphore {
             context.answer(waiter.call, Ok(token.into()));
         }
     }
+}
+
+/// What a release has found.
+enum TakenBack {
+    Held,
+    Revoked,
+    Nothing,
 }
 
 /// Maximum number of permits, so that it fits into an `i64`.
@@ -233,7 +261,8 @@ impl Object for Semaphore {
     }
 
     fn is_initial(&self) -> bool {
-        self.value == 1 && self.limit == 1 && self.held.is_empty() && self.waiters.is_empty()
+        let is_unused = self.held.is_empty() && !self.held.has_revoked() && self.waiters.is_empty();
+        self.value == 1 && self.limit == 1 && is_unused
     }
 }
 
