@@ -284,6 +284,10 @@ pub trait Object: Restore + Send {
     /// Handles a timer that [`Context::set_timer`] has set.
     fn timer_fired(&mut self, _timer: u64, _context: &mut Context<'_>) {}
 
+    /// Tells etcd's keys that a restore or `force-solo` has lost steps, up to this one.
+    #[doc(hidden)]
+    fn skip_lost_steps(&mut self, _last_step: u64, _context: &mut Context<'_>) {}
+
     /// Returns whether the class calls [`Context::notify`]. If not, a watch is refused.
     fn sends_changes(&self) -> bool {
         false

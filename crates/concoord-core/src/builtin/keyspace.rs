@@ -25,6 +25,7 @@ use std::sync::LazyLock;
 
 use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::value::{Exception, FromValue, Value};
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use self::key_plan::KeyPlan;
@@ -189,6 +190,17 @@ impl Object for Keyspace {
             self.collect(context);
         } else {
             self.revoke(timer.cast_signed(), context);
+        }
+        self.schedule_collection(context);
+    }
+
+    fn skip_lost_steps(&mut self, last_step: u64, context: &mut Context<'_>) {
+        let least = last_step.cast_signed();
+        if context.step.version >= Version::V4 {
+            self.versions.leave_gap(least);
+        } else {
+            // It fails only above 2^62, which no step number reaches.
+            drop(self.versions.advance(least, &mut self.records));
         }
         self.schedule_collection(context);
     }

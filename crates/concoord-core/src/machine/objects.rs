@@ -418,16 +418,15 @@ impl Objects {
         Some((made, effects))
     }
 
-    /// Moves the revision of etcd's keys to the present step number, and compacts up to it. Clients
+    /// Moves the revision of etcd's keys to the present step number. Clients
     /// may have seen revisions that this state lacks, and their watchers would skip as many new ones.
     pub(super) fn skip_lost_revisions(&mut self, at: &mut Applying<'_>) {
         let found = at.state.directory.find(keyspace::CLASS, keyspace::ETCD_OBJECT);
         // It can be removed only as long as no replica has served it to etcd's clients.
         let Some(object) = found.filter(|id| self.removal_error(*id).is_some()) else { return };
-        let revision = Arguments { positional: vec![at.state.step.into()], keyword: Vec::new() };
+        let last_step = at.state.step;
         self.step_without_reply(at, object, CallId::default(), |keys, context| {
-            // It fails only above 2^62, which no step number reaches.
-            drop(keys.apply("advance", &revision, context));
+            keys.skip_lost_steps(last_step, context);
         });
     }
 

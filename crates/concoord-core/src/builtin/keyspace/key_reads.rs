@@ -151,7 +151,7 @@ pub(super) fn changes(versions: &KeyVersions, call: &BoundCall<'_>) -> Result<Va
     let (start, keys) = (call.get::<i64>("start")?.max(1), key_requests::keys(call)?);
     let mut until = call.get::<Option<i64>>("until")?.unwrap_or(i64::MAX).min(versions.revision());
     let wants_previous: bool = or_default(call, "previous")?;
-    versions.check_kept(start)?;
+    versions.check_watchable(start)?;
     let (mut room, mut found, mut fields) = (Room::default(), Vec::new(), Fields::default());
     let all = versions.changes(start, or_default(call, "position")?);
     for (nth, change) in all.enumerate() {

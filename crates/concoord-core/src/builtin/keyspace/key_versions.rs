@@ -8,6 +8,8 @@
 //! ─ deleted ───┼─ only for watchers ─┼──────── readable ────────────┤
 //! ```
 //!
+//! A restore leaves a *gap* of lost revisions. Those before it stay readable, but no watcher gets across.
+//!
 //! # Invariants
 //!
 //! - The log has all changes from the revision `oldest` on, in order, and no others.
@@ -33,6 +35,8 @@ const REVISION_MAX: i64 = 1 << 62;
 #[derive(Debug, Default)]
 pub(super) struct KeyVersions {
     pub(super) marks: Marks,
+    /// The gaps after the revision `oldest`, in order.
+    pub(super) gaps: VecDeque<Gap>,
     keys: BTreeMap<Box<[u8]>, Versions>,
     log: VecDeque<Arc<Change>>,
     /// The number of keys that exist, and that of all versions.
@@ -56,6 +60,13 @@ impl Default for Marks {
     fn default() -> Self {
         Self { revision: 1, compacted: -1, oldest: 1, position: 1 }
     }
+}
+
+/// The revisions between these two are lost.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Gap {
+    before: i64,
+    after: i64,
 }
 
 /// The versions of one key, the oldest first.
@@ -147,9 +158,13 @@ impl KeyVersions {
         self.marks.revision
     }
 
-    /// Returns the first revision that clients may read; 0 if none was compacted.
+    /// Returns the revision from which on clients may read and watch all; 0 if none was compacted.
     pub(super) fn compacted(&self) -> i64 {
-        self.marks.compacted.max(0)
+        self.marks.compacted.max(self.after_gaps())
+    }
+
+    fn after_gaps(&self) -> i64 {
+        self.gaps.back().map_or(0, |gap| gap.after)
     }
 
     pub(super) const fn len(&self) -> usize {
@@ -173,11 +188,14 @@ impl KeyVersions {
     }
 
     /// Returns the state that a client asks for; `None` for the present one.
-    pub(super) const fn at_revision(&self, revision: i64) -> Result<Option<At>, KeyspaceError> {
+    pub(super) fn at_revision(&self, revision: i64) -> Result<Option<At>, KeyspaceError> {
         match revision {
             ..=0 => Ok(None),
             _ if revision > self.marks.revision => Err(KeyspaceError::FutureRevision),
             _ if revision < self.marks.compacted => Err(KeyspaceError::Compacted),
+            _ if self.gaps.iter().any(|gap| gap.before < revision && revision < gap.after) => {
+                Err(KeyspaceError::Compacted)
+            }
             _ => Ok(Some(At { revision, position: 0 })),
         }
     }
@@ -185,6 +203,15 @@ impl KeyVersions {
     /// Fails if the versions of a revision were deleted.
     pub(super) const fn check_kept(&self, revision: i64) -> Result<(), KeyspaceError> {
         if revision < self.marks.oldest { Err(KeyspaceError::Compacted) } else { Ok(()) }
+    }
+
+    /// Fails unless all changes from a revision on are known.
+    pub(super) fn check_watchable(&self, revision: i64) -> Result<(), KeyspaceError> {
+        if revision < self.after_gaps() {
+            Err(KeyspaceError::Compacted)
+        } else {
+            self.check_kept(revision)
+        }
     }
 
     pub(super) fn find(&self, key: &[u8], at: At) -> Option<&Change> {
@@ -280,8 +307,17 @@ impl KeyVersions {
         // With a gap, each watcher learns that it has missed something.
         let revision = least.max(self.marks.revision + 2);
         self.marks = Marks { revision, compacted: revision, oldest: revision, ..self.marks };
+        self.gaps.clear();
         self.prune(records);
         Ok(revision)
+    }
+
+    /// Continues with a new revision of at least this one, and keeps the past.
+    pub(super) fn leave_gap(&mut self, least: i64) {
+        let before = self.marks.revision;
+        let after = least.max(before + 2);
+        self.gaps.push_back(Gap { before, after });
+        self.marks.revision = after;
     }
 
     /// Whether the oldest revision precedes `until`, and is compacted or exceeds the limit.
@@ -292,7 +328,8 @@ impl KeyVersions {
 
     /// Deletes the oldest revision. Returns the number of changes that it has looked at.
     pub(super) fn collect_one(&mut self, records: &mut Records) -> usize {
-        self.marks.oldest += 1;
+        let gap = self.gaps.pop_front_if(|gap| gap.before == self.marks.oldest);
+        self.marks.oldest = gap.map_or(self.marks.oldest + 1, |gap| gap.after);
         self.marks.compacted = self.marks.compacted.max(self.marks.oldest);
         self.prune(records)
     }

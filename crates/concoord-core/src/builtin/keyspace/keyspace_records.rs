@@ -18,13 +18,23 @@ type Record = ((u64, u64), Bytes);
 
 impl Keyspace {
     pub(super) fn encode_without_items(&self) -> Vec<u8> {
-        tracker::encode(&(self.versions.marks, &self.upkeep))
+        let mut encoded = tracker::encode(&(self.versions.marks, &self.upkeep));
+        // Gaps need cluster version 4. Without them, this is the format of the earlier ones.
+        if !self.versions.gaps.is_empty() {
+            encoded.extend(tracker::encode(&self.versions.gaps));
+        }
+        encoded
     }
 
     pub(super) fn decode(state: &[u8], mut records: Vec<Record>) -> Result<Self, RestoreError> {
         let mut space = Self::default();
         let Self { versions, leases, upkeep, .. } = &mut space;
-        (versions.marks, *upkeep) = tracker::decode(state)?;
+        let (fixed, gaps) =
+            postcard::take_from_bytes(state).map_err(RestoreError::InvalidObject)?;
+        (versions.marks, *upkeep) = fixed;
+        if !gaps.is_empty() {
+            versions.gaps = tracker::decode(gaps)?;
+        }
         records.sort_unstable_by_key(|((_, position), _)| *position);
         for ((number, detail), record) in records {
             if number == LEASE_RECORDS {

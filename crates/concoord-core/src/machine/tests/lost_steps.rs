@@ -56,6 +56,7 @@ fn revision_of_etcd_skips_once_after_force_solo_from_version_3_on() {
     let keys = ObjectName { class: CLASS.into(), name: ETCD_OBJECT.into() };
     for (cause, version, expected) in [
         (Cause::Forced, Version::V3, NOW_MS.cast_signed() * 1000),
+        (Cause::Forced, Version::V4, NOW_MS.cast_signed() * 1000),
         (Cause::Forced, Version::V2, 1),
         (Cause::Proven, Version::V3, 1),
     ] {

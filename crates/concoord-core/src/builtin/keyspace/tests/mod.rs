@@ -89,6 +89,34 @@ fn each_kept_revision_has_the_state_of_its_time() {
 }
 
 #[test]
+fn revisions_before_a_gap_stay_readable_but_no_watcher_gets_across() {
+    const AFTER: i64 = 1 << 50;
+    let mut harness = Harness::new(Keyspace::default());
+    let first = put(&mut harness, "a", "1", 0);
+    let second = put(&mut harness, "a", "2", 0);
+    harness.object.versions.leave_gap(AFTER);
+    assert_eq!(put(&mut harness, "a", "3", 0), AFTER + 1);
+    let get = |harness: &Harness, revision: i64| {
+        read(harness, "get", &[("key", "a".into()), ("revision", revision.into())])
+    };
+    let watch = |harness: &Harness, start: i64| {
+        read(harness, "changes", &[("start", start.into()), ("key", "a".into())]).map(drop)
+    };
+    let compacted = Exception::from(KeyspaceError::Compacted);
+    assert_eq!(get(&harness, first), Ok(Value::Bytes(b"1".into())));
+    assert_eq!(get(&harness, AFTER), get(&harness, second));
+    assert_eq!(get(&harness, second + 1), Err(compacted.clone()));
+    assert_eq!(watch(&harness, second), Err(compacted.clone()));
+    assert_eq!(watch(&harness, AFTER), Ok(()));
+
+    call(&mut harness, "compact", [(AFTER + 1).into()]);
+    harness.advance(COLLECT_DELAY_MS);
+    assert_eq!(get(&harness, first), Err(compacted));
+    assert_eq!(harness.object.items(), 1);
+    assert!(harness.object.versions.gaps.is_empty());
+}
+
+#[test]
 fn compacted_changes_stay_a_moment_for_watchers() {
     let mut harness = Harness::new(Keyspace::default());
     let first = put(&mut harness, "a", "1", 0);
