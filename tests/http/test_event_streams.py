@@ -146,6 +146,11 @@ def test_invalid_request_gets_no_stream(api: Api, path: str, problem: str) -> No
     assert api.ask("GET", f"events/{path}") == problem
 
 
+def test_browser_can_get_lost_events_as_an_event(api: Api) -> None:
+    with Stream(api, "Publisher?after=999999999&lost_event=true") as stream:
+        assert stream.first["event"] == "lost"
+
+
 def test_url_takes_only_a_token_that_reads_and_expires_and_only_for_events(api: Api) -> None:
     nobody, page = Api(api.url, ""), token("--read", "Map/seats", "--expires", "1d")
     with Stream(nobody, f"Map?name=seats&token={page}") as stream:

@@ -50,8 +50,10 @@ pub(crate) async fn start(
     token_client: &Rc<TokenClient>,
     class: &str,
 ) -> Result<HttpReply, Problem> {
-    let [name, all, after, key, prefix, plain, _] =
-        parameters(head, ["name", "all", "after", "key", "prefix", "plain", TOKEN_PARAMETER])?;
+    let [name, all, after, key, prefix, plain, lost_event, _] = parameters(
+        head,
+        ["name", "all", "after", "key", "prefix", "plain", "lost_event", TOKEN_PARAMETER],
+    )?;
     // A browser repeats the URL, and adds the header.
     let after = header(head, LAST_EVENT_ID)?.or(after.as_deref()).map(str::parse).transpose();
     let after = after.map_err(|_| ProblemKind::BadRequest.with("a position is a whole number"))?;
@@ -65,6 +67,7 @@ pub(crate) async fn start(
     if is_class && (name.is_some() || keys != EventKeys::All) {
         return Err(ProblemKind::BadRequest.with("all=true takes no name, key or prefix"));
     }
+    let wants_lost_event = flag("lost_event", lost_event.as_deref())?;
     let (form, integers) = (ResultForm::parse(plain.as_deref())?, integers(head)?);
     let class = token_client.classes_with(class).await?.find(class)?.class.clone();
     let object = ObjectName { class, name: name.unwrap_or_default() };
@@ -73,6 +76,13 @@ pub(crate) async fn start(
     } else {
         token_client.client.events(&object, &EventOptions { after, keys }).await
     };
+    // A browser shows a script no status.
+    if wants_lost_event && matches!(events, Err(EventsError::Lost(_))) {
+        return Ok(reply::whole(
+            "text/event-stream",
+            format!("{RETRY}event: lost\ndata: {{}}\n\n"),
+        ));
+    }
     let events = events.map_err(problem_of)?;
 
     let (text_tx, text_rx) = mpsc::channel(1);
