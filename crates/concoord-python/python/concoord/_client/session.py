@@ -230,6 +230,11 @@ class AsyncSession(Session):
 
     __slots__ = ()
 
+    @classmethod
+    def of(cls, proxy: object) -> Self:
+        """Return the session of a proxy. On `proxy.session`, `count` and `events` would block."""
+        return cls._of(lending_client(proxy, "", DEFAULT_TIMEOUT))
+
     async def count(  # type: ignore[override]
         self, index: Index | str, /, *values: object, start: object = None, stop: object = None
     ) -> int:
