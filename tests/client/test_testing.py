@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
 import subprocess
 import sys
 import textwrap
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING
 import faulty
 import pytest
 from support.needs import require
+from support.waiting import until
 
 from concoord import exception, proxy_for
 from concoord.object.counter import Counter as LocalCounter
@@ -167,3 +169,32 @@ def test_replicas_can_import_what_the_test_imports(tmp_path: Path) -> None:
 def test_error_says_why_a_replica_cannot_start() -> None:
     with pytest.raises(RuntimeError, match="exit code 4"), Cluster(1, "no.such.Thing"):
         pass
+
+
+KILLED_TEST = """
+import threading
+from concoord.testing import Cluster
+cluster = Cluster(1)
+starter = threading.Thread(target=cluster.__enter__)
+starter.start()
+starter.join()
+print(cluster.leader.address, flush=True)
+threading.Event().wait()
+"""
+
+
+@pytest.mark.cluster
+def test_replicas_outlive_their_thread_but_not_a_killed_test(tmp_path) -> None:
+    command = [sys.executable, "-c", KILLED_TEST]
+    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as test:
+        host, port = test.stdout.readline().split(":")
+
+        def is_listening() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex((host, int(port))) == 0
+
+        was_listening = is_listening()
+        test.kill()
+    assert was_listening
+    until(lambda: not is_listening())

@@ -32,7 +32,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
-from concoord import _differences
+from concoord import _children, _differences
 from concoord._argument_types import check_type, wrong_type
 from concoord._client.proxy import Proxy
 from concoord._duration import Duration, to_seconds, with_units
@@ -119,13 +119,10 @@ class Replica:
         self._await_serving()
 
     def _launch(self) -> None:
+        command = [*self._command(), f"--parent={os.getpid()}"]
+        environment = _environment(clock=self._data.parent.with_name(_CLOCK))
         with self._log.open("ab") as log:
-            self._process = subprocess.Popen(  # noqa: S603 - the command of this package
-                self._command(),
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env=_environment(clock=self._data.parent.with_name(_CLOCK)),
-            )
+            self._process = _children.start(command, environment, log)
 
     def _command(self) -> list[str]:
         cluster = self._cluster
