@@ -24,7 +24,7 @@ jobs:
       - run: scripts/site
         env:
           SITE_REPOSITORY: ${{ github.server_url }}/${{ github.repository }}
-      - uses: actions/upload-pages-artifact@v4
+      - uses: actions/upload-pages-artifact@v5
         with:
           path: target/site
 
@@ -38,4 +38,4 @@ jobs:
       id-token: write # identifies the workflow to GitHub Pages
       pages: write # replaces the site
     steps:
-      - uses: actions/deploy-pages@v4
+      - uses: actions/deploy-pages@v5
