@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import textwrap
+import types
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -80,6 +81,24 @@ def test_guide_to_data_loads_queries_and_migrates_it() -> None:
         edit("sales.py", "class Order", textwrap.indent(hook, "    ") + "class Order")
         subprocess.run([*CONCOORD, "upgrade", "sales.Customer", "-b", cluster.address], check=True)
         assert "{'text': 'called'," in python(cluster, examples[0], "print(ada.latest_notes())")[-1]
+
+
+def test_csv_loader_loads_each_row_or_reports_it(capsys: pytest.CaptureFixture[str]) -> None:
+    (loader,) = (it for it in blocks(DATA, "python") if "import csv" in it)
+
+    def loaded(content: bytes) -> dict[str, str]:
+        Path("customers.csv").write_bytes(content)
+        created: dict[str, str] = {}
+        create = types.SimpleNamespace(create=created.setdefault)
+        exec(loader, {"concoord": create, "customer": str, "DuplicateError": KeyError})
+        return created
+
+    saved = "\ufeffID, Email\r\n zoë , z@x \r\nzoë,again@x\r\nc2,\r\nc3,a@x,more\r\n\r\n,\r\n"
+    assert loaded(saved.encode() + b"c4,\xe9@x") == {"zoë": "z@x"}
+    assert re.findall(r"line (\d) is skipped", capsys.readouterr().out) == ["3", "4", "5", "8"]
+    assert loaded(b"email;note;id\na@x;b, c;c2\n") == {"c2": "a@x"}
+    with pytest.raises(SystemExit, match="number"):
+        loaded(b"number,email\nc2,a@x\n")
 
 
 @pytest.mark.heavy
