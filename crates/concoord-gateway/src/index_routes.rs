@@ -59,7 +59,7 @@ async fn parse<const N: usize>(
     let mut find =
         Find::new(&token_client.classes_with(class).await?.find(class)?.class, index, []);
     find.has_texts = true;
-    let others = parameters_and(head, names, |name, text| {
+    let others = parameters_and(head, names, &["value".into()], |name, text| {
         find.values.extend((name == "value").then(|| text.into()));
         name == "value"
     })?;

@@ -34,8 +34,10 @@ impl CallQuery {
     /// Parses the query. It may contain the arguments of `read`, the method of a `GET`.
     pub(crate) fn parse(head: &Parts, read: Option<&Method>) -> Result<Self, Problem> {
         let named = read.into_iter().flat_map(|it| &it.parameters).filter(|it| is_named(it));
-        let mut texts: Vec<_> = named.map(|it| (it.name.clone(), Vec::new())).collect();
-        let [name, args, guard, plain] = parameters_and(head, OPTIONS, |name, text| {
+        let mut texts: Vec<(String, Vec<String>)> =
+            named.map(|it| (it.name.clone(), Vec::new())).collect();
+        let accepted = Vec::from_iter(texts.iter().map(|(name, _)| name_in_query(name)));
+        let [name, args, guard, plain] = parameters_and(head, OPTIONS, &accepted, |name, text| {
             let name = name.strip_prefix(PREFIX).unwrap_or(name);
             let known = texts.iter_mut().find(|(known, _)| known == name);
             known.map(|(_, texts)| texts.push(text.into())).is_some()

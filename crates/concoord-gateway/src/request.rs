@@ -31,13 +31,15 @@ pub(crate) fn parameters<const N: usize>(
     head: &Parts,
     names: [&str; N],
 ) -> Result<[Option<String>; N], Problem> {
-    parameters_and(head, names, |_, _| false)
+    parameters_and(head, names, &[], |_, _| false)
 }
 
-/// As [`parameters`]. `accept` gets each other parameter with its value, and may take it.
+/// As [`parameters`]. `accept` gets each other parameter with its value, and may take it. An error
+/// lists `accepted` for those.
 pub(crate) fn parameters_and<const N: usize>(
     head: &Parts,
     names: [&str; N],
+    accepted: &[String],
     mut accept: impl FnMut(&str, &str) -> bool,
 ) -> Result<[Option<String>; N], Problem> {
     let mut values = [const { None }; N];
@@ -49,7 +51,8 @@ pub(crate) fn parameters_and<const N: usize>(
             Some((_, slot @ None)) => *slot = Some(value.into_owned()),
             None if name == INTS_PARAMETER || accept(&name, &value) => {}
             _ => {
-                let names = [&names[..], &[INTS_PARAMETER]].concat();
+                let accepted = accepted.iter().map(String::as_str);
+                let names = Vec::from_iter(accepted.chain(names).chain([INTS_PARAMETER]));
                 let mut text =
                     format!("the parameter {name:?} is repeated, or is not one of {names:?}");
                 if head.method == Method::POST {
