@@ -152,6 +152,7 @@ def test_user_defined_types_can_be_arguments_results_and_errors(
     asyncio.run(book())
 
 
+@pytest.mark.filterwarnings("ignore::concoord.exception.ConcoordWarning")
 def test_worker_creates_only_classes_that_its_modules_import(
     concoord_cluster_of_bookings: Cluster,
 ) -> None:

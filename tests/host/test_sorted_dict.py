@@ -186,6 +186,7 @@ def test_it_stays_in_its_object(run):
         run(lambda it: it.items.clear(), "read")
 
 
+@pytest.mark.filterwarnings("ignore::concoord.exception.ConcoordWarning")
 def test_bound_must_be_comparable_with_a_key(run):
     def select(box):
         box.items |= {"a": "text"}

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+WARNINGS_TAG = b"\xdacc\x00\x09"
 VERSION = 4
 """The cluster version, unless a test names another one."""
 ADDR_NO_RANDOMIZE = 0x0040000  # <sys/personality.h>
@@ -407,12 +408,21 @@ class Reader:
     def result(self, ok):
         return Raised(RuntimeError(self.text())) if self.varint() else ok()
 
+    def without_warnings(self) -> bytes:
+        """Read the bytes of an outcome, and skip its warnings."""
+        encoded = self.bytes()
+        if not encoded.startswith(WARNINGS_TAG):
+            return encoded
+        rest = encoded.removeprefix(WARNINGS_TAG)
+        size = {0x78: 1, 0x79: 2}[rest[0]]
+        return rest[1 + size + int.from_bytes(rest[1 : 1 + size], "big") :]
+
     def outcome(self):
         kind = self.varint()
         if kind == 0:
-            return decode(self.bytes())
+            return decode(self.without_warnings())
         if kind == 1:
-            return Raised(decode(self.bytes()))
+            return Raised(decode(self.without_warnings()))
         kind = self.varint()
         if kind in {CANCELLED, OBJECT_CRASHED}:
             return Refused(kind, b"")

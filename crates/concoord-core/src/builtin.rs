@@ -31,6 +31,7 @@ pub mod election;
 pub mod event;
 mod exact_numbers;
 pub mod group_membership;
+mod key_forms;
 pub mod keyspace;
 pub mod lock;
 pub mod lockingqueue;

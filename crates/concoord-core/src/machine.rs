@@ -407,6 +407,10 @@ impl Machine {
         self.steps.result(done).inspect(observe).map(|result| result.record(&mut self.state))
     }
 
+    pub(crate) fn version(&self) -> Version {
+        self.state.view.version
+    }
+
     /// Whether the cluster version is too old for a history.
     pub(crate) fn predates_history(&self) -> bool {
         !self.state.has_history()

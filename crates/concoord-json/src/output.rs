@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use concoord_protocol::value::{Exception, ExceptionDetails, Instance, Value};
+use concoord_protocol::value::{Exception, ExceptionDetails, Instance, Value, zones};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::Value as Json;
@@ -55,7 +55,7 @@ impl Serialize for AsJson<'_, Value> {
             Value::Map(pairs) => special(to, "$map", AsJson(&**pairs)),
             Value::Set(items) => special(to, "$set", AsJson(&**items)),
             Value::FrozenSet(items) => special(to, "$frozenset", AsJson(&**items)),
-            Value::DateTime(text) => special(to, "$datetime", text),
+            Value::DateTime(text) => special(to, "$datetime", zones::without_name(text)),
             Value::Date(text) => special(to, "$date", text),
             Value::Time(text) => special(to, "$time", text),
             Value::TimeDelta { days, seconds, microseconds } => {

@@ -21,6 +21,10 @@ use crate::value::Value;
 /// [`SOURCE_BYTES_MAX`](crate::limits::SOURCE_BYTES_MAX).
 pub type Sources = BTreeMap<String, Bytes>;
 
+/// The file with the former names of classes of values and exceptions. `concoord upgrade --rename` adds it
+/// to the sources, from version 4 on. Each line has the form `# old.Name=new.Name`.
+pub const FORMER_NAMES: &str = "concoord/former_names.py";
+
 /// One version of the hosted classes. It is empty in a cluster that has only built-in objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Code {
@@ -43,6 +47,14 @@ impl Code {
     #[must_use]
     pub fn has(&self, class: &str) -> bool {
         self.interfaces.iter().any(|interface| interface.class == class)
+    }
+
+    /// Returns the present name for each of the [`FORMER_NAMES`].
+    #[must_use]
+    pub fn renamed_values(&self) -> BTreeMap<&str, &str> {
+        let text = self.sources.get(FORMER_NAMES).and_then(|it| str::from_utf8(it).ok());
+        let lines = text.into_iter().flat_map(str::lines);
+        lines.filter_map(|line| line.strip_prefix("# ")?.split_once('=')).collect()
     }
 
     /// Returns whether there is nothing to load, and so no worker.
@@ -189,7 +201,9 @@ impl ClassChanges {
 /// Returns the files and packages of the old code that the new one lacks, or has in another version.
 fn changed_parts<'a>(old: &'a Code, new: &'a Code) -> impl Iterator<Item = &'a str> {
     old.fingerprint.differing(&new.fingerprint).into_iter().filter(|name| {
-        old.fingerprint.get(name).is_some() && *name != RULE && !name.starts_with("class ")
+        // A new former name may revive stand-ins.
+        let is_old = old.fingerprint.get(name).is_some() || *name == FORMER_NAMES;
+        is_old && *name != RULE && !name.starts_with("class ")
     })
 }
 

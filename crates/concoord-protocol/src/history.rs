@@ -20,6 +20,7 @@ pub use self::kept::{KEPT_BYTES_MAX, Kept, OMISSION};
 use crate::call::{CallId, EncodedOrigin, Origin, Outcome, SessionId};
 use crate::operation::Operation;
 use crate::value::{Exception, Value, shortened};
+use crate::warnings::Warned;
 
 /// The place of a record in the history. Its text is `INDEX.NUMBER`.
 #[derive(
@@ -292,10 +293,10 @@ impl<'a> Status<'a> {
     pub fn of(outcome: &'a Outcome, space: &'a mut Vec<u8>) -> Self {
         let short = |text: &'a str| text.split_at(text.floor_char_boundary(KEPT_BYTES_MAX)).0;
         match outcome {
-            Outcome::Returned(value) => Self::Returned(Kept::of(value, space)),
+            Outcome::Returned(value) => Self::Returned(Kept::of(Warned::split(value).value, space)),
             Outcome::Raised(exception) => {
                 let (module, name, args) =
-                    shortened::split_exception(exception).unwrap_or_default();
+                    shortened::split_exception(Warned::split(exception).value).unwrap_or_default();
                 Self::Raised(short(module), short(name), Kept::of(args, space))
             }
             Outcome::Refused(refusal) => {

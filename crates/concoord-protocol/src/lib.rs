@@ -33,3 +33,4 @@ pub mod unit;
 pub mod value;
 pub mod version;
 pub mod view;
+pub mod warnings;

@@ -15,6 +15,7 @@ mod instance;
 pub(crate) mod shortened;
 pub mod spelling;
 mod value_writer;
+pub mod zones;
 
 use bytes::Bytes;
 use minicbor::Decoder;
@@ -479,6 +480,14 @@ impl From<&str> for Value {
     fn from(text: &str) -> Self {
         Self::Str(text.into())
     }
+}
+
+/// Returns whether an encoding may contain an instance. It may mistake a number or a text for one.
+#[must_use]
+pub fn may_have_instances(encoded: &[u8]) -> bool {
+    const TAG: [u8; 4] = (tag::INSTANCE as u32).to_be_bytes();
+    let mut after_long_tags = encoded.split(|byte| *byte == 0xda).skip(1);
+    encoded.contains(&0xda) && after_long_tags.any(|rest| rest.starts_with(&TAG))
 }
 
 /// Returns whether an ISO 8601 date and time has an offset from UTC.

@@ -10,6 +10,7 @@ pub(crate) mod loop_calls;
 pub(crate) mod native_method;
 pub(crate) mod sent_calls;
 mod transaction;
+mod warnings;
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -18,19 +19,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord::{
     CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall,
-    SessionHealth, SessionState,
+    SessionHealth, SessionState, WholeReply,
 };
+use concoord_core::builtin::map;
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::interface::INIT;
 use concoord_protocol::transaction::{argument, check_call};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyDict, PyString, PyTuple, PyType};
+use pyo3::types::{PyBool, PyDict, PyInt, PyString, PyTuple, PyType};
 
 use self::durations::{in_seconds, warn_of_misplaced_timeout};
 use self::exceptions::to_exception;
 use self::gather::Gather;
 use self::sent_calls::SentCalls;
+use crate::driver::python::Arguments;
 use crate::interface::{self, InterfaceTuple};
 use crate::value::{Receiver, encode_arguments, to_python};
 use crate::worker::check_client_is_allowed;
@@ -427,14 +430,20 @@ impl Client {
             return green.call_method1("call", (slf, method, args, kwargs));
         }
         let prepared = this.prepare(None, method, args, kwargs)?;
-        let (value, releasable) = interruptible(py, |interrupted| {
-            let (result, releasable) = this.client.call_prepared(prepared, interrupted);
+        let mut warned = Vec::new();
+        let ended = interruptible(py, |interrupted| {
+            let WholeReply { result, releasable, warnings } =
+                this.client.call_prepared(prepared, interrupted);
+            warned = warnings;
             result.map(|value| (value, releasable))
-        })?;
-        let Some(releasable) = releasable else { return to_python(py, &value) };
+        });
+        let shown = warnings::show(py, &warned);
+        let (value, releasable) = ended?;
+        let converted = shown.and_then(|()| to_python(py, &value));
+        let Some(releasable) = releasable else { return converted };
         // Run pending signal handlers now: if one raises an exception here, the call can still be
         // undone. After this function has returned, it can't.
-        let result = to_python(py, &value).and_then(|value| py.check_signals().map(|()| value));
+        let result = converted.and_then(|value| py.check_signals().map(|()| value));
         result.inspect_err(|_| py.detach(|| this.client.release_undelivered(releasable)))
     }
 
@@ -469,8 +478,30 @@ impl Client {
         let declaration = self.declaration();
         warn_of_misplaced_timeout(declaration, method.to_str()?, args, kwargs)?;
         let (args, kwargs) = in_seconds(declaration, method.to_str()?, args, kwargs)?;
+        let given = self.with_listed_defaults(method, Arguments { args, kwargs })?;
+        let Arguments { args, kwargs } = given;
         let name = |index| self.argument_name(method, index);
         encode_arguments(&args, kwargs.as_ref(), Receiver::Cluster, name)
+    }
+
+    /// Lets a `Map` find the keys that it has stored before their class gained a field.
+    fn with_listed_defaults<'py>(
+        &self,
+        method: &Bound<'_, PyString>,
+        given: Arguments<'py>,
+    ) -> PyResult<Arguments<'py>> {
+        let is_plain = |key: Bound<'_, PyAny>| {
+            key.is_exact_instance_of::<PyString>() || key.is_exact_instance_of::<PyInt>()
+        };
+        let has_no_instance =
+            given.args.iter().next().map_or_else(|| given.kwargs.is_none(), is_plain);
+        if self.object.class != map::CLASS || has_no_instance {
+            return Ok(given);
+        }
+        let module = given.py().import("concoord._values.map_keys")?;
+        module
+            .call_method1("with_listed_defaults", (method.to_str()?, given.args, given.kwargs))?
+            .extract()
     }
 
     /// Returns the number of the caller, or `None` for this thread.

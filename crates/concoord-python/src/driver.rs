@@ -207,7 +207,9 @@ impl Driver {
             // The read has crashed earlier workers, or its method is blocked.
             Err(Failure::Refused(Refusal::ObjectCrashed))
         };
-        Ok(outcome.unwrap_or_else(|failure| codec.failure(py, failure)))
+        let mut outcome = outcome.unwrap_or_else(|failure| codec.failure(py, failure));
+        steps::add_warnings(py, runner, codec, &mut outcome)?;
+        Ok(outcome)
     }
 
     pub(crate) fn end_request(&self, py: Python<'_>) -> PyResult<()> {

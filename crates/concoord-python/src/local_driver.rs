@@ -68,6 +68,7 @@ python_class! {
         fn raised(error: &Any<'py>);
         fn fenced();
         fn warn(reason: &Any<'py>);
+        fn warn_caller(warnings: &[String]);
         fn emitted(class: &str, name: &str, value: &[u8]);
     }
 }
@@ -94,6 +95,10 @@ impl Codec for LocalStep {
         self.returned(py, value)?;
         // A transaction only looks whether a condition has failed.
         Ok(Value::from(!value.is(PyBool::new(py, false))).encode().expect("it is flat"))
+    }
+
+    fn add_warnings(&self, py: Python<'_>, _: &mut Outcome, warnings: &[String]) -> PyResult<()> {
+        self.warn_caller(py, warnings)
     }
 
     fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome {

@@ -60,6 +60,39 @@ pub(crate) fn skip(bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// Two kinds of values at the place where two keys begin to differ. Python could not compare these keys.
+#[derive(Clone, Copy, IntoPyObject)]
+pub(crate) struct Clash {
+    kind: u8,
+    stored_kind: u8,
+}
+
+/// Compares a key with the stored ones before and after it. One of these shares the most with it. So
+/// after a clash, no stored key has the same beginning and then the same kind.
+pub(crate) fn clash(key: &[u8], neighbours: &[&[u8]]) -> Option<Clash> {
+    let shared = |other: &[u8]| std::iter::zip(key, other).take_while(|(a, b)| a == b).count();
+    let nearest = neighbours.iter().max_by_key(|other| shared(other))?;
+    let at = shared(nearest);
+    let clash = Clash { kind: *key.get(at)?, stored_kind: *nearest.get(at)? };
+    let is_kind = parts(key).any(|part| key.len() - part.len() == at);
+    (is_kind && clash.kind != END && clash.stored_kind != END).then_some(clash)
+}
+
+/// Whether another key begins with values of the same kinds as this one has.
+pub(crate) fn has_kinds_of(other: &[u8], key: &[u8]) -> bool {
+    let kinds = |bytes| parts(bytes).map(<[u8]>::first);
+    kinds(key).eq(kinds(other).take(parts(key).count()))
+}
+
+/// Returns the rest of a key from each value on, and from the beginning and the end of each tuple.
+fn parts(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let rests = std::iter::successors(Some(key), |rest| match *rest {
+        [TUPLE | END, inner @ ..] => Some(inner),
+        other => skip(other),
+    });
+    rests.filter(|rest| !rest.is_empty())
+}
+
 fn after(end: u8, bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(bytes.iter().position(|byte| *byte == end)? + 1..)
 }

@@ -25,7 +25,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyEllipsis, PyTuple, PyType};
 
 pub(crate) use self::decoder::Decoder;
-use self::encoder::{Encoder, SetOrder, Written};
+use self::encoder::{Encoder, SetOrder, Written, Zones};
 pub(crate) use self::raised::encode_raised;
 pub(crate) use self::sketch::{sketch, sketch_arguments};
 use self::unencodable::Unencodable;
@@ -100,7 +100,8 @@ pub(crate) fn encode_result(result: &Bound<'_, PyAny>, version: Version) -> PyRe
     let py = result.py();
     let is_v1 = version < Version::V2;
     let limit = if is_v1 { V1_RESULT_LIMIT } else { SizeLimit::of(RESULT_BYTES_MAX) };
-    let encoded = Encoder::new(limit, SetOrder::Sorted).run(|to| to.object(result, 0));
+    let zones = if version < Version::V4 { Zones::Offset } else { Zones::Named };
+    let encoded = Encoder::new(limit, SetOrder::Sorted).with(zones).run(|to| to.object(result, 0));
     encoded.map_err(|error| {
         error.within("the result").raise(py, |size| {
             let words = format!("the result takes {size}");
@@ -160,7 +161,7 @@ pub(crate) fn encode_arguments<'py>(
         Receiver::Local => Encoder::new(LOCAL_LIMIT, SetOrder::Iterated),
     };
     let too_large = |size| own_error(py, "TooLargeError", format!("the arguments take {size}"));
-    encoder.run(write).map_err(|error| error.raise(py, too_large))
+    encoder.with(Zones::Named).run(write).map_err(|error| error.raise(py, too_large))
 }
 
 /// Converts the result of a client's call.

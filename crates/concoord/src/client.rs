@@ -280,7 +280,7 @@ impl Client {
         interrupted: &mut dyn FnMut() -> bool,
     ) -> (Result<Value, Error>, Option<ReleasableReply>) {
         match self.prepare(call_options.clone(), method, arguments, timeout) {
-            Ok(prepared) => self.call_prepared(prepared, interrupted),
+            Ok(prepared) => reply::releasable(self.reply_to(prepared, interrupted)),
             Err(error) => (Err(error), None),
         }
     }

@@ -150,6 +150,8 @@ pub use indexes::{Find, Page, Row};
 #[doc(hidden)]
 pub use names::message as dns_message;
 pub use reply::ReleasableReply;
+#[doc(hidden)]
+pub use reply::WholeReply;
 pub use resource::{
     AcquireOptions, Acquisition, LedgerHandle, Lost, Resource, ResourceGuard, ResourceKind,
     acquires,

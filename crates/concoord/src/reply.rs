@@ -15,7 +15,14 @@ use crate::{Error, Value};
 ///
 /// # Errors
 /// [`Error::Raised`], [`Error::Refusal`], [`Error::Decode`].
-pub fn value(reply: Reply) -> Result<Value, Error> {
+pub fn value(mut reply: Reply) -> Result<Value, Error> {
+    if let Reply::Outcome(outcome, _) = &mut reply {
+        outcome.make_plain();
+    }
+    decode(reply)
+}
+
+fn decode(reply: Reply) -> Result<Value, Error> {
     let Reply::Outcome(outcome, _) = reply else { return Err(mixed_up()) };
     match outcome {
         Outcome::Returned(bytes) => Value::decode(&bytes).map_err(Error::Decode),
@@ -38,15 +45,40 @@ pub fn value(reply: Reply) -> Result<Value, Error> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReleasableReply(pub(crate) Reply);
 
+/// A reply with all that the Python package reads.
+#[doc(hidden)] // Only for that package.
+#[derive(Debug)]
+pub struct WholeReply {
+    /// The result. Its times have the names of their zones.
+    pub result: Result<Value, Error>,
+    /// The reply for a later release, if the call acquired something.
+    pub releasable: Option<ReleasableReply>,
+    /// The warnings for the caller.
+    pub warnings: Vec<String>,
+}
+
 /// Returns the result, and the reply for a later release if the call acquired something.
 pub(crate) fn releasable(
     mut reply: Result<Reply, Error>,
 ) -> (Result<Value, Error>, Option<ReleasableReply>) {
-    let mut releasable = None;
-    if let Ok(Reply::Outcome(outcome @ Outcome::Returned(_), given @ Some(_))) = &mut reply {
-        releasable = Some(ReleasableReply(Reply::Outcome(outcome.clone(), given.take())));
-    }
+    let releasable = take_releasable(&mut reply);
     (reply.and_then(value), releasable)
+}
+
+pub(crate) fn whole(mut reply: Result<Reply, Error>) -> WholeReply {
+    let releasable = take_releasable(&mut reply);
+    let mut warnings = Vec::new();
+    if let Ok(Reply::Outcome(outcome, _)) = &mut reply {
+        warnings = outcome.take_warnings();
+    }
+    WholeReply { result: reply.and_then(decode), releasable, warnings }
+}
+
+fn take_releasable(reply: &mut Result<Reply, Error>) -> Option<ReleasableReply> {
+    let Ok(Reply::Outcome(outcome @ Outcome::Returned(_), given @ Some(_))) = reply else {
+        return None;
+    };
+    Some(ReleasableReply(Reply::Outcome(outcome.clone(), given.take())))
 }
 
 pub(crate) fn interface(reply: Reply) -> Result<Interface, Error> {

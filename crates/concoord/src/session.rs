@@ -492,6 +492,7 @@ impl Session {
                 if self.route.welcomed(&address, leader.as_ref(), members) {
                     self.disconnect(now);
                 } else {
+                    self.calls.version = version;
                     self.resume(now, Connection::new(now, address, replica, leader, version));
                     self.resend_polls(now, version);
                 }

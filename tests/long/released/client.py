@@ -17,11 +17,13 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import datetime
 import json
 import queue
 import re
 import sys
 import time
+import zoneinfo
 from pathlib import Path
 
 from depot import UnknownParcelError
@@ -149,6 +151,16 @@ def use_built_in_objects(number: int) -> None:
         concoord.holders(getattr(own, cls))
 
 
+def send_zones(_: int) -> None:
+    """Only some replicas and clients can read the name of a zone."""
+    noon = datetime.datetime(2027, 3, 27, 12, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))
+    zones = Objects(session, "zones")
+    assert not zones.Depot.call_courier(noon)
+    # Either client may get what the other one has put.
+    zones.Queue.put(noon)
+    assert zones.Queue.get() == noon
+
+
 def watch(number: int) -> None:
     watched.put("round", number)
     assert next(changes) == ("put", "round", number)
@@ -195,7 +207,7 @@ def exceed_limits() -> None:
 WORK = [
     *(count, fence, ship, wait_for_timers, end_session),
     *(run_schedule, limit, use_built_in_objects, watch),
-    *(depend_on_version, watch_hosted),
+    *(depend_on_version, watch_hosted, send_zones),
 ]
 
 

@@ -1,6 +1,7 @@
 //! `concoord upgrade`: switches a running cluster to the code in the local files, and adds, renames
 //! and removes classes.
 
+mod former_names;
 pub(crate) mod new_code;
 mod plan;
 mod progress;
@@ -16,7 +17,7 @@ use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, stat
 use concoord_os::unpadded;
 use concoord_protocol::activity::MigrationStatus;
 use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
-use concoord_protocol::code::{Code, Direction, UpgradeOptions};
+use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeError, UpgradeOptions};
 use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::package_rule::PackageRule;
@@ -47,7 +48,8 @@ pub(crate) struct Options {
     /// hosted classes change together
     #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages", "rollback"])]
     classes: Vec<String>,
-    /// Give a class a new name or module. It keeps its objects, and its old name stays valid
+    /// Give a hosted class, or one of values or exceptions, a new name or module. Its old name stays valid.
+    /// `old.*=new.*` moves all values and exceptions of a module
     #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
     rename: Vec<(String, String)>,
     /// Remove a class that has no objects, or give up a former name
@@ -158,11 +160,12 @@ fn carry_out(
 ) -> Result<(), Failure> {
     let &Cluster { code: ref old, is_version_1, .. } = cluster;
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
-    changed.retain(|name| !name.starts_with(CLASS_PART));
+    changed.retain(|name| !name.starts_with(CLASS_PART) && *name != FORMER_NAMES);
     if options.python.is_none() && !options.dry_run && !options.rollback {
         refuse_switches(&changed, old, new)?;
     }
     let mut steps = class_changes(plan, cluster);
+    steps.extend(former_names::changes(old, new));
     steps.extend(code_change(&changed, old, new));
     let mut requests = Vec::new();
     if !steps.is_empty() {
@@ -182,7 +185,7 @@ fn carry_out(
         "changed": changed,
         "upgraded": !requests.is_empty() && !options.dry_run && !options.rehearse,
         "added": plan.added,
-        "renamed": plan.changes.renamed,
+        "renamed": former_names::all_renamed(plan, old, new),
         "removed": plan.changes.removed,
     });
     let text = match (requests.is_empty(), options.dry_run) {
@@ -231,6 +234,15 @@ fn plan_from_files(
             "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
              fixed: first move all replicas to release 2.1. `concoord members` shows the versions",
             class_changes(&plan, cluster).join("; ")
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    if let Some(name) = plan.renamed_values.keys().next()
+        && cluster_view(&options.cluster.bootstrap())?.version < Version::V4
+    {
+        let text = format!(
+            "{}. Other classes need release 2.3 on all replicas: see `concoord members`",
+            UpgradeError::NotRenamable(name.clone())
         );
         return Err(Failure::new(Exit::Refused, text));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::value::{Exception, Value, zones};
 use num_bigint::BigInt;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,11 @@ use super::stored_value::StoredValue;
 /// these.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "StoredValue", into = "StoredValue")]
-pub(crate) struct SortKey(Value);
+pub(crate) struct SortKey {
+    value: Value,
+    /// What is compared in its place, if that differs: see [`SortKey::normalized`].
+    normal: Option<Box<Value>>,
+}
 
 impl SortKey {
     /// Creates a sort key from a value.
@@ -25,15 +29,24 @@ impl SortKey {
     /// # Errors
     /// The `ValueError` of [`StoredValue::of`].
     pub(crate) fn of(value: &Value) -> Result<Self, Exception> {
-        StoredValue::of(value).map(|_| Self(value.clone()))
+        StoredValue::of(value).map(|_| Self { value: value.clone(), normal: None })
+    }
+
+    /// Returns a key for the same value, whose order ignores how its dates, times and decimals are spelled.
+    pub(crate) fn normalized(self) -> Self {
+        Self { normal: normal(&self.value).map(Box::new), ..self }
+    }
+
+    fn compared(&self) -> &Value {
+        self.normal.as_deref().unwrap_or(&self.value)
     }
 
     pub(crate) const fn value(&self) -> &Value {
-        &self.0
+        &self.value
     }
 
     pub(crate) fn into_value(self) -> Value {
-        self.0
+        self.value
     }
 
     /// Checks that Python can compare the two values.
@@ -41,7 +54,7 @@ impl SortKey {
     /// # Errors
     /// Python's `TypeError`, with the same message.
     fn check_comparable(&self, other: &Self) -> Result<(), Exception> {
-        comparable(&self.0, &other.0)
+        comparable(self.compared(), other.compared())
     }
 }
 
@@ -64,19 +77,19 @@ pub(crate) fn check_comparable_with_all(
 
 impl From<StoredValue> for SortKey {
     fn from(stored: StoredValue) -> Self {
-        Self(stored.value())
+        Self { value: stored.value(), normal: None }
     }
 }
 
 impl From<SortKey> for StoredValue {
     fn from(key: SortKey) -> Self {
-        Self::of(&key.0).expect("`SortKey::of` has encoded the value before")
+        Self::of(&key.value).expect("`SortKey::of` has encoded the value before")
     }
 }
 
 impl From<&SortKey> for Bytes {
     fn from(key: &SortKey) -> Self {
-        StoredValue::of(&key.0).expect("`SortKey::of` has encoded the value before").into()
+        StoredValue::of(&key.value).expect("`SortKey::of` has encoded the value before").into()
     }
 }
 
@@ -96,7 +109,32 @@ impl PartialOrd for SortKey {
 
 impl Ord for SortKey {
     fn cmp(&self, other: &Self) -> Ordering {
-        compare(&self.0, &other.0)
+        compare(self.compared(), other.compared())
+    }
+}
+
+/// Returns a value as Python would spell it, without the names of zones; `None` if it is spelled so.
+fn normal(value: &Value) -> Option<Value> {
+    let all = |parts: &[Value]| {
+        let changed = Vec::from_iter(parts.iter().map(normal));
+        let has_changed = changed.iter().any(Option::is_some);
+        let parts =
+            std::iter::zip(changed, parts).map(|(new, old)| new.unwrap_or_else(|| old.clone()));
+        has_changed.then(|| Vec::from_iter(parts))
+    };
+    if let Value::Tuple(items) = value {
+        all(items).map(Value::Tuple)
+    } else if let Value::List(items) = value {
+        all(items).map(Value::List)
+    } else if let Value::Instance(instance) = value {
+        let values = all(&Vec::from_iter(instance.values().cloned()))?;
+        let mut instance = instance.clone();
+        std::iter::zip(&mut instance.fields, values).for_each(|(field, value)| field.1 = value);
+        Some(Value::Instance(instance))
+    } else if let Value::DateTime(text) = value {
+        Value::DateTime(zones::without_name(text).into()).normal_spelling().filter(|it| it != value)
+    } else {
+        value.normal_spelling().filter(|it| it != value)
     }
 }
 

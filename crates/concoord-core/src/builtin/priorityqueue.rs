@@ -1,10 +1,12 @@
 //! A queue whose smallest item comes first. It behaves like Python's `queue.PriorityQueue`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 use super::interface_of;
@@ -26,7 +28,7 @@ pub const CLASS: &str = "concoord.object.priorityqueue.PriorityQueue";
 pub(crate) type PriorityQueue = Queue<ByPriority>;
 
 /// The items, sorted by priority.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ByPriority {
     /// The items with their numbers, which order equal items. They are decoded, since each `put`
     /// compares many of them.
@@ -35,7 +37,25 @@ pub(crate) struct ByPriority {
     put: u64,
     #[serde(skip)]
     tracker: Tracker,
+    /// Whether the items are [normalized](SortKey::normalized). The first call of version 4 after a load
+    /// does that.
+    #[serde(skip)]
+    is_normalized: bool,
 }
+
+/// It ignores the order, which follows from the items and the version.
+impl PartialEq for ByPriority {
+    fn eq(&self, other: &Self) -> bool {
+        let by_number = |queue: &Self| {
+            BTreeMap::from_iter(
+                queue.items.iter().map(|(item, number)| (*number, Bytes::from(item))),
+            )
+        };
+        self.put == other.put && by_number(self) == by_number(other)
+    }
+}
+
+impl Eq for ByPriority {}
 
 impl ItemStore for ByPriority {
     type Item = SortKey;
@@ -53,7 +73,16 @@ impl ItemStore for ByPriority {
         SortKey::of(call.required(0))
     }
 
+    fn follow(&mut self, version: Version) {
+        if version >= Version::V4 && !self.is_normalized {
+            let items = std::mem::take(&mut self.items).into_iter();
+            self.items = items.map(|(item, number)| (item.normalized(), number)).collect();
+            self.is_normalized = true;
+        }
+    }
+
     fn push(&mut self, item: SortKey) -> Result<(), Exception> {
+        let item = if self.is_normalized { item.normalized() } else { item };
         let entry = (item, self.put + 1);
         order::check_comparable_with_all(&self.items, &entry)?;
         self.put += 1;
@@ -87,7 +116,7 @@ impl ItemStore for ByPriority {
             items.insert((tracker::stored(value)?.into(), number));
             Ok(())
         })?;
-        Ok(Self { items, put, tracker })
+        Ok(Self { items, put, tracker, is_normalized: false })
     }
 }
 

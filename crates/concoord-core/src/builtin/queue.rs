@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use concoord_protocol::call::CallId;
 use concoord_protocol::interface::{INIT, Interface, PUT_BACK};
 use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::version::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,9 @@ pub(crate) trait ItemStore: Default + Send + Serialize + DeserializeOwned {
     /// # Errors
     /// The exception that `put` raises.
     fn item(call: &BoundCall<'_>, context: &Context<'_>) -> Result<Self::Item, Exception>;
+
+    /// Prepares for a call of this cluster version.
+    fn follow(&mut self, _: Version) {}
 
     /// Adds an item.
     ///
@@ -315,6 +319,7 @@ impl<S: ItemStore> Object for Queue<S> {
         call: &BoundCall<'_>,
         context: &mut Context<'_>,
     ) -> Result<Reply, Exception> {
+        self.items.follow(call.version);
         match call.method() {
             "put" => {
                 let item = S::item(call, context)?;
@@ -344,6 +349,7 @@ impl<S: ItemStore> Object for Queue<S> {
             INIT => {
                 self.maxsize = call.small_int(0)?.unwrap_or(0);
                 self.items = S::default();
+                self.items.follow(call.version);
                 self.unfinished = 0;
                 self.serve(context);
                 self.end_joins(context);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use concoord_protocol::limits::{STORED_BYTES_MAX, STORED_DEPTH_MAX, VALUE_DEPTH_MAX};
 use concoord_protocol::value::{
-    Exception, Instance, SizeLimit, Value, ValueError, ValueWriter, spelling,
+    Exception, Instance, SizeLimit, Value, ValueError, ValueWriter, spelling, zones,
 };
 use concoord_protocol::version::Version;
 use num_bigint::BigInt;
@@ -70,13 +70,20 @@ impl StoredValue {
         Output::Encoded(self.0.clone())
     }
 
-    /// Whether `compare_and_set` takes the two as equal. Spellings don't matter.
+    /// Whether `compare_and_set` takes the two as equal. Spellings and the names of zones don't matter.
     pub(crate) fn matches(&self, other: &Self, version: Version) -> bool {
         if super::version1::distinguishes_spellings(version) {
             self == other
-        } else {
+        } else if version < Version::V4 {
             spelling::is_same(&self.0, &other.0)
+        } else {
+            spelling::is_same(&self.without_zones().0, &other.without_zones().0)
         }
+    }
+
+    /// Returns the value as clients of earlier releases see it.
+    pub(crate) fn without_zones(&self) -> Self {
+        zones::removed(&self.0).map_or_else(|| self.clone(), Self)
     }
 
     /// Whether the value may have other spellings.

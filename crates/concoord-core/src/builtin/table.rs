@@ -10,11 +10,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use concoord_protocol::call::SessionId;
-use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::value::{Exception, Value, may_have_instances};
 use concoord_protocol::version::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::key_forms::KeyForms;
 use super::stored_value::{Key, StoredValue};
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
@@ -153,10 +154,29 @@ impl<T: TableItem> Table<T> {
         self.entries.is_empty()
     }
 
-    /// Returns the key as it is spelled here, for the other methods. From version 2 on, that may be
-    /// another spelling. Version 1 may have stored several: then the exact one comes first, then
-    /// the normal form, then the oldest.
+    /// Returns the key as it is stored here, for the other methods. From version 4 on, it has no names of
+    /// zones, and may lack fields that its class has gained.
     pub(crate) fn resolve(&self, key: Key, version: Version) -> Key {
+        if version < Version::V4 || !key.original.may_vary() {
+            return self.respell(key, version);
+        }
+        let forms = KeyForms::of(&key);
+        let present = self.respell(forms.present(), version);
+        if self.entries.contains_key(&present.id) {
+            return present;
+        }
+        let stored = |earlier| {
+            let Key { id, .. } = self.respell(earlier, version);
+            let original = self.entries.get(&id)?.key(&id).clone();
+            // A plain tuple has gained no field.
+            may_have_instances(original.bytes()).then_some(Key { id, original })
+        };
+        forms.earlier().find_map(stored).unwrap_or(present)
+    }
+
+    /// Returns the key as it is spelled here. From version 2 on, that may be another spelling. Version 1
+    /// may have stored several: then the exact one comes first, then the normal form, then the oldest.
+    fn respell(&self, key: Key, version: Version) -> Key {
         if super::version1::distinguishes_spellings(version)
             || !key.id.may_vary()
             || self.entries.contains_key(&key.id)

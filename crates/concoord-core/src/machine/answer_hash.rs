@@ -3,6 +3,7 @@
 use concoord_protocol::call::{CallId, Outcome};
 use concoord_protocol::message::{Emitted, StepProgress};
 use concoord_protocol::value::Value;
+use concoord_protocol::warnings::Warned;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::format::entry::StepId;
@@ -49,8 +50,8 @@ fn hash_of_event(Emitted { object, value, place }: &Emitted) -> u64 {
 /// addresses, which differ between hosts.
 fn hash_of(outcome: &Outcome) -> u64 {
     match outcome {
-        Outcome::Returned(bytes) => xxh3_64_with_seed(bytes, 1),
-        Outcome::Raised(bytes) => match Value::decode(bytes) {
+        Outcome::Returned(bytes) => xxh3_64_with_seed(Warned::split(bytes).value, 1),
+        Outcome::Raised(bytes) => match Value::decode(Warned::split(bytes).value) {
             Ok(Value::Exception(raised)) => {
                 let class = format!("{}.{}", raised.module, raised.name);
                 xxh3_64_with_seed(class.as_bytes(), 2)

@@ -36,6 +36,7 @@ use std::time::Duration;
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::events::{EventUsage, KEPT_BYTES_DEFAULT};
 use concoord_protocol::message::Emitted;
+use concoord_protocol::value::zones;
 use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
@@ -150,9 +151,15 @@ impl Events {
     }
 
     /// Adds a change of an object that publishes.
-    pub(super) fn add_change(&mut self, object: &ObjectName, change: &Output) {
+    pub(super) fn add_change(&mut self, object: &ObjectName, change: &Output, version: Version) {
         match change.encode() {
-            Ok(value) => self.built_in.append(object, value, self.rules),
+            Ok(mut value) => {
+                // Clients of any release read the same bytes.
+                if version >= Version::V4 {
+                    zones::remove(&mut value);
+                }
+                self.built_in.append(object, value, self.rules);
+            }
             // Its readers must learn that they have missed it.
             Err(_) => self.stop_publishing(object),
         }

@@ -17,7 +17,8 @@ use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::interface::INIT;
 use concoord_protocol::state_part::StatePart;
-use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value};
+use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value, zones};
+use concoord_protocol::version::Version;
 
 use super::applying::{Applying, Effect, outcome_of, raised};
 use super::catalog::FoundClass;
@@ -271,7 +272,8 @@ impl Objects {
         // Only its own tokens concern the object.
         let guard = call.guard.as_deref().filter(|it| at.state.find(&it.object) == Some(object));
         let version = at.state.view.version;
-        let arguments = EncodedArguments::split(&call.arguments);
+        let plain = without_zones(&self.classes, class, call, version);
+        let arguments = EncodedArguments::split(plain.as_ref().unwrap_or(&call.arguments));
         let made = self.step(at, object, (call.id(), call.thread), |instance, context| {
             context.guard = guard.map(|guard| guard.token);
             arguments.as_ref().map(|arguments| {
@@ -380,7 +382,8 @@ impl Objects {
         call: &Call,
         limit: SizeLimit,
     ) -> Outcome {
-        let arguments = match EncodedArguments::split(&call.arguments) {
+        let plain = without_zones(&self.classes, class, call, state.view.version);
+        let arguments = match EncodedArguments::split(plain.as_ref().unwrap_or(&call.arguments)) {
             Ok(arguments) => arguments,
             Err(error) => return Outcome::Refused(Refusal::Malformed(error.to_string())),
         };
@@ -551,4 +554,13 @@ impl Objects {
             instance.lost(session, context);
         });
     }
+}
+
+/// Returns the arguments for an embedded class, if they differ: Rust gets times without their zones.
+fn without_zones(classes: &Classes, class: &str, call: &Call, version: Version) -> Option<Bytes> {
+    if version < Version::V4 {
+        return None;
+    }
+    let plain = zones::removed(&call.arguments)?;
+    (!classes.get(class)?.is_built_in_at(version)).then_some(plain)
 }

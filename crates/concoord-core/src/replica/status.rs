@@ -14,6 +14,7 @@ use concoord_protocol::host::HostReport;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
+use concoord_protocol::version::Version;
 use concoord_protocol::view::ClusterId;
 
 use super::Replica;
@@ -76,6 +77,12 @@ impl Replica {
     #[must_use]
     pub fn code(&self) -> &Arc<Code> {
         self.base.machine.code()
+    }
+
+    /// Returns the cluster version after the last applied entry.
+    #[must_use]
+    pub fn version(&self) -> Version {
+        self.base.machine.version()
     }
 
     /// Whether the cluster version is too old for a history.

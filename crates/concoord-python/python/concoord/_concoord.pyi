@@ -352,6 +352,13 @@ class Running:
     def fencing_token(self) -> int: ...
     def caller(self) -> _CallerFields | None: ...
 
+@type_check_only
+class Clash(TypedDict):
+    """The kinds of two values that Python could not compare."""
+
+    kind: int
+    stored_kind: int
+
 @final
 class RecordRange:
     """The entries of an index. Each is a pair of the name of an object and its key."""
@@ -362,6 +369,8 @@ class RecordRange:
         """Fetch these records with one request."""
     def peek(self, sort_key: bytes) -> Any:
         """Load a pair from its record; `None` if there is none."""
+    def clash(self, sort_key: bytes) -> Clash | None:
+        """Return whether a key is of another kind than the stored ones that begin as it does."""
 
 @final
 class StoredItems:
@@ -370,6 +379,7 @@ class StoredItems:
     def scan(self, start: bytes, stop: bytes, is_reverse: bool, count: int) -> list[bytes]: ...
     def read_ahead(self, sort_keys: list[bytes]) -> None: ...
     def peek(self, sort_key: bytes) -> Any: ...
+    def clash(self, sort_key: bytes) -> Clash | None: ...
     def get(self, sort_key: bytes) -> Any:
         """As `peek`, but it loads a pair once, and saves its changes when the method ends."""
     def length(self) -> int: ...

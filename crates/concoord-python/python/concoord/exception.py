@@ -24,6 +24,7 @@ __all__ = [
     "ClosedError",
     "CompactedError",
     "ConcoordError",
+    "ConcoordWarning",
     "ConflictError",
     "DuplicateError",
     "EventsLostError",
@@ -61,6 +62,10 @@ __all__ = [
 
 class ConcoordError(Exception):
     """The base class of all errors between a proxy and its object."""
+
+
+class ConcoordWarning(UserWarning):
+    """A call has run, but probably not as it was meant, such as with a key of the wrong type."""
 
 
 class PartlyRunError(Exception):

@@ -3,11 +3,12 @@
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use concoord::{Completion, CompletionQueue};
+use concoord::{Completion, CompletionQueue, WholeReply};
 use concoord_os::Event;
 use pyo3::prelude::*;
 
 use super::exceptions::to_exception;
+use super::warnings;
 use crate::value::to_python;
 
 /// The results of calls for which no thread waits.
@@ -46,7 +47,17 @@ impl Inbox {
         }
         // Reset the event first, so that a reply after `take` sets it again.
         self.event.reset();
-        self.gathered.take()
+        let completion = |(number, WholeReply { result, releasable, warnings })| {
+            if !warnings.is_empty() {
+                // No caller is here to take an exception.
+                Python::try_attach(|py| {
+                    warnings::show(py, &warnings)
+                        .unwrap_or_else(|it| it.write_unraisable(py, None));
+                });
+            }
+            Completion { number, result, releasable }
+        };
+        self.gathered.take_whole().into_iter().map(completion).collect()
     }
 }
 

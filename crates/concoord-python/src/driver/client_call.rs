@@ -12,6 +12,7 @@ use concoord_protocol::interface::INIT;
 use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedStep, MethodCall};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::value::may_have_instances;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
@@ -202,7 +203,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         code: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
     ) -> Result<Returned<'py>, Failure> {
         let Self { py, call, .. } = *self;
-        let given = self.codec.arguments(py, call)?;
+        let given = self.decoded_arguments()?;
         if !is_marked(&call.arguments) {
             return Ok(Returned { result: code(given), wants_json: false });
         }
@@ -229,6 +230,23 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             other => other,
         };
         Ok(Returned { result, wants_json })
+    }
+
+    /// Returns the arguments, with instances of the annotated classes in place of stand-ins.
+    fn decoded_arguments(&self) -> Result<Arguments<'py>, Failure> {
+        let Self { py, runner, codec, call } = *self;
+        let given = codec.arguments(py, call)?;
+        if !runner.rules().warns_callers || !may_have_instances(&call.arguments) {
+            return Ok(given);
+        }
+        let class = &call.object.class;
+        Ok(runner.host().fit_arguments(
+            py,
+            class,
+            &call.method,
+            &given.args,
+            given.kwargs.as_ref(),
+        )?)
     }
 
     fn search(&self, key: &Key) -> Result<Outcome, Failure> {

@@ -58,6 +58,12 @@ pub(crate) trait Codec {
 
     fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome;
 
+    /// Passes warnings to the caller that gets this outcome.
+    fn add_warnings(&self, _: Python<'_>, to: &mut Outcome, warnings: &[String]) -> PyResult<()> {
+        to.add_warnings(warnings);
+        Ok(())
+    }
+
     fn outcome(&self, py: Python<'_>, result: PyResult<Any<'_>>) -> Outcome {
         match result.and_then(|value| self.result(&value)) {
             Ok(encoded) => Outcome::Returned(encoded),

@@ -23,6 +23,7 @@ use super::parts::is_scalar;
 use super::python::Any;
 use super::record_range::{RecordRange, span};
 use super::runner::Runner;
+use crate::sort_key::{Clash, has_kinds_of};
 
 /// A unit and its inner calls may load, assign and delete at most this many items.
 const TOUCHED_MAX: usize = 100_000;
@@ -252,6 +253,11 @@ impl StoredItems {
             self.mapping(|mapping| mapping.tighten(&wanted, first));
         }
         found
+    }
+
+    fn clash(&self, sort_key: &[u8]) -> Option<Clash> {
+        let is_usual = self.mapping(|it| it.length() == 0 || has_kinds_of(it.last(), sort_key));
+        if is_usual { None } else { self.records.clash(sort_key) }
     }
 
     fn read_ahead(&self, sort_keys: Vec<PyBackedBytes>) {

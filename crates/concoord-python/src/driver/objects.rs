@@ -10,6 +10,7 @@ mod changed;
 pub(crate) mod headers;
 pub(crate) mod index_entries;
 mod instance_cache;
+pub(crate) mod key_kinds;
 pub(crate) mod keys;
 pub(crate) mod mappings;
 pub(crate) mod pairs;

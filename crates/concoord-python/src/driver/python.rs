@@ -12,6 +12,7 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
 
 use super::contents::Contents;
+use crate::sort_key::Clash;
 
 pub(crate) type Any<'py> = Bound<'py, PyAny>;
 
@@ -69,6 +70,8 @@ python_class! {
         fn check_stack();
         fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
         fn warn(text: &str);
+        fn take_warnings() -> Vec<String>;
+        fn fit_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Arguments<'py>;
 
         fn copy(value: impl IntoPyObject<'py>) -> Any<'py>;
         fn detached(value: &Any<'py>) -> Any<'py>;
@@ -124,6 +127,7 @@ python_class! {
     KeyReader {
         fn read(instance: &Any<'py>) -> Option<Bound<'py, PyTuple>>;
         fn refusal(error: &Any<'py>) -> Any<'py>;
+        fn warn_of(clash: Clash);
     }
 }
 
@@ -334,6 +338,7 @@ pub(crate) struct Rules {
     pub(crate) undoes_unpicklable: bool,
     pub(crate) indexes_copies: bool,
     pub(crate) survives_zone_changes: bool,
+    pub(crate) warns_callers: bool,
     pub(crate) contains_load_failures: bool,
     pub(crate) marks_partly_run: bool,
 }

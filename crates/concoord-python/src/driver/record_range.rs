@@ -9,9 +9,10 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
 use super::classes::Key;
-use super::objects::pairs;
+use super::objects::{key_kinds, pairs};
 use super::python::Any;
 use super::runner::Runner;
+use crate::sort_key::Clash;
 
 /// Its methods take and return keys without the prefix. `_concoord.pyi` describes them.
 #[pyclass(frozen, module = "concoord._concoord")]
@@ -70,6 +71,10 @@ impl RecordRange {
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
         self.sort_keys(py, &span(start, stop, is_reverse), count)
+    }
+
+    pub(super) fn clash(&self, sort_key: &[u8]) -> Option<Clash> {
+        key_kinds::clash(self.runner.objects(), &self.owner.class, &self.prefix, sort_key)
     }
 
     pub(super) fn read_ahead(&self, sort_keys: Vec<PyBackedBytes>) {

@@ -1,6 +1,6 @@
 //! Converts [`Value`]s to Python objects.
 
-use concoord_protocol::value::Value;
+use concoord_protocol::value::{Value, zones};
 use num_bigint::{BigInt, Sign};
 use pyo3::exceptions::{
     PyArithmeticError, PyAttributeError, PyLookupError, PyTypeError, PyValueError,
@@ -78,6 +78,9 @@ impl Decoder {
             Value::Set(items) => PySet::new(py, self.keys(py, items.iter())?)?.into_any(),
             Value::FrozenSet(items) => {
                 PyFrozenSet::new(py, self.keys(py, items.iter())?)?.into_any()
+            }
+            Value::DateTime(text) if zones::without_name(text) != text => {
+                py.import("concoord._values.zones")?.call_method1("parse", (text,))?
             }
             Value::DateTime(text) => from_iso(py, &Library::of(py)?.datetime, &utc(text))?,
             Value::Date(text) => from_iso(py, &Library::of(py)?.date, text)?,

@@ -13,6 +13,7 @@ use concoord_protocol::value::{Collection, SizeLimit, Value, ValueWriter};
 use num_bigint::BigInt;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyComplex, PyDict, PyFloat, PyFrozenSet, PyInt, PyList,
     PyMemoryView, PySet, PyString, PyTuple,
@@ -35,9 +36,19 @@ pub(super) enum SetOrder {
     Iterated,
 }
 
+/// What is written of the time zone of a `datetime`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Zones {
+    /// Any release reads that.
+    Offset,
+    /// The name follows the offset: see [`concoord_protocol::value::zones`].
+    Named,
+}
+
 pub(super) struct Encoder<'py> {
     pub(super) to: ValueWriter,
     set_order: SetOrder,
+    zones: Zones,
     /// The positions of large objects, by their address and depth. The reference to an object keeps
     /// others from getting its address.
     remembered: BTreeMap<(usize, usize), (Range<usize>, Bound<'py, PyAny>)>,
@@ -45,7 +56,12 @@ pub(super) struct Encoder<'py> {
 
 impl<'py> Encoder<'py> {
     pub(super) fn new(limit: SizeLimit, set_order: SetOrder) -> Self {
-        Self { to: ValueWriter::new(limit), set_order, remembered: BTreeMap::new() }
+        let to = ValueWriter::new(limit);
+        Self { to, set_order, zones: Zones::Offset, remembered: BTreeMap::new() }
+    }
+
+    pub(super) fn with(self, zones: Zones) -> Self {
+        Self { zones, ..self }
     }
 
     /// Returns the bytes that `write` writes.
@@ -211,13 +227,22 @@ impl<'py> Encoder<'py> {
         Ok(())
     }
 
+    /// Returns what follows the offset of a `datetime`.
+    fn zone_of(&self, time: &Bound<'py, PyAny>) -> PyResult<String> {
+        static SUFFIX: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        if self.zones == Zones::Offset {
+            return Ok(String::new());
+        }
+        SUFFIX.import(time.py(), "concoord._values.zones", "suffix")?.call1((time,))?.extract()
+    }
+
     fn of_library(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let class = object.get_type();
         let library = Library::of(object.py())?;
         let text = |method: &str| -> PyResult<String> { object.call_method0(method)?.extract() };
         let int = |name: &str| -> PyResult<i64> { object.getattr(name)?.extract() };
         let value = if class.is(&library.datetime) {
-            Value::DateTime(text("isoformat")?)
+            Value::DateTime(text("isoformat")? + &self.zone_of(object)?)
         } else if class.is(&library.date) {
             Value::Date(text("isoformat")?)
         } else if class.is(&library.time) {

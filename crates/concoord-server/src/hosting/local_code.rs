@@ -12,7 +12,7 @@ use std::sync::Arc;
 use concoord_core::error::RestoreError;
 use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::replica::{Hosting, Replica};
-use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::code::{Code, FORMER_NAMES, Migration};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::{Version, Versions};
 use concoord_store::{Store, Tables};
@@ -76,7 +76,9 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
     }
     let Some(class) = local.classes().into_iter().next() else { return };
     let fingerprint = local.fingerprint.with_rule(rule);
-    let differing = Vec::from_iter(fingerprint.differing(&cluster.fingerprint));
+    let mut differing = Vec::from_iter(fingerprint.differing(&cluster.fingerprint));
+    // No host has that file.
+    differing.retain(|name| *name != FORMER_NAMES);
     let mut unknown = Vec::new();
     for name in local.classes() {
         match replica.interface_of(&name).map(|interface| &interface.class) {

@@ -26,7 +26,8 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, Refusing, Size};
 use concoord_protocol::retention::Retention;
 use concoord_protocol::transaction;
-use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::value::{Arguments, Value, zones};
+use concoord_protocol::version::Version;
 
 use crate::access::{AuditLog, Authenticator, Authorizer, Filtered, Source};
 use crate::history::HistoryReaders;
@@ -76,6 +77,8 @@ struct ConnectedClient {
     connection: Rc<Connection>,
     authorizer: Authorizer,
     source: Source,
+    /// The highest protocol version of the client.
+    version: Version,
     calls: OpenCalls,
     /// The queries of the history that the core has not confirmed yet, by their sequence numbers.
     queries: RefCell<BTreeMap<u64, Query>>,
@@ -138,6 +141,7 @@ impl Clients {
             connection: Rc::clone(&connection),
             authorizer,
             source,
+            version: hello.versions.max,
             calls: OpenCalls::default(),
             queries: RefCell::default(),
         });
@@ -225,7 +229,7 @@ impl Clients {
         client: &Rc<ConnectedClient>,
         request: Request,
     ) -> Result<(), FrameError> {
-        let ConnectedClient { connection, authorizer, source, calls, queries } = &**client;
+        let ConnectedClient { connection, authorizer, source, calls, queries, .. } = &**client;
         let identity = authorizer.identity();
         if let Err(denial) = authorizer.check(&request) {
             let reason = denial.to_string();
@@ -289,8 +293,20 @@ impl Clients {
             Request::Call(call) => self.metrics.call_received(call, calls),
             _ => {}
         }
-        self.inbox.post(Event::Request(id, authorizer.forward(request)));
+        self.inbox.post(Event::Request(id, authorizer.forward(self.for_cluster(request, client))));
         Ok(())
+    }
+
+    /// Removes the names of time zones from a call, as long as replicas of release 2.2 may get it.
+    fn for_cluster(&self, request: Request, client: &ConnectedClient) -> Request {
+        if let Request::Call(call) = &request
+            && client.version >= Version::V4
+            && self.replica.version() < Version::V4
+            && let Some(plain) = zones::removed_from_call(call)
+        {
+            return Request::Call(plain);
+        }
+        request
     }
 
     /// Enforces [`CLIENT_QUERIES_MAX`].
@@ -456,6 +472,11 @@ impl Clients {
         }
         if let Answer::Reply { sequence, .. } | Answer::Parked { sequence } = answer {
             self.metrics.call_answered(sequence, &client.calls);
+        }
+        if let Answer::Reply { outcome, .. } = &mut answer
+            && client.version < Version::V4
+        {
+            outcome.make_plain();
         }
         // The core knows neither the sockets nor the publishers.
         if let Answer::Status(status) = &mut answer {

@@ -48,12 +48,22 @@ impl CompletionQueue {
     /// Removes and returns all results.
     #[must_use]
     pub fn take(&self) -> Vec<Completion> {
-        let done = std::mem::take(&mut *self.done.lock().unwrap_or_else(PoisonError::into_inner));
         let completion = |(number, reply)| {
             let (result, releasable) = reply::releasable(reply);
             Completion { number, result, releasable }
         };
-        done.into_iter().map(completion).collect()
+        self.take_replies().into_iter().map(completion).collect()
+    }
+
+    /// Removes and returns all replies, each after the number of its call.
+    #[doc(hidden)] // Only for the Python package.
+    #[must_use]
+    pub fn take_whole(&self) -> Vec<(u64, reply::WholeReply)> {
+        self.take_replies().into_iter().map(|(number, it)| (number, reply::whole(it))).collect()
+    }
+
+    fn take_replies(&self) -> Vec<(u64, Result<Reply, Error>)> {
+        std::mem::take(&mut *self.done.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Removes and returns the result of one call, if the queue contains it.
@@ -195,15 +205,23 @@ impl Client {
     #[doc(hidden)] // As above.
     pub fn call_prepared(
         &self,
+        call: PreparedCall,
+        interrupted: &mut dyn FnMut() -> bool,
+    ) -> reply::WholeReply {
+        reply::whole(self.reply_to(call, interrupted))
+    }
+
+    pub(super) fn reply_to(
+        &self,
         PreparedCall { new_call, timeout }: PreparedCall,
         interrupted: &mut dyn FnMut() -> bool,
-    ) -> (Result<Value, Error>, Option<ReleasableReply>) {
-        reply::releasable(self.shared().wait_for(
+    ) -> Result<Reply, Error> {
+        self.shared().wait_for(
             &self.bootstrap,
             |session, now, ticket| session.call(now, ticket, new_call),
             timeout,
             interrupted,
-        ))
+        )
     }
 
     /// Sends calls with a single write, without waiting for their replies. They take effect in this

@@ -45,6 +45,8 @@ use concoord_protocol::limits::{
 };
 use concoord_protocol::message::{Request, write_frame};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::value::zones;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::ClusterId;
 
 use super::Ticket;
@@ -101,6 +103,8 @@ pub(super) struct Calls {
     pub(super) declarations: &'static Declarations,
     /// The cluster that the client is connected to.
     cluster: Option<ClusterId>,
+    /// The protocol version of the last connection.
+    pub(super) version: Version,
     /// The sequence number of the last call.
     sequence: u64,
     /// Calls that were not sent in any session. Calls of the session itself have no ticket.
@@ -246,7 +250,7 @@ impl Calls {
             {
                 write_frame(&Request::Cancel(call.id()), to);
             } else {
-                sent.write(now, acked, to);
+                sent.write(now, acked, self.version, to);
             }
         }
     }
@@ -360,7 +364,7 @@ impl Calls {
             // call.
             write_frame(&Request::Cancel(CallId { session: id, sequence: number }), to);
         } else {
-            sent.write(now, acked, to);
+            sent.write(now, acked, self.version, to);
         }
         Some(number)
     }
@@ -555,7 +559,7 @@ impl Calls {
             if sent.cancelled {
                 self.to_resend.push_back(*number);
             } else {
-                sent.write(now, acked, to);
+                sent.write(now, acked, self.version, to);
             }
         }
         for sent in self.parked.values_mut() {
@@ -747,12 +751,17 @@ impl SentCall {
         if let Request::Call(call) = &self.request { call.arguments.len() } else { 0 }
     }
 
-    fn write(&mut self, now: Duration, acked: u64, to: &mut BytesMut) {
+    fn write(&mut self, now: Duration, acked: u64, version: Version, to: &mut BytesMut) {
         if !self.repeated {
             self.first_sent_at = now;
         }
         if let Request::Call(call) = &mut self.request {
             call.acked = acked;
+            if version < Version::V4
+                && let Some(plain) = zones::removed_from_call(call)
+            {
+                return write_frame(&Request::Call(plain), to);
+            }
         }
         write_frame(&self.request, to);
     }

@@ -51,6 +51,7 @@ use std::time::Duration;
 
 use concoord_protocol::builtin::{Declarations, Owner, Role};
 use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
+use concoord_protocol::warnings::Warned;
 
 use self::record::{EntryState, ObjectRecord};
 use super::{NewCall, ReleaseOnCancel, Reply, Ticket};
@@ -237,7 +238,8 @@ impl Ledger {
         let Some(record) = self.objects.get_mut(object) else { return };
         match self.declarations.role(&object.class, &call.method) {
             Some(Role::Acquires { .. }) => {
-                let token = Value::decode(bytes).ok().as_ref().and_then(token_of);
+                let token =
+                    Value::decode(Warned::split(bytes).value).ok().as_ref().and_then(token_of);
                 record.remove(call.thread, token);
                 self.clean_up(object);
             }
@@ -364,7 +366,7 @@ impl Ledger {
 /// Returns the value that a call returned, if it returned one.
 fn returned(result: &Result<Reply, Error>) -> Option<Value> {
     let Ok(Reply::Outcome(Outcome::Returned(bytes), _)) = result else { return None };
-    Value::decode(bytes).ok()
+    Value::decode(Warned::split(bytes).value).ok()
 }
 
 /// Returns the fencing token that a call returned; `None` if it acquired nothing.

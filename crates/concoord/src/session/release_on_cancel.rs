@@ -26,6 +26,7 @@
 
 use concoord_protocol::builtin::Role;
 use concoord_protocol::call::{Call, Guard, Outcome, SessionId};
+use concoord_protocol::warnings::Warned;
 
 use super::NewCall;
 use crate::{Arguments, Value};
@@ -80,7 +81,7 @@ impl ReleasableCall {
     pub(super) fn release_call(self, outcome: &Outcome) -> Option<NewCall> {
         let Self { release_on_cancel: ReleaseOnCancel { method, when }, call } = self;
         let Outcome::Returned(bytes) = outcome else { return None };
-        let value = Value::decode(bytes).ok()?;
+        let value = Value::decode(Warned::split(bytes).value).ok()?;
         let mut guard = None;
         let mut positional = Vec::new();
         match (when, value) {

@@ -58,6 +58,11 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
         (options.start.clone().map(Value::Str), options.stop.clone().map(Value::Str));
     (find.after, find.call) = (options.after.clone(), options.call.clone());
     (find.reverse, find.has_texts) = (options.reverse, true);
+    // The table shows texts as JSON, and only that can have some characters.
+    let unquoted = unquoted(&find);
+    if unquoted != find && !client.count(&find).is_ok_and(|count| count > 0) {
+        find = unquoted;
+    }
     if options.count {
         let count = client.count(&find)?;
         say_result(as_json, &json!({ "count": count }), &count.to_string());
@@ -88,6 +93,19 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
         note(format!("more rows follow: add --after {cursor}"));
     }
     Ok(())
+}
+
+/// Returns the search for the contents of those values that are strings of JSON.
+fn unquoted(find: &Find) -> Find {
+    let mut unquoted = find.clone();
+    for value in &mut unquoted.values {
+        if let Value::Str(text) = value
+            && let Ok(content) = serde_json::from_str::<String>(text)
+        {
+            *text = content;
+        }
+    }
+    unquoted
 }
 
 fn cells(Row { name, key, result, .. }: Row) -> [String; 3] {

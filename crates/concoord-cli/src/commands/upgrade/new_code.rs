@@ -8,6 +8,7 @@ use concoord_protocol::fingerprint::{Fingerprint, UNRECORDED};
 use concoord_server::hosting::local_code;
 use concoord_server::node::config::WorkerSpec;
 
+use super::former_names;
 use super::plan::Plan;
 use crate::commands::check;
 use crate::exit::{Exit, Failure};
@@ -36,14 +37,19 @@ enum Missing {
 
 /// Returns the code for the hosted classes of the plan. It needs Python only if they may change.
 pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, Failure> {
-    if plan.named.is_empty() && plan.hosted == old.classes() {
+    let keeps_names = plan.renamed_values.is_empty() && plan.given_up.is_empty();
+    if plan.named.is_empty() && plan.hosted == old.classes() && keeps_names {
         return Ok(old.clone());
     }
     if plan.hosted.is_empty() {
         return without_classes(old);
     }
     let load = |classes: &[String]| -> Result<Code, Failure> {
-        let (code, warnings) = local_code(&WorkerSpec::python(&[python.into()], classes.into()))?;
+        let mut spec = WorkerSpec::python(&[python.into()], classes.into());
+        for command in &mut spec.commands {
+            command.extend(former_names::worker_arguments(plan, old));
+        }
+        let (code, warnings) = local_code(&spec)?;
         let findings = runtime()?.block_on(check::warnings(python, classes));
         for warning in warnings.iter().chain(&findings) {
             note(format!("Warning: {warning}"));
@@ -63,6 +69,9 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
         Ok(code) => return without_removed(code, plan),
         Err(failure) => failure,
     };
+    if failure.message.contains(" can't be renamed: ") {
+        failure.exit = Exit::Refused;
+    }
     let lacking = plan.hosted.iter().find_map(|it| Some((it, missing(it, &failure.message)?)));
     let Some((class, missing)) = lacking else { return Err(failure) };
     let names_only_ready_made = plan.named.iter().all(|it| it.starts_with("concoord.object."));

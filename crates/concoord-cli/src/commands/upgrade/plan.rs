@@ -1,6 +1,8 @@
 //! Decides which classes an upgrade adds, renames and removes. What the cluster has done already is
 //! left out, so a command can be repeated.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassChanges, ClassList, Interfaces, Prefer};
 use concoord_protocol::code::{Code, UpgradeError};
@@ -38,6 +40,10 @@ pub(super) struct Plan {
     /// The new classes, hosted and embedded.
     pub(super) added: Vec<String>,
     pub(super) changes: ClassChanges,
+    /// The new name for each of these classes of values or exceptions.
+    pub(super) renamed_values: BTreeMap<String, String>,
+    /// The former names of such classes that are given up.
+    pub(super) given_up: BTreeSet<String>,
 }
 
 impl Cluster {
@@ -85,6 +91,10 @@ impl Plan {
         if builtin::interface(name).is_some() {
             return Err(refused(format!("{name} is built in, so it can't be removed")));
         }
+        if cluster.code.renamed_values().contains_key(name) {
+            self.given_up.insert(name.into());
+            return Ok(());
+        }
         if cluster.names.get(name).is_none() {
             note(format!("There is no class {name} to remove."));
             return Ok(());
@@ -107,7 +117,7 @@ impl Plan {
     fn rename(&mut self, old: &str, new: &str, cluster: &Cluster) -> Result<(), Failure> {
         let present = |name| cluster.names.get(name).map(|it| it.class.clone());
         let Some(class) = present(old) else {
-            return Err(refused(UpgradeError::NotRenamable(old.into())));
+            return self.rename_values(old, new);
         };
         if old == new || class != old && present(new).as_ref() == Some(&class) {
             return self.add_or_update(&class, cluster);
@@ -129,6 +139,17 @@ impl Plan {
         *place.ok_or_else(|| refused(UpgradeError::NotRenamable(old.into())))? = new.into();
         self.changes.renamed.insert(old.into(), new.into());
         self.named.push(new.into());
+        Ok(())
+    }
+
+    /// Only the new code can tell whether this is a class of values or exceptions.
+    fn rename_values(&mut self, old: &str, new: &str) -> Result<(), Failure> {
+        if !old.contains('.') || self.hosted.is_empty() {
+            return Err(refused(UpgradeError::NotRenamable(old.into())));
+        }
+        if self.renamed_values.insert(old.into(), new.into()).is_some() {
+            return Err(Failure::usage(format!("{old} can be renamed or removed only once")));
+        }
         Ok(())
     }
 

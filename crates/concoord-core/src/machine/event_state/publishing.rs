@@ -21,7 +21,7 @@ impl State {
         let Some(name) = self.events.publisher(|| self.directory.name(object)) else { return };
         for effect in effects {
             if let ObjectEffect::Notify(change) = effect {
-                self.events.add_change(name, change);
+                self.events.add_change(name, change, self.view.version);
             }
         }
     }

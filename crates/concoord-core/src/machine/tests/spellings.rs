@@ -3,7 +3,7 @@
 use concoord_protocol::version::Version;
 
 use super::*;
-use crate::builtin::{atomicreference, group_membership, map};
+use crate::builtin::{atomicreference, group_membership, map, priorityqueue};
 
 const PYTHON: &str = "2026-01-31T10:00:00+00:00";
 const JAVASCRIPT: &str = "2026-01-31T10:00:00.000Z";
@@ -186,5 +186,29 @@ fn different_values_stay_different() {
         assert_eq!(map.call("put", &[&at(text), &text.into()]), Value::None);
         assert_eq!(reference.call("compare_and_set", &[&at(text), &at(text)]), false.into());
         reference.call("set", &[&at(text)]);
+    }
+}
+
+#[test]
+fn priority_queue_orders_by_spelling_until_version_4() {
+    let later = at("2026-01-31 11:00");
+    let earlier = at("2026-01-31T10:00:00");
+    for (version, first) in [(Version::V3, &later), (Version::V4, &earlier)] {
+        let mut queue = Cluster::of(priorityqueue::CLASS);
+        queue.call("put", &[&earlier]);
+        queue.call("put", &[&later]);
+        queue.0.machine.state.view.version = version;
+        assert_eq!(queue.call("get", &[]), *first);
+    }
+}
+
+#[test]
+fn name_of_a_zone_is_part_of_a_key_until_version_4() {
+    let zoned = at(&format!("{PYTHON}[UTC]"));
+    for (version, found) in [(Version::V3, Value::None), (Version::V4, Value::Int(1))] {
+        let mut map = Cluster::of(map::CLASS);
+        map.call("put", &[&at(PYTHON), &Value::Int(1)]);
+        map.0.machine.state.view.version = version;
+        assert_eq!(map.call("remove", &[&zoned]), found);
     }
 }

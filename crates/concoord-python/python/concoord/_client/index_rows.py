@@ -25,7 +25,7 @@ CALLED_ROWS = 100
 class Rows:
     """The rows of a search, for `for` or `async for`. It reads each page when needed."""
 
-    __slots__ = ("_client", "_page", "_search", "_size")
+    __slots__ = ("_client", "_has_rows", "_page", "_search", "_size")
 
     def __init__(self, client: Client, index: Index | str, search: Search) -> None:
         """Take the arguments of `Session.find`."""
@@ -41,6 +41,11 @@ class Rows:
         self._client, self._search = class_client(client, cls), search._replace(index_name=name)
         self._size = CALLED_ROWS if search.call and search.limit is None else PAGE_ROWS_MAX
         self._page: collections.deque[Row] = collections.deque()
+        self._has_rows = False
+
+    def __bool__(self) -> bool:
+        """Return whether the search finds anything. That may read the first page, and block."""
+        return self._has_rows or finish(self._has_next(is_awaited=False))
 
     def __iter__(self) -> Self:
         """Return the iterator itself."""
@@ -75,6 +80,7 @@ class Rows:
             # Another task may have read the same page meanwhile.
             if search is self._search:
                 self._page.extend(map(Row._make, rows))
+                self._has_rows |= bool(rows)
                 left = search.limit and search.limit - len(rows)
                 self._search = search._replace(after=cursor, limit=left if cursor else 0)
         return bool(self._page)

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import re
-import sys
 import threading
 import time
-import warnings
 import weakref
 from typing import TYPE_CHECKING, Literal
 
@@ -23,6 +21,7 @@ from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
 from concoord._index import Index, Search
 from concoord._old_names import keep_old_name
+from concoord._program_warnings import warn
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -261,7 +260,7 @@ def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]
             f"{timeout} is taken as the timeout in seconds. For a port, write 'HOST:{timeout}'; "
             f"for such a timeout, '{timeout}s'"
         )
-        _warn(message)
+        warn(message)
     return bootstrap, to_seconds("timeout", timeout)
 
 
@@ -271,23 +270,15 @@ def lending_client(session: object, bootstrap: str, timeout: Duration) -> Client
     if not isinstance(client, Client):
         raise wrong_type("session", session, "a Session, such as proxy.session")
     if bootstrap and bootstrap != client.bootstrap:
-        _warn(f"bootstrap is ignored with session=, which uses {client.bootstrap}")
+        warn(f"bootstrap is ignored with session=, which uses {client.bootstrap}")
     # Programs may pass anything here, such as `None`.
     with contextlib.suppress(TypeError, ValueError):
         if timeout != DEFAULT_TIMEOUT and to_seconds("timeout", timeout) != client.timeout:
-            _warn(
+            warn(
                 f"timeout is ignored with session=, whose own {client.timeout:g} seconds apply: "
                 "set it in Session(bootstrap, timeout)"
             )
     return client
-
-
-def _warn(message: str) -> None:
-    """Warn at the line of the program that has called this package."""
-    level, frame = 1, sys._getframe()  # noqa: SLF001 - documented
-    while frame.f_back and frame.f_globals.get("__name__", "").startswith("concoord."):
-        level, frame = level + 1, frame.f_back
-    warnings.warn(message, stacklevel=level)
 
 
 def _state(client: Client) -> tuple[str, float]:

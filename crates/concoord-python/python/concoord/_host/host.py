@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord import _traceback, _waits
 from concoord._concoord import Contents
-from concoord._host import rules
+from concoord._host import arguments, caller_warnings, rules
+from concoord._host.arguments import Arguments
 from concoord._host.migration import pages, stored_types
 from concoord._host.migration.rollback import Direction
 from concoord._host.platform_parts import platform_parts
@@ -34,7 +35,9 @@ from concoord._json.results import plain, plain_outcome
 from concoord._unrecorded import unrecorded_methods
 from concoord._values import (
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
+    instances,
     partly_run,
+    zones,  # noqa: F401 - the same
 )
 from concoord._values.effort import call_budget
 
@@ -43,6 +46,7 @@ if TYPE_CHECKING:
 
     from concoord._concoord import Running
     from concoord._host.code.classes import Classes, HostedClass
+    from concoord._host.code.renames import Renames
     from concoord._interface import Interface
     from concoord.exception import UnblockingReturn
 
@@ -76,6 +80,7 @@ class Host:
     begin_entry = staticmethod(determinism.begin)
     begin_reads = staticmethod(determinism.begin_read)
     end_request = staticmethod(determinism.end)
+    take_warnings = staticmethod(caller_warnings.take)
     new_waits = ObjectWaits
     report_dropped = staticmethod(report_dropped)
 
@@ -103,8 +108,14 @@ class Host:
     show_waits = staticmethod(inspection.waits)
     show_held = staticmethod(inspection.held)
 
-    def __init__(self, hosted: Classes, failures: deque[BaseException] | None = None) -> None:
+    def __init__(
+        self,
+        hosted: Classes,
+        failures: deque[BaseException] | None = None,
+        renames: Renames | None = None,
+    ) -> None:
         """`failures` gets the exception of each timer or hook, after it was logged."""
+        self._renames = renames
         self.hosted = hosted
         self._failures = failures
         self._json_by_rule: dict[bool, JsonMethods] = {}
@@ -119,7 +130,7 @@ class Host:
         platform = platform_parts()
         separate = scope.Separate()
         with separate:
-            (first, created), code = self.hosted.load(names, sources)
+            (first, created), code = self.hosted.load(names, sources, self._renames)
         self.first = Unstored(Contents(first, separate.waits), created) if names else None
         has_default = names[:1] == [default] and not self.hosted[default].is_explicit
         self.default_class = default if has_default else None
@@ -165,23 +176,23 @@ class Host:
         name: str | None,
     ) -> None:
         """Begin the random numbers and the budget of a step. Only a call has a class and a name."""
-        call_budget.steps = 0
+        _forget_last_call()
         called = None if class_name is None else (class_name, name)
         draws.step = session, sequence, thread, method, called
 
     def seed_timer(self, class_name: str, name: str, number: int) -> None:
         """Begin the random numbers and the budget of a timer."""
-        call_budget.steps = 0
+        _forget_last_call()
         draws.step = "timer", (class_name, name), number
 
     def seed_lost_hook(self, class_name: str, name: str, session: int) -> None:
         """Begin the random numbers and the budget of `__concoord_lost__`."""
-        call_budget.steps = 0
+        _forget_last_call()
         draws.step = "lost", (class_name, name), session
 
     def reset_budget(self) -> None:
         """Begin the budget of a read. It continues the random numbers of its request."""
-        call_budget.steps = 0
+        _forget_last_call()
 
     def command(self, session: int, thread: int, sequence: int, method: str) -> Command:
         """Return the value of the parameter `_concoord_command`."""
@@ -252,6 +263,15 @@ class Host:
         page = searches.read_page(searches.index_named(hosted.cls, search.index_name), search)
         return plain(page) if search.is_plain else page
 
+    def fit_arguments(
+        self, class_name: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None
+    ) -> Arguments:
+        """Replace the stand-ins in arguments that were just decoded, as `arguments.fit` does."""
+        given = Arguments(args, kwargs or {})
+        if not instances.take_mark_of_stand_ins():
+            return given
+        return arguments.fit(self.hosted[class_name], method, given)
+
     def json_arguments(
         self, class_name: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> JsonArguments:
@@ -291,6 +311,12 @@ class Host:
     def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.MigratedPage:
         """Read such a page, and adapt its objects to this code."""
         return pages.migrate_page(self.hosted, pipe, upgrade)
+
+
+def _forget_last_call() -> None:
+    call_budget.steps = 0
+    caller_warnings.clear()
+    instances.take_mark_of_stand_ins()
 
 
 def _recurse(levels: int) -> None:

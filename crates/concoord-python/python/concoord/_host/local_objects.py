@@ -13,14 +13,15 @@ import threading
 import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from concoord import _findings
+from concoord import _findings, _program_warnings
 from concoord._argument_types import check_type
 from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
 from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
 from concoord._duration import Duration, with_units
-from concoord._host import rules
+from concoord._host import caller_warnings, rules
+from concoord._host.arguments import Arguments, fit_local
 from concoord._host.code.classes import Classes, HostedClass
-from concoord._host.code.fingerprint import with_own_imports
+from concoord._host.code.fingerprint import KnownModules, with_own_imports
 from concoord._host.host import Host
 from concoord._host.runtime import scope
 from concoord._host.runtime.callers import Caller
@@ -31,7 +32,7 @@ from concoord._in_process import InProcess
 from concoord._index import Index, Row, Search
 from concoord._interface import CREATE, FIND, REMOVE, is_explicit, module_name, needed_by
 from concoord._values.effort import call_budget
-from concoord._values.kinds import check_argument
+from concoord._values.kinds import adapter_of, check_argument
 from concoord.exception import (
     BlockingReturn,
     ConflictError,
@@ -72,13 +73,6 @@ class Guard(NamedTuple):
     token: int
 
 
-class Arguments(NamedTuple):
-    """The arguments of a call."""
-
-    args: tuple[Any, ...]
-    kwargs: dict[str, Any]
-
-
 class Call(NamedTuple):
     """A call of a step."""
 
@@ -102,6 +96,7 @@ class LocalStep:
         self.copied_error: Any = None
         """A copy of the error, taken before a transaction is undone."""
         self.warnings: dict[str, str] = {}
+        self.caller_warnings: list[str] = []
         self.events: dict[Key, list[bytes]] = {}
 
     @property
@@ -134,6 +129,10 @@ class LocalStep:
         """Note that a cluster could not send its arguments or its result."""
         method = f"{self._call.key.class_name}.{self._call.method}"
         self.warnings[method] = f"a call of {method} would fail in a cluster: {reason}"
+
+    def warn_caller(self, warnings: list[str]) -> None:
+        """Note the warnings that its reply would have."""
+        self.caller_warnings += warnings
 
     def emitted(self, class_name: str, name: str, value: bytes) -> None:
         """Note an event that the step has published."""
@@ -171,6 +170,8 @@ class LocalObjects:
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         _findings.report(_findings.LOCAL_TITLE, hosted.warnings())
         sentinels.find_in(with_own_imports(hosted.modules()))
+        self._hosted = hosted
+        self._modules = KnownModules(hosted.modules())
         self._failures: collections.deque[BaseException] = collections.deque()
         # No leader gives timers their turns, and `advance` raises their failures.
         local_rules = dataclasses.replace(rules.LATEST, contains_failures=False)
@@ -307,6 +308,7 @@ class LocalObjects:
         new = [text for it, text in step.warnings.items() if it not in self._warned]
         _findings.report(_findings.LOCAL_TITLE, new)
         self._warned.update(step.warnings)
+        _program_warnings.show(step.caller_warnings)
         return has_succeeded, step
 
     @contextlib.contextmanager
@@ -325,11 +327,33 @@ class LocalObjects:
         args, kwargs = copy((args, kwargs))
         if open_block() is None:
             call_budget.steps = 0
-        # Pickle visits each part.
-        pickling.dumps((args, kwargs), reducer_override=_check)
+        args, kwargs = self._as_received(key, method, Arguments(args, kwargs))
         if (block := open_block()) is not None:
             return block.join((self, key, guard), method, args, kwargs)
         return self._result(self._driver.call, Call(key, method, guard, Arguments(args, kwargs)))
+
+    def _as_received(self, key: Key, method: str, given: Arguments) -> Arguments:
+        """Check and convert arguments as a worker does."""
+        classes: set[type] = set()
+
+        def visit(part: Any) -> Any:
+            check_argument(part)
+            classes.add(type(part))
+            return NotImplemented
+
+        with _one_step:
+            try:
+                # Pickle visits each part.
+                pickling.dumps(tuple(given), reducer_override=visit)
+                if any(self._is_unknown(cls) for cls in classes):
+                    given = fit_local(self._hosted[key.class_name], method, given, self._modules)
+            finally:
+                warnings = caller_warnings.take()
+        _program_warnings.show(warnings)
+        return given
+
+    def _is_unknown(self, cls: type) -> bool:
+        return adapter_of(cls) is not None and module_name(cls) not in self._modules
 
     def _result(self, run: Callable[..., Any], call: Call) -> Any:
         _, step = self._run(lambda step: run(step, call), [call])
@@ -396,11 +420,6 @@ def _hosted(cls: type) -> type:
         module, _, name = vars(cls)["_class"].rpartition(".")
         return cast("type", getattr(importlib.import_module(module), name))
     return cls
-
-
-def _check(part: Any) -> Any:
-    check_argument(part)
-    return NotImplemented
 
 
 class _Proxy(InProcess):

@@ -68,6 +68,14 @@ class Rules:
     """An object that is replaced by its copy gets the index entries of that copy."""
     survives_zone_changes: bool = True
     """A stored key stays the same moment when the rules of its time zone change."""
+    warns_callers: bool = True
+    """A reply may have warnings. An argument of an unknown class becomes its annotated class."""
+    revives_stand_ins: bool = True
+    """An upgrade replaces a stored stand-in if the new code has its class."""
+    reads_zones: bool = True
+    """A `datetime` may come with the name of its time zone."""
+    allows_changed_lengths: bool = True
+    """The check of a model allows any length where a validator may have changed it."""
     has_secret: bool = True
     """Random numbers are keyed by a secret of the cluster."""
     limits_blas: bool = True
@@ -85,6 +93,10 @@ VERSION_3 = dataclasses.replace(
     undoes_unpicklable=False,
     indexes_copies=False,
     survives_zone_changes=False,
+    warns_callers=False,
+    revives_stand_ins=False,
+    reads_zones=False,
+    allows_changed_lengths=False,
     has_secret=False,
     limits_blas=False,
     contains_load_failures=False,

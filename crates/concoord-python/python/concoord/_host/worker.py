@@ -17,6 +17,7 @@ from concoord import _duration
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
 from concoord._host import rules
 from concoord._host.code.classes import Classes
+from concoord._host.code.renames import Renames
 from concoord._host.host import Host
 from concoord._host.runtime import determinism, logs
 
@@ -85,7 +86,10 @@ def main() -> None:
     # The classes are loaded before any request tells the cluster version.
     rules.is_worker, rules.current = True, rules.VERSION_1
     _duration.needs_numbers = determinism.is_version_1
-    worker.serve(Host(Classes()))
+    renames = Renames.parse(sys.argv[1:])
+    # Hosted modules must see the same arguments in each worker.
+    del sys.argv[1:]
+    worker.serve(Host(Classes(), renames=renames))
 
 
 if __name__ == "__main__":

@@ -30,6 +30,9 @@ BUILT = "__unset__"
 - Without it, the fields are *input*, as from HTTP or Rust. The receiver validates them in full.
 """
 
+DEFAULTS = "__defaults__"
+"""An uncompared attribute in a key of a `Map`. It lists the fields that have their defaults."""
+
 
 class Attribute(NamedTuple):
     """A field of an instance."""

@@ -5,17 +5,20 @@ validator that splits a text gets a list. This module derives another one from t
 
 - Types and constraints stay, and are strict.
 - Validators of the user are left out. They may refuse their own output, or depend on the host.
+- Lengths and patterns describe the input of such a validator, so they are left out with it.
 - One with the mode `wrap` or `plain` replaces the validation of its field, which may be anything.
 - A nested model only needs the right class. It was checked when it was created.
 """
 
 from __future__ import annotations
 
+import enum
 import functools
 import operator
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._host import caller_warnings, rules
 from concoord._values import generics
 from concoord._values.core_schemas import CHILDREN, Schema, all_in, map_under
 from concoord._values.effort import Effort, call_budget
@@ -32,8 +35,25 @@ _ADVICE = (
     'check off: class {}(BaseModel, revalidate_instances="never")'
 )
 
+_CHANGED_LENGTH = (
+    "a field of {0} breaks its length or pattern. If a validator of the model does that, "
+    'turn the check off: class {0}(BaseModel, revalidate_instances="never")'
+)
+
+_LENGTHS = "min_length", "max_length", "pattern"
+_CHECK_LENGTHS = frozenset({"min_length_validator", "max_length_validator"})
+
 _IMPORTS = "import_string"
 _READ_FILES = frozenset({"validate_file", "validate_directory", "validate_new", "validate_socket"})
+
+
+class _Lengths(enum.Enum):
+    """Which lengths and patterns are checked."""
+
+    ALL = enum.auto()
+    UNVALIDATED = enum.auto()
+    """Those after which no validator of the field runs."""
+    NONE = enum.auto()
 
 
 class Hazards(NamedTuple):
@@ -52,11 +72,27 @@ def is_checked(cls: Any) -> bool:
 
 def check(cls: type, values: Values) -> None:
     """Raise `ValidationError` if these fields and extras are invalid for a model."""
+    name = generics.origin(cls).__name__
+    lengths = _Lengths.UNVALIDATED if rules.current.allows_changed_lengths else _Lengths.ALL
     try:
-        _checker(cls).validate(values)
+        _checker(cls, lengths).validate(values)
     except sys.modules["pydantic_core"].ValidationError as error:
-        vars(error)["__notes__"] = [_ADVICE.format(generics.origin(cls).__name__)]
-        raise
+        if lengths is _Lengths.ALL or not _may_be_from_model_validator(cls, values):
+            vars(error)["__notes__"] = [_ADVICE.format(name)]
+            raise
+        caller_warnings.add(_CHANGED_LENGTH.format(name))
+
+
+def _may_be_from_model_validator(cls: Any, values: Values) -> bool:
+    """Return whether only lengths are invalid, and a validator can change any field afterwards."""
+    validators = cls.__pydantic_decorators__.model_validators.values()
+    if all(it.info.mode == "before" for it in validators):
+        return False
+    try:
+        _checker(cls, _Lengths.NONE).validate(values)
+    except sys.modules["pydantic_core"].ValidationError:
+        return False
+    return True
 
 
 @functools.lru_cache(maxsize=1024)
@@ -97,7 +133,7 @@ def core_schema(cls: Any) -> Schema:
 class _Checker:
     """The derived validator of a class."""
 
-    def __init__(self, cls: Any) -> None:
+    def __init__(self, cls: Any, lengths: _Lengths) -> None:
         schema, definitions = core_schema(cls), []
         if schema["type"] == "definitions":
             schema, definitions = schema["schema"], schema["definitions"]
@@ -119,10 +155,12 @@ class _Checker:
             for name, field in fields.items()
             if name in cls.model_fields and (self._is_root or _has_default(field["schema"]))
         }
-        derive = functools.partial(_derive, changes_case=_changes_case(config))
+        derive = functools.partial(_derive, changes_case=_changes_case(config), lengths=lengths)
         derived = [{**derive(each), "ref": each["ref"]} for each in definitions]
         whole = {"type": "definitions", "schema": derive(schema), "definitions": derived}
         self._effort = Effort(whole)
+        if lengths is _Lengths.NONE:
+            config = {key: it for key, it in config.items() if not key.endswith(_LENGTHS)}
         self._validator = sys.modules["pydantic_core"].SchemaValidator(
             whole,
             {**config, "validate_default": False},
@@ -144,13 +182,15 @@ class _Checker:
 _checker = functools.lru_cache(maxsize=1024)(_Checker)
 
 
-def _derive(schema: Schema, *, changes_case: bool) -> Schema:
+def _derive(schema: Schema, *, changes_case: bool, lengths: _Lengths) -> Schema:
     kind = schema.get("type", "")
     if kind in {"model", "dataclass"}:
         return {"type": "is-instance", "cls": generics.origin(schema["cls"])}
     options = all_in(schema) if kind == "chain" else [schema, schema.get("config", {})]
     changes_case = changes_case or any(map(_changes_case, options))
-    derive = functools.partial(_derive, changes_case=changes_case)
+    if lengths is _Lengths.UNVALIDATED and kind == "function-after":
+        lengths = lengths if _is_own(_function(schema)) else _Lengths.NONE
+    derive = functools.partial(_derive, changes_case=changes_case, lengths=lengths)
     derived = {
         key: map_under(derive, key, value) if key in CHILDREN else value
         for key, value in schema.items()
@@ -158,6 +198,10 @@ def _derive(schema: Schema, *, changes_case: bool) -> Schema:
     }
     if changes_case:
         derived.pop("pattern", None)  # it describes the input
+    if lengths is _Lengths.NONE:
+        if getattr(_function(schema), "__name__", None) in _CHECK_LENGTHS:
+            return dict(derived.get("schema", {"type": "any"}))
+        derived = {key: it for key, it in derived.items() if key not in _LENGTHS}
     if callable(derived.get("discriminator")) and not _is_own(derived["discriminator"]):
         return {"type": "union", "choices": list(derived["choices"].values())}
     if kind == "json":

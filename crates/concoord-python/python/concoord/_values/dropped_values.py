@@ -9,7 +9,7 @@ import logging
 import sys
 from typing import TYPE_CHECKING
 
-from concoord._host import rules
+from concoord._host import caller_warnings, rules
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,10 +19,11 @@ NAMED_MAX = 5
 _collected: contextvars.ContextVar[list[str]] = contextvars.ContextVar("dropped values")
 
 
-def note(cls: type, fields: set[str]) -> None:
-    """Report these fields of a class."""
+def note(cls: type, fields: set[str], *, is_argument: bool) -> None:
+    """Report these fields of a class. For an argument, the caller gets the report."""
+    tell = caller_warnings.add if is_argument and rules.current.warns_callers else report
     for field in sorted(fields)[:NAMED_MAX]:
-        report(
+        tell(
             f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped: if the "
             "class in this program calls it otherwise, add this name as an alias"
         )

@@ -12,13 +12,14 @@ from concoord._interface import module_name
 from concoord._values import (
     attrs_classes,
     errors,
+    former_names,
     partly_run,
 )
 from concoord._values.adapter import (
     Attributes,
     add_attribute,
 )
-from concoord._values.instances import find
+from concoord._values.instances import find_by_any
 from concoord.exception import RemoteError
 
 _STANDARD = {("queue", "Empty"), ("queue", "Full"), ("threading", "BrokenBarrierError")}
@@ -45,7 +46,8 @@ def serialize_exception(
             bases += [] if any(issubclass(each, base) for each in bases) else [base]
     names = [] if cls in bases else [base.__name__ for base in bases]
     slots = attrs_classes.slots(error) if rules.current.knows_models else []
-    return module_name(cls), cls.__qualname__, args, names, [*vars(error).items(), *slots]
+    attributes = [*vars(error).items(), *slots, *former_names.attributes(cls)]
+    return module_name(cls), cls.__qualname__, args, names, attributes
 
 
 def deserialize_exception(
@@ -58,6 +60,10 @@ def deserialize_exception(
 ) -> BaseException:
     """Create the exception, or a `RemoteError` if its class is not imported."""
     instance: BaseException | None = None
+    sent_names = []
+    if rules.current.revives_stand_ins:
+        sent_names = former_names.sent_in(dict(attributes).get(former_names.ATTRIBUTE))
+        attributes = [it for it in attributes if it[0] != former_names.ATTRIBUTE]
     if module == "builtins":
         instance = _create_exception(vars(builtins).get(name), args)
     elif module == exception.__name__:
@@ -67,7 +73,7 @@ def deserialize_exception(
             return invalid
     elif (module, name) in _STANDARD:
         instance = _create_exception(getattr(importlib.import_module(module), name), args)
-    elif (cls := find(module, name)) is not None and issubclass(cls, Exception):
+    elif (cls := find_by_any(module, name, sent_names)) is not None and issubclass(cls, Exception):
         instance = _without_init(cls, args)
     if instance is None:
         return RemoteError._of(module, name, args, traceback, tuple(bases), dict(attributes))  # noqa: SLF001

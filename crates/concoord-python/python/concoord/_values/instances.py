@@ -25,19 +25,24 @@ from concoord._host.state import sentinels
 from concoord._interface import main_module, module_name
 from concoord._values import (
     attrs_classes,
+    data_classes,
     enums,
     field_types,
+    former_names,
     generics,
     named_tuples,
     pydantic_models,
 )
 from concoord._values.adapter import (
+    BUILT,
+    DEFAULTS,
     PLAIN,
     Adapter,
     Attributes,
     Values,
 )
-from concoord._values.kinds import adapter_of
+from concoord._values.annotated_classes import Fitter
+from concoord._values.kinds import adapter_of, fields_of, is_model
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
 
 if TYPE_CHECKING:
@@ -56,6 +61,13 @@ _EXACT = frozenset({
 
 _modules: Container[str] | None = None
 
+_local_modules: contextvars.ContextVar[Container[str] | None] = contextvars.ContextVar(
+    "modules of LocalObjects", default=None
+)
+
+_has_stand_ins = False
+"""It only saves the search for them in most arguments, and so may be true without one."""
+
 _misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")
 
 
@@ -73,6 +85,16 @@ def find_only_in(modules: Container[str]) -> None:
     """From now on, look for classes in these modules only."""
     global _modules
     _modules = modules
+
+
+@contextlib.contextmanager
+def as_arguments_for(modules: Container[str]) -> Iterator[None]:
+    """In the block, decode values as the arguments of a worker that has these modules."""
+    before = _local_modules.set(modules)
+    try:
+        yield
+    finally:
+        _local_modules.reset(before)
 
 
 def can_encode(cls: type) -> bool:
@@ -106,6 +128,7 @@ def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attrib
     kind, is_ordered, compared, others = adapter.take_apart(value)
     named = generics.origin(cls) if adapter in _VALIDATING else cls
     name = field_types.standard_module(cls) or module_name(named), named.__qualname__
+    others = others + former_names.attributes(named)
     return kind, kind != DATACLASS or cls.__hash__ is not None, is_ordered, *name, compared, others
 
 
@@ -132,22 +155,104 @@ def deserialize(
     is_argument: bool = False,
 ) -> Any:
     """Create an instance of the class, or a stand-in if the class is missing or has changed."""
-    cls = field_types.standard_class(module, name) or find(module, name)
-    values = dict(fields), dict(others)
-    instance = None if cls is None else _build(cls, kind, *values, is_argument=is_argument)
-    if instance is not None:
-        return instance
-    origin = Origin(kind, hashable, ordered, module, name)
+    global _has_stand_ins
     named = dict(fields)
-    stand_in = Row(origin, named) if kind == NAMED_TUPLE else Record(origin, named, dict(others))
+    further = dict(others)
+    sent_names = []
+    if rules.current.revives_stand_ins:
+        sent_names = former_names.sent_in(further.pop(former_names.ATTRIBUTE, None))
+        further.pop(DEFAULTS, None)
+    cls = field_types.standard_class(module, name) or find_by_any(module, name, sent_names)
+    is_argument = is_argument or _local_modules.get() is not None
+    if cls is not None:
+        needs_fitting = is_argument and _has_stand_ins
+        values = _Revival().fitter.fit_fields(cls, named) if needs_fitting else named
+        instance = _build(cls, kind, dict(values), dict(further), is_argument=is_argument)
+        if instance is not None:
+            return instance
+    origin = Origin(kind, hashable, ordered, module, name)
+    stand_in = Row(origin, named) if kind == NAMED_TUPLE else Record(origin, named, further)
     if cls is not None:
         _misfits.get([]).append(stand_in)
+    if is_argument and rules.current.warns_callers:
+        _has_stand_ins = True
     return stand_in
+
+
+def take_mark_of_stand_ins() -> bool:
+    """Return whether an argument may have got a stand-in since the last call."""
+    global _has_stand_ins
+    had_stand_ins = _has_stand_ins
+    _has_stand_ins = False
+    return had_stand_ins
+
+
+def fit(value: Any, annotation: Any) -> Any:
+    """Return an argument whose stand-ins are instances of their annotated classes, if they fit."""
+    return _Revival().fitter.fit(value, annotation)
+
+
+def revived(stand_in: Record | Row) -> Any:
+    """Return an instance for a stored stand-in, if this code has its class and that fits."""
+    origin = stand_in.__concoord_origin__
+    cls = find_by_any(origin.module, origin.name, [])
+    instance = None if cls is None else _Revival(is_argument=False).revive(stand_in, cls)
+    return stand_in if instance is None else instance
+
+
+class _Revival:
+    """Creates instances for stand-ins."""
+
+    def __init__(self, *, is_argument: bool = True) -> None:
+        self._is_argument = is_argument
+        self.fitter = Fitter(self.revive, _is_known)
+
+    def revive(self, stand_in: Record | Row, cls: type) -> Any:
+        """Return `None` if the instance would lose or lack a field, or would be invalid."""
+        origin, fields, *rest = stand_in.__reduce__()[1]
+        others = dict(*rest)
+        if not _has_same_fields(cls, fields, others):
+            return None
+        if adapter_of(cls) is data_classes:
+            others.pop(BUILT, None)
+        values = self.fitter.fit_fields(cls, fields)
+        try:
+            return _build(cls, origin.kind, values, others, is_argument=self._is_argument)
+        except MemoryError:
+            raise
+        except Exception:
+            return None
+
+
+def _has_same_fields(cls: Any, fields: Values, others: Values) -> bool:
+    """Return whether a class takes all these attributes, and needs no further ones."""
+    declared = fields_of(cls)
+    if declared is None:
+        return True
+    required = {name for name, default in declared.items() if default is None}
+    if required - fields.keys() - others.keys():
+        return False
+    if not is_model(cls):
+        return fields.keys() <= declared.keys()
+    if others.keys() - {BUILT, generics.ARGUMENTS, *cls.__private_attributes__}:
+        return False
+    return fields.keys() <= declared.keys() or cls.model_config.get("extra") == "allow"
+
+
+def _is_known(cls: type) -> bool:
+    return find(module_name(cls), cls.__qualname__) is cls
+
+
+def find_by_any(module: str, name: str, sent_names: list[former_names.Name]) -> type | None:
+    """As `find`, also by the former names that this worker knows, or that the sender has listed."""
+    found = find(module, name) or former_names.present(module, name)
+    return found or next(filter(None, (find(*it) for it in sent_names)), None)
 
 
 def find(module: str, name: str) -> type | None:
     """Return an imported class by its name, without running any code."""
-    if _modules is not None and module not in _modules:
+    modules = _local_modules.get() or _modules
+    if modules is not None and module not in modules:
         return None
     found: Any = sys.modules.get("__main__" if module == main_module() else module)
     for part in name.split("."):

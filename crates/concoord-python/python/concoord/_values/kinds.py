@@ -44,6 +44,18 @@ def fields_of(cls: Any) -> Fields | None:
     return next((adapter.defaults(cls) for adapter in adapters if adapter.matches(cls)), None)
 
 
+def has_default_value(instance: Any, name: str) -> bool:
+    """Return whether a field has the value that an instance without it would get."""
+    cls: Any = type(instance)
+    default = (fields_of(cls) or {}).get(name)
+    try:
+        return default is not None and bool(getattr(instance, name) == default(instance))
+    except MemoryError:
+        raise
+    except Exception:
+        return False
+
+
 def attributes_of(cls: type) -> list[Attribute] | None:
     """Return the same with their annotations. A model has none: pydantic checks those itself."""
     adapters = data_classes, attrs_classes, named_tuples

@@ -81,7 +81,7 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
         checks.check(cls, {**values, **extra})
     fits = len(values) == len(declared) and not (extra and policy == "forbid")
     if fits and extra and policy != "allow":
-        dropped_values.note(cls, extra.keys() - others[BUILT])
+        dropped_values.note(cls, extra.keys() - others[BUILT], is_argument=is_argument)
     return model if fits else None
 
 

@@ -8,9 +8,9 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-use super::keys;
 use super::pairs::{self, Pair};
 use super::table::Objects;
+use super::{key_kinds, keys};
 use crate::driver::classes::{Class, Index, Key};
 use crate::driver::errors::{exception, exit_if_out_of_memory};
 use crate::driver::object::Object;
@@ -38,7 +38,13 @@ pub(crate) fn update(
         {
             on_duplicate(index, common)?;
         }
-        replace(objects, object, index, new)?;
+        let old_key = unlist(objects, object, index);
+        if let Some(new) = new {
+            if old_key.is_none_or(|old| !sort_key::has_kinds_of(&old, &new.sort_key)) {
+                warn_of_kind(objects, class, index, &new)?;
+            }
+            list(objects, object, index, new)?;
+        }
     }
     Ok(())
 }
@@ -72,7 +78,10 @@ pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) ->
             );
             objects.host().warn(py, &text)?;
         }
-        replace(objects, object, index, new)?;
+        unlist(objects, object, index);
+        if let Some(new) = new {
+            list(objects, object, index, new)?;
+        }
     }
     Ok(())
 }
@@ -125,6 +134,18 @@ fn taken_key(objects: &Objects, class: &Class, index: &Index, entry: &Entry<'_>)
     if names(objects, class, &common, 1).is_empty() { None } else { Some(common) }
 }
 
+/// Warns the caller of a method if its new key is of another kind than those in the index.
+fn warn_of_kind(objects: &Objects, class: &Class, index: &Index, new: &Entry<'_>) -> PyResult<()> {
+    if !objects.rules().warns_callers || objects.frames().count() == 0 {
+        return Ok(());
+    }
+    let prefix = keys::index_entry(&index.name, b"", "");
+    match key_kinds::clash(objects, class, &prefix, &new.sort_key) {
+        Some(clash) => index.python.warn_of(new.values.py(), clash),
+        None => Ok(()),
+    }
+}
+
 /// Whether the stored entry has the same values as the new one. Then no method has changed them: the
 /// host has new rules for the zone of a `datetime`.
 fn has_only_moved(objects: &Objects, object: &Object, index: &Index, new: &Entry<'_>) -> bool {
@@ -139,17 +160,17 @@ fn has_only_moved(objects: &Objects, object: &Object, index: &Index, new: &Entry
     objects.rules().survives_zone_changes && stored_values_now().as_ref() == Some(&new.sort_key)
 }
 
-fn replace(
-    objects: &Objects,
-    object: &Object,
-    index: &Index,
-    new: Option<Entry<'_>>,
-) -> PyResult<()> {
+/// Deletes the entry of an object, and returns its sort key.
+fn unlist(objects: &Objects, object: &Object, index: &Index) -> Option<Vec<u8>> {
     let Key { class, name } = &object.key;
-    if let Some(old) = object.with_extra_records(|extra| extra.take_index_key(&index.name)) {
-        objects.delete_record(class, keys::index_entry(&index.name, &old, name));
-    }
-    let Some(Entry { values, sort_key }) = new else { return Ok(()) };
+    let old = object.with_extra_records(|extra| extra.take_index_key(&index.name))?;
+    objects.delete_record(class, keys::index_entry(&index.name, &old, name));
+    Some(old)
+}
+
+fn list(objects: &Objects, object: &Object, index: &Index, new: Entry<'_>) -> PyResult<()> {
+    let Key { class, name } = &object.key;
+    let Entry { values, sort_key } = new;
     let pair = (&**name, &values).into_bound_py_any(values.py())?;
     let record = Pair::new(objects, &pair)?.dump(&object.key)?;
     objects.add_record(class, keys::index_entry(&index.name, &sort_key, name), 0, record);

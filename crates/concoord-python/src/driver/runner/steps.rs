@@ -50,6 +50,19 @@ pub(crate) fn reseed(py: Python<'_>, runner: &Runner, seed: &Seed<'_>) -> PyResu
     }
 }
 
+/// Gives a caller the warnings since the last seed.
+pub(crate) fn add_warnings(
+    py: Python<'_>,
+    runner: &Runner,
+    codec: &dyn Codec,
+    to: &mut Outcome,
+) -> PyResult<()> {
+    if !runner.rules().warns_callers {
+        return Ok(());
+    }
+    codec.add_warnings(py, to, &runner.host().take_warnings(py)?)
+}
+
 /// Ends the last call of a transaction, before its next one begins.
 pub(crate) fn between_calls(py: Python<'_>, runner: &Runner) -> PyResult<()> {
     runner.finish_removals(py)?;
@@ -118,7 +131,7 @@ impl<'a, 'py> Step<'a, 'py> {
     }
 
     /// Adds the rest of its progress: the calls that it has woken, its notes, its events, its end.
-    pub(crate) fn end(mut self, reply: Reply) -> PyResult<()> {
+    pub(crate) fn end(mut self, mut reply: Reply) -> PyResult<()> {
         let runner = self.runner;
         let number = self.call.number;
         runner.finish_removals(self.py)?;
@@ -128,6 +141,11 @@ impl<'a, 'py> Step<'a, 'py> {
         runner.outbox.end(has_succeeded);
         for event in runner.outbox.take_published() {
             self.progress.push(StepProgress::Emitted(number, Box::new(event)));
+        }
+        if let Reply::Ended(outcome) = &mut reply
+            && self.call.step.call().is_some()
+        {
+            add_warnings(self.py, runner, self.codec, outcome)?;
         }
         self.progress.push(reply.into_progress(number));
         self.assert_nothing_is_left();

@@ -10,7 +10,7 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host import rules
-from concoord._host.code import signatures
+from concoord._host.code import renames, signatures
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
 from concoord._host.code.importer import Importer
 from concoord._host.code.index_keys import KeyReader
@@ -39,6 +39,8 @@ from concoord.exception import NonDeterministicError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from concoord._host.code.renames import Renames
 
 CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 """Set by `concoord.testing`: check that read-only methods change nothing, which slows each call."""
@@ -216,7 +218,7 @@ class Classes(dict[str, HostedClass]):
     """The classes by their names."""
 
     def load(
-        self, names: list[str], sources: dict[str, bytes] | None
+        self, names: list[str], sources: dict[str, bytes] | None, asked: Renames | None = None
     ) -> tuple[Any, tuple[list[Any], dict[str, str], dict[str, bytes]]]:
         """Import the classes from `sources` or from this host, and add those that they need.
 
@@ -249,6 +251,9 @@ class Classes(dict[str, HostedClass]):
         )
         sentinels.find_in({*stored, *self.modules()})
         importer.finish()
+        if asked is not None and sources is None:
+            asked.write(importer.sources, [hosted.cls for hosted in classes])
+        renames.install(importer.sources)
         code = fingerprint(modules, importer.sources)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         interfaces = [hosted.interface for hosted in classes]

@@ -58,6 +58,32 @@ def with_own_imports(modules: Iterable[ModuleType]) -> Iterable[ModuleType]:
     return _reachable({it.__name__: it for it in modules}, functools.cache(is_own)).values()
 
 
+class KnownModules:
+    """The modules in which a worker for these hosted ones would probably look for classes.
+
+    Installed packages count as known: only a new process could tell which of them get imported.
+    """
+
+    def __init__(self, hosted: Iterable[ModuleType]) -> None:
+        """Find the modules that they refer to."""
+        own = list(with_own_imports(hosted))
+        self._known = {it.__name__: True for it in own}
+        self._known |= {name: True for it in own for name in references(it)}
+        self._packages = Packages()
+
+    def __contains__(self, name: object) -> bool:
+        """Return whether a module has that name."""
+        name = str(name)
+        if name not in self._known:
+            module = sys.modules.get(name)
+            if module is None:
+                # The running program has another name there.
+                return "__main__" in self._known
+            is_own = is_compared(name, module) and not self._packages.owner(module.__file__ or "")
+            self._known[name] = not is_own
+        return self._known[name]
+
+
 def _reachable(
     found: dict[str, ModuleType], is_wanted: Callable[[str, ModuleType], bool]
 ) -> dict[str, ModuleType]:

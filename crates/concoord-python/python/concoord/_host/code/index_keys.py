@@ -15,12 +15,14 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import sort_key
 from concoord._host.code.load import LoadError
+from concoord._host.runtime import key_kinds
 from concoord._host.state.model_state import slots_of
 from concoord._values.adapter import annotations_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from concoord._concoord import Clash
     from concoord._index import Index
 
 NAME_CHARS_MAX = 100
@@ -69,6 +71,10 @@ class KeyReader:
             if isinstance(error, cls):
                 return cls(f"the index {self} can't take the object: {error}")
         return error
+
+    def warn_of(self, clash: Clash) -> None:
+        """Warn the caller of a method that has left a key of another kind than the stored ones."""
+        key_kinds.warn(f"a new key in the index {self}", clash)
 
     def __str__(self) -> str:
         """Return the class and the name."""

@@ -34,7 +34,7 @@ from concoord._host.migration.checks import MIGRATE, MigrationError
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import functions, pickling
 from concoord._host.state.model_state import FIELDS_SET, slots_of
-from concoord._values import changed_models, pydantic_models
+from concoord._values import changed_models, instances, pydantic_models
 from concoord._values.kinds import fields_of, is_generated, is_hashed_by_fields, is_model
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, Origin, Record, Row
 
@@ -201,6 +201,11 @@ def _note_change(cls: type, change: Change) -> None:
         if before != change:
             removed = tuple(dict.fromkeys(before.removed + change.removed))
             _findings.changes[cls] = change._replace(removed=removed)
+
+
+def load_stand_in(cls: Callable[..., Record | Row], parts: tuple[Any, ...]) -> Any:
+    """Return a stored stand-in, or an instance if the new code has its class."""
+    return instances.revived(cls(*parts))
 
 
 def load_member(cls: Any, name: str, value: Any) -> Any:

@@ -9,6 +9,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import Definitions
+from concoord._host import rules
 from concoord._host.migration.by_name import (
     Format,
     Names,
@@ -18,12 +19,14 @@ from concoord._host.migration.by_name import (
     load_lambda,
     load_member,
     load_object,
+    load_stand_in,
     load_state,
     load_tuple,
 )
-from concoord._host.migration.rollback import Direction, with_defaults
+from concoord._host.migration.rollback import Direction, load_renamed, with_defaults
 from concoord._host.runtime.determinism import stores_functions
 from concoord._host.state import functions, pickling, sentinels
+from concoord._values import former_names
 from concoord._values.kinds import (
     fields_of,
     is_generated,
@@ -31,6 +34,7 @@ from concoord._values.kinds import (
     is_model,
     is_named_tuple,
 )
+from concoord.standin import Record, Row
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -82,6 +86,8 @@ class Export:
         if names := sentinels.names_of(value):
             # The new code may lack some, such as that of an unused import.
             return sentinels.sentinel, (cls, *names)
+        if cls in {Record, Row} and rules.current.revives_stand_ins:
+            return load_stand_in, value.__reduce__()
         if cls not in self._reducers:
             self._reducers[cls] = _reducer_of(cls)
         if (reducer := self._reducers[cls]) is None:
@@ -99,6 +105,10 @@ class Export:
             return load_lambda, (module, text, min(moved, default=None)), *reduced[2:]
         if reduced is not NotImplemented:
             return reduced
+        if self._is_rollback and (names := former_names.of(value)):
+            return load_renamed, (
+                [former_names.Name(value.__module__, value.__qualname__), *names],
+            )
         for cls, name in self._renamed.items():
             inner = f"{value.__qualname__}.".removeprefix(f"{cls.__qualname__}.")
             if value.__module__ == cls.__module__ and len(inner) <= len(value.__qualname__):

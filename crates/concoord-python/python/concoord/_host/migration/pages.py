@@ -30,6 +30,7 @@ from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import mappings
 from concoord._host.state.records import Unstored
 from concoord._host.waits import OWN, ObjectWaits
+from concoord._values import former_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -296,6 +297,13 @@ class _Migration:
         return f"the {self._hosted.cls.__name__} object {name!r:.200}"
 
 
+class _RenamingUnpickler(pickle.Unpickler):
+    """Takes the former name of a class of values for the present one."""
+
+    def find_class(self, module: str, name: str, /) -> Any:
+        return former_names.present(module, name) or super().find_class(module, name)
+
+
 def _unpickler(
     definitions: list[tuple[str, bytes]], direction: Direction
 ) -> type[pickle.Unpickler]:
@@ -303,7 +311,7 @@ def _unpickler(
     def find(number: int) -> Any:
         name, pickled = definitions[number]
         try:
-            return pickle.loads(pickled)  # noqa: S301 - from this replica
+            return _RenamingUnpickler(io.BytesIO(pickled)).load()
         except (ImportError, AttributeError):
             if direction is Direction.FORWARD:
                 raise

@@ -35,10 +35,14 @@ def restore_error(error: BaseException, what: str) -> BaseException:
     if isinstance(error, ModuleNotFoundError):
         message += (
             "\nStored values have classes of that module. For this upgrade, keep a module "
-            "of that name that imports them, and import it in the new one."
+            "of that name that imports them, and import it in the new one. Or add "
+            f"--rename '{error.name}.*=new_module.*'."
         )
     elif "Can't get attribute" in str(error):
-        message += "\nIf you renamed that class, add `OldName = NewName` for this upgrade."
+        message += (
+            "\nIf you renamed that class, add `OldName = NewName` for this upgrade. Or add "
+            "--rename module.OldName=NewName."
+        )
     return MigrationError(message)
 
 

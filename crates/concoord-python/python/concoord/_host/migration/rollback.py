@@ -16,11 +16,13 @@ from concoord._host.migration import by_name
 from concoord._host.migration.by_name import Format, Names, Values
 from concoord._host.migration.checks import MigrationError, hook_of
 from concoord._host.state.model_state import FIELDS_SET
-from concoord._values import changed_models
-from concoord._values.kinds import fields_of, is_model
+from concoord._values import changed_models, instances
+from concoord._values.kinds import fields_of, has_default_value, is_model
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
+    from concoord._values.former_names import Name
 
 FORCE = "Save a backup and add --force, or upgrade to a corrected version"
 
@@ -51,6 +53,14 @@ def missing_class(name: str) -> type:
     return type(name, (), {"__reduce_ex__": refuse})
 
 
+def load_renamed(names: list[Name]) -> type:
+    """Return a class of values that the newer code has renamed, by the first name that fits."""
+    for name in names:
+        if (cls := instances.find(*name)) is not None:
+            return cls
+    raise AttributeError(names[0].path)
+
+
 def irreversible_hook(cls: type, direction: Direction) -> str | None:
     """Return the migration of a class of the newer code, if it forbids this upgrade."""
     return hook_of(cls) if direction is Direction.ROLLBACK else None
@@ -61,7 +71,7 @@ def with_defaults(value: Any, reduced: Any) -> Any:
     cls: Any = type(value)
     if reduced is NotImplemented or not (fields := fields_of(cls)):
         return reduced
-    defaulted = [name for name, it in fields.items() if it and _is_default(value, name, it)]
+    defaulted = [name for name in fields if has_default_value(value, name)]
     if reduced[0] is by_name.load_tuple:
         return load_tuple, (*reduced[1], defaulted), *reduced[2:]
     if reduced[0] is not by_name.load_object:
@@ -127,15 +137,6 @@ def check_losses(*, is_last: bool) -> None:
         least = "" if is_last else "at least "
         listed = ", ".join(f"{what} ({least}{count:,})" for what, count in sorted(counts.items()))
         raise MigrationError(f"the rollback would lose {listed}. {FORCE}")
-
-
-def _is_default(instance: Any, name: str, compute: Any) -> bool:
-    try:
-        return bool(getattr(instance, name) == compute(instance))
-    except MemoryError:
-        raise
-    except Exception:
-        return False
 
 
 def _kept(cls: Any, names: Names, aliases: dict[str, list[str]]) -> dict[str, str]:

@@ -1,23 +1,22 @@
-"""Converts texts from a URL or a command line to the types that the keys of an index have.
+"""Finds the keys of an index that texts from a URL or a command line stand for.
 
 Attributes need no annotations, so the entries themselves tell the types. Their sort keys begin with
-the kind of value, so one read finds an example of each kind.
+the kind of value, so one read finds an example of each kind. The same holds for each part of a
+tuple, after the parts before it. `text_forms.py` reads a text as one kind.
+
+A text may stand for several stored keys, such as `42` for a number and a `str`. It finds them all.
 """
 
 from __future__ import annotations
 
 import contextlib
 import datetime
-import decimal
-import enum
-import json
-import re
-import uuid
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import sort_key
-from concoord._duration import to_seconds
+from concoord._host.runtime import text_forms
 from concoord._host.runtime.sorted_dict import END
+from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,111 +24,166 @@ if TYPE_CHECKING:
     from concoord._concoord import RecordRange
     from concoord._index import Index, Search
 
-TEXT_CHARS_MAX = 4096
+TEXT_CHARS_MAX = 16_384
+MEANINGS_MAX = 64
+MEMBERS_MAX = 1000
+PARTS_MAX = 512
+"""No key has more parts."""
+
+_TUPLE = bytes([Kind.TUPLE])
+_TUPLE_END = b"\0"
 
 
-def convert(index: Index, search: Search, entries: RecordRange) -> Search:
-    """Return the search with values in place of its texts."""
-    values: list[Any] = []
+class Range(NamedTuple):
+    """The entries that begin with a prefix, and continue between two bounds."""
 
-    def meanings(text: str) -> tuple[bytes, dict[bytes, Any]]:
-        prefix, at = b"".join(map(sort_key, values)), len(values)
-        # If the earlier values find nothing, any entry still shows what is valid.
-        keys = [*_one_of_each_kind(entries, prefix)] or _first(entries, b"", END)
-        examples = [entries.peek(key)[1][at] for key in keys] or [""]
-        if not (found := _meanings(text, examples)):
-            expected = " or ".join(map(_described, examples))
-            raise ValueError(f"{index.attributes[at]} must be {expected}, not {text!r:.80}")
-        return prefix, found
+    prefix: bytes
+    start: bytes
+    stop: bytes
 
-    def ambiguous(text: str, found: list[Any]) -> ValueError:
-        return ValueError(
-            f"{index.attributes[len(values)]} has several types, so {text!r:.80} may mean "
-            f"{found[0]!r:.80} or {found[-1]!r:.80}: search in Python"
+
+class _Place(NamedTuple):
+    """A value in the keys of some entries."""
+
+    prefix: bytes
+    """All that precedes it in their sort keys."""
+    path: tuple[int, ...]
+    """The number of its attribute, and its position in each tuple around it."""
+
+
+def ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
+    """Return the ranges of a search in order. Raise `ValueError` for a text that fits no key."""
+    reader = _Reader(index, entries)
+    prefixes = [b""]
+    for number, text in enumerate(search.values):
+        places = [_Place(it, (number,)) for it in prefixes]
+        prefixes = reader.narrowed(reader.values(text, places))
+    places = [_Place(it, (len(search.values),)) for it in sorted(prefixes)]
+    return [
+        Range(
+            it.prefix,
+            b"" if search.start is None else reader.bound(search.start, it),
+            END if search.stop is None else reader.bound(search.stop, it),
         )
+        for it in places
+    ]
 
-    def bound(text: str | None) -> Any:
-        if text is None:
-            return None
-        _, found = meanings(text)
-        if len({key[0] for key in found}) > 1:
-            raise ambiguous(text, [*found.values()])
+
+class _Reader:
+    """Reads texts for one search."""
+
+    def __init__(self, index: Index, entries: RecordRange) -> None:
+        self._index = index
+        self._entries = entries
+
+    def values(self, text: str, places: list[_Place]) -> list[bytes]:
+        """Return the prefix of each place, followed by each meaning of the text there."""
+        found = [it.prefix + key for it in places for key in self._meanings(text, it)]
+        if not found:
+            raise self._refusal(text, places[0])
+        return found
+
+    def bound(self, text: str, place: _Place) -> bytes:
+        """Return the sort key of a `start` or a `stop`."""
+        found = self._meanings(text, place) or self._midnight(text, place)
+        if not found or text == text_forms.INFINITE:
+            raise self._refusal(text, place)
+        stored = [it for it in found if self._has(place.prefix + it)]
+        if len({it[0] for it in found}) > 1:
+            found = stored
+        if len({it[0] for it in found}) != 1:
+            raise ValueError(
+                f"{self._name(place)} has several types, so the bound {text!r:.80} is ambiguous: "
+                'write it as JSON with its type, such as {"$int": "7"}, or search in Python'
+            )
         # A `float` and a `Decimal` with these digits are then on the same side of the bound.
-        return found[min(found)]
+        return min(found) if found[0][0] == Kind.NUMBER else [*stored, *found][0]
 
-    for text in search.values:
-        prefix, found = meanings(text)
-        used = [found[it] for it in found if _first(entries, prefix + it, prefix + it + END)]
-        if len(used) > 1:
-            raise ambiguous(text, used)
-        values.append([*used, *found.values()][0])
-    return search._replace(values=tuple(values), start=bound(search.start), stop=bound(search.stop))
+    def narrowed(self, prefixes: list[bytes]) -> list[bytes]:
+        """Return those that entries have. If there is none, any one finds nothing as well."""
+        stored = [it for it in dict.fromkeys(prefixes) if self._has(it)]
+        if len(stored) > MEANINGS_MAX:
+            raise ValueError("the texts stand for too many keys: search in Python")
+        return stored or prefixes[:1]
 
+    def _meanings(self, text: str, place: _Place) -> list[bytes]:
+        """Return the sort keys that a text may stand for, among the kinds at a place."""
+        if len(text) > TEXT_CHARS_MAX:
+            return []
+        found = []
+        for example in self._examples(place):
+            if isinstance(example, tuple):
+                found += self._tuples(text_forms.parts(text), place)
+            else:
+                found += text_forms.sort_keys(text, example)
+            if sort_key(example)[0] == Kind.MEMBER:
+                # They may be of several classes.
+                members = self._members(place)
+                found += (sort_key(it) for it in members if text_forms.is_member(text, it))
+        # A text that names its type is a `str` only if such a one is stored.
+        if typed := text_forms.typed(text):
+            found = [*typed, *(it for it in found if self._has(place.prefix + it))]
+        return list(dict.fromkeys(found))
 
-def _one_of_each_kind(entries: RecordRange, prefix: bytes) -> Iterator[bytes]:
-    start = prefix
-    while found := _first(entries, start, prefix + END):
-        yield found[0]
-        start = prefix + bytes([found[0][len(prefix)] + 1])
+    def _tuples(self, parts: list[str] | None, place: _Place) -> list[bytes]:
+        if parts is None or len(parts) > PARTS_MAX:
+            return []
+        prefixes = [place.prefix + _TUPLE]
+        for position, part in enumerate(parts):
+            places = [_Place(it, (*place.path, position)) for it in prefixes]
+            found = [it.prefix + key for it in places for key in self._meanings(part, it)]
+            prefixes = self.narrowed(found)
+        return [it.removeprefix(place.prefix) + _TUPLE_END for it in prefixes]
 
+    def _midnight(self, text: str, place: _Place) -> list[bytes]:
+        """Read a date as the beginning of that day in UTC, among times with a zone."""
+        with contextlib.suppress(ValueError):
+            day = datetime.date.fromisoformat(text)
+            key = sort_key(datetime.datetime.combine(day, datetime.time(), datetime.timezone.utc))
+            if any(sort_key(it)[0] == key[0] for it in self._examples(place)):
+                return [key]
+        return []
 
-def _meanings(text: str, examples: list[Any]) -> dict[bytes, Any]:
-    """Return the values of these kinds that a text may stand for, by their sort keys."""
-    found = {}
-    for example in examples if len(text) <= TEXT_CHARS_MAX else ():
-        with contextlib.suppress(ValueError, ArithmeticError, RecursionError):
-            for value in _parse(text, example):
-                if (key := sort_key(value))[0] == sort_key(example)[0]:
-                    found[key] = value
-    return found
+    def _examples(self, place: _Place) -> list[Any]:
+        """Return a stored value of each kind. Without one, any kind finds nothing."""
+        keys = list(self._one_of_each_kind(place.prefix))
+        if not keys and len(place.path) == 1:
+            # If the earlier values find nothing, any entry still shows what is valid.
+            keys = self._first(b"", END)
+        return [self._value(key, place) for key in keys] or [""]
 
+    def _one_of_each_kind(self, prefix: bytes) -> Iterator[bytes]:
+        # This skips the tuples that end here.
+        start = prefix + b"\1"
+        while found := self._first(start, prefix + END):
+            yield found[0]
+            start = prefix + bytes([found[0][len(prefix)] + 1])
 
-def _parse(text: str, example: Any) -> Iterator[Any]:
-    match example:
-        case enum.Enum():
-            members = type(example).__members__.items()
-            yield from (it for name, it in members if text in {name, str(it.value)})
-        case str():
-            yield text
-        case bytes():
-            yield bytes.fromhex(text)
-        case bool() if text.lower() in {"true", "false"}:
-            yield text.lower() == "true"
-        case int() | float() | decimal.Decimal():
-            exact = decimal.Decimal(text)
-            is_whole = exact == exact.to_integral_value() and not isinstance(example, float)
-            both = [exact] if is_whole else [exact, float(exact)]
-            yield from reversed(both) if isinstance(example, float) else both
-        case datetime.date() | datetime.time():
-            # The `+` of an offset arrives as a space, unless the client has escaped it.
-            text = re.sub(r"(:\d\d(?:\.\d+)?) (?=\d\d:\d\d$)", r"\1+", text)
-            yield type(example).fromisoformat(re.sub("Z$", "+00:00", text))
-        case datetime.timedelta():
-            yield datetime.timedelta(seconds=to_seconds("it", text))
-        case uuid.UUID():
-            yield uuid.UUID(text)
-        case tuple() if isinstance(parts := json.loads(text, parse_float=str), list):
-            texts = [it if isinstance(it, str) else json.dumps(it) for it in parts]
-            items = [_meanings(it, [kind]) for it, kind in zip(texts, example, strict=False)]
-            if all(items) and len(items) == len(parts):
-                yield tuple(next(iter(it.values())) for it in items)
+    def _members(self, place: _Place) -> Iterator[Any]:
+        start = place.prefix + bytes([Kind.MEMBER])
+        stop = place.prefix + bytes([Kind.MEMBER + 1])
+        for _ in range(MEMBERS_MAX):
+            if not (found := self._first(start, stop)):
+                return
+            member = self._value(found[0], place)
+            yield member
+            start = place.prefix + sort_key(member) + END
 
+    def _value(self, key: bytes, place: _Place) -> Any:
+        value = self._entries.peek(key)[1]
+        for position in place.path:
+            value = value[position]
+        return value
 
-def _described(example: Any) -> str:
-    if isinstance(example, enum.Enum):
-        return f"one of {', '.join(type(example).__members__):.400}"
-    if isinstance(example, datetime.date | datetime.time):
-        return f"written like {example.isoformat()}"
-    forms = {
-        str: "a shorter text",
-        bytes: "bytes in hexadecimal",
-        bool: "true or false",
-        datetime.timedelta: "a duration such as 90s",
-        uuid.UUID: "a UUID",
-        tuple: f"a JSON array for a tuple like {example!r:.200}",
-    }
-    return next((form for cls, form in forms.items() if isinstance(example, cls)), "a number")
+    def _refusal(self, text: str, place: _Place) -> ValueError:
+        expected = " or ".join(map(text_forms.described, self._examples(place)))
+        return ValueError(f"{self._name(place)} must be {expected}, not {text!r:.80}")
 
+    def _name(self, place: _Place) -> str:
+        return self._index.attributes[place.path[0]]
 
-def _first(entries: RecordRange, start: bytes, stop: bytes) -> list[bytes]:
-    return entries.scan(start, stop, is_reverse=False, count=1)
+    def _has(self, prefix: bytes) -> bool:
+        return bool(self._first(prefix, prefix + END))
+
+    def _first(self, start: bytes, stop: bytes) -> list[bytes]:
+        return self._entries.scan(start, stop, is_reverse=False, count=1)

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._argument_types import check_type
 from concoord._concoord import sort_key
-from concoord._host.runtime import key_texts
+from concoord._host.runtime import key_kinds, key_texts
 from concoord._host.runtime.functions import running_for
+from concoord._host.runtime.key_texts import Range
 from concoord._host.runtime.sorted_dict import END, after, check_bound
 from concoord._host.runtime.zoned_keys import AWARE, values_as_stored
 from concoord._index import COUNTED_MAX, PAGE_ROWS_MAX, Index, Row, Search, indexes_of
@@ -99,17 +100,31 @@ def _scan(index: Index, search: Search, entries: RecordRange, count: int) -> lis
         )
         raise TypeError(message)
     if search.has_texts:
-        search = key_texts.convert(index, search, entries)
+        return _read(index, search, entries, key_texts.ranges(index, search, entries), count)
     prefix = b"".join(map(sort_key, search.values))
     start = b"" if search.start is None else sort_key(search.start)
     stop = END if search.stop is None else sort_key(search.stop)
-    span = prefix + start, prefix + stop, search.reverse
-    if search.after is not None:
-        span = after(span, _key_of(index, search.after, prefix))
-    found = entries.scan(*span, count)
+    found = _read(index, search, entries, [Range(prefix, start, stop)], count)
     for bound, key in (search.start, start), (search.stop, stop):
         if bound is not None and not (found and found[0].startswith(prefix + key[:1])):
             check_bound(entries, prefix, bound, lambda pair: pair[1][len(search.values)])
+    if prefix and not found and (clash := entries.clash(prefix)):
+        key_kinds.warn(f"a search in {index}", clash)
+    return found
+
+
+def _read(
+    index: Index, search: Search, entries: RecordRange, ranges: list[Range], count: int
+) -> list[bytes]:
+    """Return the first sort keys in ranges that are in order."""
+    prefixes = tuple(it.prefix for it in ranges)
+    last = None if search.after is None else _key_of(index, search.after, prefixes)
+    found: list[bytes] = []
+    for prefix, start, stop in reversed(ranges) if search.reverse else ranges:
+        span = prefix + start, prefix + stop, search.reverse
+        found += entries.scan(*(span if last is None else after(span, last)), count - len(found))
+        if len(found) == count:
+            break
     return found
 
 
@@ -129,11 +144,11 @@ def _cursor(index: Index, key: bytes) -> str:
     return base64.urlsafe_b64encode(checked).rstrip(b"=").decode()
 
 
-def _key_of(index: Index, cursor: str, prefix: bytes) -> bytes:
+def _key_of(index: Index, cursor: str, prefixes: tuple[bytes, ...]) -> bytes:
     try:
         key = base64.urlsafe_b64decode(cursor + "==")[:-2]
     except ValueError:
         key = b""
-    if _cursor(index, key) != cursor or not key.startswith(prefix):
+    if _cursor(index, key) != cursor or not key.startswith(prefixes):
         raise ValueError(f"{cursor!r:.80} is no cursor of this search")
     return key

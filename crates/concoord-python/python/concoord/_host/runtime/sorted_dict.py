@@ -14,7 +14,8 @@ from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, final, overload
 
 from concoord._concoord import sort_key
-from concoord._host.runtime import copies, scope
+from concoord._host import rules
+from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
 from concoord._host.runtime.zoned_keys import AWARE, as_stored
 from concoord._index import check_limit
@@ -85,22 +86,30 @@ class SortedDict(MutableMapping[K, V]):
 
     def __contains__(self, key: object) -> bool:
         """Return whether there is such an item, without loading it."""
-        return key is not None and items_of(self).has(sort_key(key))
+        if key is None:
+            return False
+        items = items_of(self)
+        return items.has(_checked(items, key))
 
     def __getitem__(self, key: K) -> V:
         """Return the value of an item."""
-        pair: tuple[K, V] | None = None if key is None else items_of(self).get(sort_key(key))
+        if key is None:
+            raise KeyError(key)
+        items = items_of(self)
+        pair: tuple[K, V] | None = items.get(_checked(items, key))
         if pair is None:
             raise KeyError(key)
         return pair[1]
 
     def __setitem__(self, key: K, value: V) -> None:
         """Add or replace an item."""
-        items_of(self).put(sort_key(key), (key, value))
+        items = items_of(self)
+        items.put(_checked(items, key), (key, value))
 
     def __delitem__(self, key: K) -> None:
         """Delete an item."""
-        if not items_of(self).delete(sort_key(key)):
+        items = items_of(self)
+        if not items.delete(_checked(items, key)):
             raise KeyError(key)
 
     def __ior__(self, items: Mapping[K, V] | Iterable[tuple[K, V]]) -> SortedDict[K, V]:
@@ -351,6 +360,16 @@ def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
     if running is None:
         raise RuntimeError("only methods can use the items of a SortedDict: pickle it as a whole")
     return running.items(place)
+
+
+def _checked(items: StoredItems | _Memory, key: object) -> bytes:
+    """Return the sort key. Warn the caller if the stored keys are of another kind."""
+    checked = sort_key(key)
+    if isinstance(items, _Memory) or not rules.current.warns_callers:
+        return checked
+    if clash := items.clash(checked):
+        key_kinds.warn(f"a key for a SortedDict of {scope.current.class_name}", clash)
+    return checked
 
 
 def _migrated_lengths() -> Mapping[object, int]:

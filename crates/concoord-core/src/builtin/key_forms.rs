@@ -1,0 +1,93 @@
+//! The forms in which a key may have been stored before its class gained fields.
+//!
+//! Replicas lack the class. So a Python client lists the fields that have their defaults, in an uncompared
+//! attribute of each instance in a key. Python reads a stored instance without such a field as an equal one.
+
+use std::collections::BTreeSet;
+
+use concoord_protocol::value::{Instance, InstanceKind, Value};
+
+use super::stored_value::Key;
+
+/// The attribute that lists those fields.
+const DEFAULTS: &str = "__defaults__";
+
+/// A search tries each subset of at most so many fields: the last ones, where new fields usually are.
+const FIELDS_MAX: usize = 8;
+
+/// Larger keys have no earlier forms.
+const KEY_BYTES_MAX: usize = 4 << 10;
+
+/// A key as a client has sent it.
+pub(super) struct KeyForms {
+    /// It has no names of zones.
+    value: Value,
+    defaulted: Vec<Field>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Field {
+    module: String,
+    class: String,
+    name: String,
+}
+
+impl KeyForms {
+    pub(super) fn of(key: &Key) -> Self {
+        let mut value = key.original.without_zones().value();
+        let mut defaulted = Vec::new();
+        if key.original.size() <= KEY_BYTES_MAX {
+            each_instance(&mut value, &mut |instance| defaulted.extend(defaulted_in(instance)));
+        }
+        let mut seen = BTreeSet::new();
+        defaulted.reverse();
+        defaulted.retain(|field| seen.insert(field.clone()));
+        defaulted.truncate(FIELDS_MAX);
+        Self { value, defaulted }
+    }
+
+    /// Returns the key with all its fields, as it is stored.
+    pub(super) fn present(&self) -> Key {
+        self.without(&[])
+    }
+
+    /// Returns the forms that lack some of the fields with defaults.
+    pub(super) fn earlier(&self) -> impl Iterator<Item = Key> {
+        (1..1_usize << self.defaulted.len()).map(|subset| {
+            let fields = self.defaulted.iter().enumerate();
+            let omitted = fields.filter(|(at, _)| (subset >> at) & 1 == 1).map(|(_, field)| field);
+            self.without(&Vec::from_iter(omitted))
+        })
+    }
+
+    fn without(&self, omitted: &[&Field]) -> Key {
+        let mut value = self.value.clone();
+        each_instance(&mut value, &mut |instance| {
+            // A large key has no field to omit, and must not cost a copy of its class's name for each.
+            let defaulted = if omitted.is_empty() { Vec::new() } else { defaulted_in(instance) };
+            for field in defaulted.iter().filter(|field| omitted.contains(field)) {
+                instance.fields.retain(|(name, _)| *name != field.name);
+            }
+            instance.uncompared.retain(|(name, _)| name != DEFAULTS);
+        });
+        Key::of(&value).expect("a key stays valid without some of its fields")
+    }
+}
+
+fn defaulted_in(instance: &Instance) -> Vec<Field> {
+    let listed = instance.uncompared.iter().find(|(name, _)| name == DEFAULTS);
+    let is_enum = matches!(instance.kind, InstanceKind::Enum | InstanceKind::ValueEnum);
+    let Some((_, Value::List(names))) = listed.filter(|_| !is_enum) else { return Vec::new() };
+    let field =
+        |name| Field { module: instance.module.clone(), class: instance.name.clone(), name };
+    names.iter().filter_map(Value::to::<String>).map(field).collect()
+}
+
+fn each_instance(value: &mut Value, visit: &mut dyn FnMut(&mut Instance)) {
+    if let Value::Tuple(items) | Value::FrozenSet(items) = value {
+        items.iter_mut().for_each(|item| each_instance(item, visit));
+    } else if let Value::Instance(instance) = value {
+        visit(instance);
+        instance.fields.iter_mut().for_each(|(_, field)| each_instance(field, visit));
+    }
+}

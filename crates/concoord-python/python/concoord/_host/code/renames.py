@@ -1,0 +1,89 @@
+"""Keeps the former names of classes of values and exceptions in a file of the cluster's code.
+
+So they change with an upgrade or a rollback, and backups have them. `concoord upgrade` passes them
+as arguments to the worker that collects the local files: see `former_names.rs` there.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, NamedTuple
+
+from concoord._host.code.load import LoadError
+from concoord._values import former_names
+from concoord._values.instances import find
+
+if TYPE_CHECKING:
+    from collections.abc import Container
+
+FILE = "concoord/former_names.py"
+
+
+class Renames(NamedTuple):
+    """What the command asks for. Each dict has the new name for an old one."""
+
+    kept: dict[str, str]
+    added: dict[str, str]
+
+    @classmethod
+    def parse(cls, arguments: list[str]) -> Renames:
+        """Read arguments such as `--rename=old.Name=new.Name`."""
+        renames = cls({}, {})
+        for argument in arguments:
+            option, old, new = argument.split("=", 2)
+            {"--kept": renames.kept, "--rename": renames.added}[option][old] = new
+        return renames
+
+    def write(self, sources: dict[str, bytes], hosted: Container[type]) -> None:
+        """Add the file to the code that was imported. Raise `LoadError` for a wrong name."""
+        added: dict[str, str] = {}
+        for old, new in self.added.items():
+            added |= _expanded(old, new, hosted)
+        names = {old: added.get(new, new) for old, new in self.kept.items()} | added
+        # A class may get one of its former names back.
+        names = {old: new for old, new in sorted(names.items()) if old != new}
+        for old, new in names.items():
+            if _class_named(old) is not None:
+                raise LoadError(
+                    f"{old} can't be renamed: the new code still has that class beside {new}. "
+                    f"Delete it, or else give the former name up with --remove {old}"
+                )
+        if names:
+            sources[FILE] = "".join(f"# {old}={new}\n" for old, new in names.items()).encode()
+
+
+def install(sources: dict[str, bytes]) -> None:
+    """Use the names in the code that was imported. A renamed class may have gone since."""
+    lines = sources.get(FILE, b"").decode().splitlines()
+    names = dict(line.removeprefix("# ").split("=", 1) for line in lines)
+    former_names.install({old: cls for old, new in names.items() if (cls := _class_named(new))})
+
+
+def _expanded(old: str, new: str, hosted: Container[type]) -> dict[str, str]:
+    """Return the classes that one `--rename` stands for."""
+    old_module, _, old_name = old.rpartition(".")
+    module, _, name = new.rpartition(".")
+    if old_name == name == "*":
+        members = getattr(sys.modules.get(module), "__dict__", ())
+        names = {f"{old_module}.{it}": f"{module}.{it}" for it in members}
+    else:
+        is_name = all(map(str.isidentifier, old.replace("-", "_").split(".")))
+        names = {old: new} if is_name else {}
+    names = {
+        former: it for former, it in names.items() if _is_other_class(_class_named(it), hosted)
+    }
+    if not names:
+        raise LoadError(
+            f"{old} can't be renamed: it is no hosted class of this cluster, and {new} is no class "
+            "of values or exceptions that the hosted modules import"
+        )
+    return names
+
+
+def _class_named(name: str) -> type | None:
+    module, _, path = name.rpartition(".")
+    return find(module, path)
+
+
+def _is_other_class(cls: type | None, hosted: Container[type]) -> bool:
+    return cls is not None and cls not in hosted

@@ -1,0 +1,34 @@
+"""Warns of a key or a search of another kind than the stored keys, such as 42 among texts."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from concoord._host import caller_warnings
+from concoord._values.sort_kinds import Kind
+
+if TYPE_CHECKING:
+    from concoord._concoord import Clash
+
+_NAMES = {
+    Kind.NUMBER: "a number",
+    Kind.TEXT: "a str",
+    Kind.BYTES: "bytes",
+    Kind.MEMBER: "a member of an enum",
+    Kind.DATE: "a date",
+    Kind.NAIVE_DATETIME: "a datetime without a time zone",
+    Kind.AWARE_DATETIME: "a datetime with a time zone",
+    Kind.NAIVE_TIME: "a time without a time zone",
+    Kind.AWARE_TIME: "a time with a time zone",
+    Kind.DURATION: "a timedelta",
+    Kind.UUID: "a UUID",
+    Kind.TUPLE: "a tuple",
+}
+
+
+def warn(subject: str, clash: Clash) -> None:
+    """Warn the caller. `subject` is what has the key."""
+    caller_warnings.add(
+        f"{subject} has {_NAMES[Kind(clash['kind'])]} where stored keys have "
+        f"{_NAMES[Kind(clash['stored_kind'])]}. These are never equal, and sort apart: convert it"
+    )

@@ -1,0 +1,157 @@
+"""Follows an annotation through a value, and finds the class that each stand-in should have."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+import types
+import typing
+from typing import TYPE_CHECKING, Any
+
+from concoord._host.runtime.determinism import Apart
+from concoord._values import checks
+from concoord._values.adapter import annotations_of
+from concoord._values.kinds import adapter_of, is_model
+from concoord.standin import Record, Row
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from concoord._values.adapter import Values
+
+_COLLECTIONS = (list, tuple, set, frozenset)
+
+
+class Fitter:
+    """Replaces the stand-ins in values that a worker has just decoded."""
+
+    def __init__(
+        self, revive: Callable[[Any, type], Any], is_known: Callable[[type], bool]
+    ) -> None:
+        """`revive` returns an instance of a class for a stand-in, or `None`."""
+        self._revive = revive
+        self._is_known = is_known
+        self._revived: dict[tuple[int, type], tuple[Any, Any]] = {}
+        """Nested unions would otherwise try a stand-in exponentially often."""
+
+    def fit(self, value: Any, annotation: Any) -> Any:
+        """Return the value, or a copy with instances in place of stand-ins."""
+        if type(value) in {Record, Row}:
+            return self._instance(value, _choices(annotation))
+        if type(value) not in {dict, *_COLLECTIONS}:
+            return value
+        choices = [it for it in _choices(annotation) if _may_be(value, it)]
+        if len(choices) != 1:
+            return value
+        try:
+            fitted = self._parts(value, choices[0])
+        except TypeError:  # an instance has no hash
+            return value
+        # Instances may be equal where their stand-ins are not.
+        if len(fitted) != len(value):
+            return value
+        # A copy of a set may have another order.
+        return value if _addresses(fitted) == _addresses(value) else fitted
+
+    def fit_fields(self, cls: type, fields: Values) -> Values:
+        """Do the same for the fields of a class."""
+        annotations = _field_annotations(cls)
+        return {name: self.fit(it, annotations.get(name)) for name, it in fields.items()}
+
+    def _parts(self, value: Any, annotation: Any) -> Any:
+        arguments = typing.get_args(annotation)
+        first, second, *_ = *arguments, Any, Any
+        if type(value) is dict and hasattr(annotation, "__required_keys__"):
+            return self.fit_fields(annotation, value)
+        if type(value) is dict:
+            return {self.fit(key, first): self.fit(it, second) for key, it in value.items()}
+        if typing.get_origin(annotation) is tuple and ... not in arguments:
+            return tuple(map(self.fit, value, arguments))
+        return type(value)(self.fit(it, first) for it in value)
+
+    def _instance(self, stand_in: Record | Row, choices: list[Any]) -> Any:
+        """Prefer a class of the same name. Otherwise, only one of the annotated ones may fit."""
+        origins = (typing.get_origin(it) or it for it in choices)
+        annotated = [it for it in origins if isinstance(it, type) and it not in {object, Any}]
+        name = stand_in.__concoord_origin__.name
+        namesakes = [
+            it
+            for base in annotated
+            for it in _with_subclasses(base)
+            if it.__qualname__ == name and self._is_known(it)
+        ]
+        classes = dict.fromkeys(namesakes or filter(adapter_of, annotated))
+        found = [it for cls in classes if (it := self._once(stand_in, cls)) is not None]
+        return found[0] if len(found) == 1 else stand_in
+
+    def _once(self, stand_in: Record | Row, cls: type) -> Any:
+        key = id(stand_in), cls
+        if key not in self._revived:
+            # The stand-in must stay alive, or another one could get its id.
+            self._revived[key] = stand_in, self._revive(stand_in, cls)
+        return self._revived[key][1]
+
+
+def resolved(annotation: Any, names: dict[str, Any], owner: type) -> Any:
+    """Evaluate the texts in an annotation of a class. Return `Any` if one has an unknown name."""
+    nested = {name: it for name, it in vars(owner).items() if isinstance(it, type)}
+    alone = types.SimpleNamespace(__annotations__={"it": annotation})
+    try:
+        return typing.get_type_hints(alone, names, {owner.__name__: owner} | nested)["it"]
+    except MemoryError:
+        raise
+    except Exception:
+        return Any
+
+
+def _addresses(container: Any) -> set[int]:
+    values = container.values() if type(container) is dict else ()
+    return {*map(id, container), *map(id, values)}
+
+
+def _choices(annotation: Any) -> list[Any]:
+    """Return the alternatives of a union, without aliases and qualifiers."""
+    origin = typing.get_origin(annotation)
+    if origin is typing.Union or origin is types.UnionType:
+        return [it for each in typing.get_args(annotation) for it in _choices(each)]
+    if origin is typing.Annotated or getattr(origin, "_name", None) in {"Required", "NotRequired"}:
+        return _choices(typing.get_args(annotation)[0])
+    if isinstance(annotation, typing.NewType):
+        return _choices(annotation.__supertype__)
+    if isinstance(annotation, typing.TypeVar):
+        return _choices(annotation.__bound__ or Any)
+    if type(annotation).__name__ == "TypeAliasType":
+        # Its value may have a name that exists only under `TYPE_CHECKING`.
+        with contextlib.suppress(NameError):
+            return _choices(annotation.__value__)
+    return [annotation]
+
+
+def _may_be(container: Any, annotation: Any) -> bool:
+    if hasattr(annotation, "__required_keys__"):
+        return type(container) is dict
+    origin = typing.get_origin(annotation)
+    is_standard = getattr(origin, "__module__", None) in {"builtins", "collections.abc"}
+    return is_standard and isinstance(origin, type) and isinstance(container, origin)
+
+
+def _with_subclasses(cls: type) -> list[type]:
+    subclasses: list[type] = type.__subclasses__(cls)
+    return [cls, *(it for each in subclasses for it in _with_subclasses(each))]
+
+
+@functools.lru_cache(maxsize=1024)
+def _field_annotations(cls: Any) -> dict[str, Any]:
+    # Replicas get here in different steps, and annotations may run code.
+    with Apart():
+        found = {
+            name: resolved(it, getattr(sys.modules.get(base.__module__), "__dict__", {}), base)
+            for base in reversed(cls.__mro__)
+            for name, it in annotations_of(base).items()
+        }
+        if is_model(cls):
+            checks.core_schema(cls)
+            # These have the type arguments of a generic model.
+            found |= {name: it.annotation for name, it in cls.model_fields.items()}
+    return found

@@ -1,0 +1,43 @@
+"""A class with an index for keys of all kinds."""
+
+import enum
+from typing import Any, NamedTuple
+
+import concoord
+
+
+class Color(enum.Enum):
+    RED = 1
+    BLUE = "RED"
+
+
+class Shape(enum.Enum):
+    SQUARE = (0.5, "side")
+    DOT = None
+    ROUND = b"\xff"
+
+
+class Level(enum.IntEnum):
+    HIGH = 9
+
+
+class Word(str, enum.Enum):
+    YES = "y"
+
+
+class Pair(NamedTuple):
+    left: Any
+    right: Any
+
+
+class Key:
+    by_key = concoord.Index("key")
+    by_both = concoord.Index("key", "group")
+
+    def __init__(self):
+        self.key = None
+        self.group = None
+
+    def set(self, key, group):
+        self.key = key
+        self.group = group

@@ -1,0 +1,118 @@
+"""A `datetime` keeps its time zone, and readers that can't take one get its offset."""
+
+import contextlib
+import datetime as dt
+import json
+from zoneinfo import ZoneInfo
+
+import pytest
+from blog import Post
+from support.cluster import Cluster
+from support.frames import WorkerProcess
+from support.raw_client import RawClient
+
+import concoord
+from concoord import standin
+from concoord._concoord import IS_PORTABLE
+from concoord.proxy import AtomicReference, Map, PriorityQueue, Queue
+
+BERLIN = ZoneInfo("Europe/Berlin")
+NOON = dt.datetime(2027, 3, 27, 12, tzinfo=BERLIN)
+FIXED = dt.datetime.fromisoformat(NOON.isoformat())
+
+
+def spelled(text):
+    """Return a `datetime` as another client has written it."""
+    return standin.Unreadable("datetime", "", b"\xc0\x78" + bytes([len(text)]) + text.encode())
+
+
+@pytest.fixture(scope="module")
+def site():
+    with Cluster() as cluster:
+        cluster.start("blog.Post")
+        yield cluster
+
+
+@pytest.fixture
+def session(site):
+    with contextlib.closing(concoord.Session(site.bootstrap)) as session:
+        yield session
+
+
+@pytest.fixture
+def post(session, request):
+    return concoord.proxy_for(Post)(session=session, name=request.node.name)
+
+
+def test_method_computes_in_the_zone_of_its_argument(post):
+    assert repr(post.next_day(NOON)) == repr(dt.datetime(2027, 3, 28, 12, tzinfo=BERLIN))
+    with post.session.transaction() as block:
+        post.next_day(NOON)
+    assert block.results[0].tzinfo is BERLIN
+
+
+@pytest.mark.parametrize("fold", [0, 1])
+@pytest.mark.parametrize("day", [dt.date(2026, 10, 25), dt.date(2027, 3, 28)])
+def test_repeated_or_skipped_hour_keeps_its_side(post, day, fold):
+    time = dt.datetime.combine(day, dt.time(2, 30, fold=fold), BERLIN)
+    post.keep(time)
+    assert post.shown() == repr(time) == repr(post.kept())
+
+
+@pytest.mark.parametrize("zone", ["Asia/Tokyo", "Mars/Olympus", "Europe", "localtime", "../UTC"])
+def test_offset_wins_over_a_zone_that_is_unknown_or_disagrees(post, zone):
+    post.keep(spelled(f"{NOON.isoformat()}[{zone}]"))
+    assert post.shown() == repr(FIXED)
+
+
+def test_built_in_objects_keep_zones_and_compare_without_them(session):
+    queue = Queue(session=session)
+    queue.put([NOON])
+    assert queue.get()[0].tzinfo is BERLIN
+    reference = AtomicReference(session=session)
+    reference.set(NOON)
+    assert reference.compare_and_set(FIXED, FIXED)
+    assert reference.compare_and_set(NOON, None)
+    times = Map(session=session)
+    times.put(FIXED, NOON)
+    assert times.get(NOON).tzinfo is BERLIN
+    earlier = dt.datetime(2027, 3, 27, 19, tzinfo=ZoneInfo("Asia/Tokyo"))
+    by_time = PriorityQueue(session=session)
+    for each in NOON, earlier:
+        by_time.put((each, "task"))
+    assert repr(by_time.get()) == repr((earlier, "task"))
+
+
+def test_commands_history_and_events_have_the_offset(site, session, post, request):
+    times = Map(session=session, name="published")
+    with contextlib.closing(concoord.events(times)) as events:
+        times.put("noon", NOON)
+        assert repr(next(events).value) == repr(("put", "noon", FIXED))
+    post.keep(NOON)
+    printed = site.ask("call", "kept", "--name", request.node.name)
+    assert json.loads(printed) == {"$datetime": NOON.isoformat()}
+    (record,) = concoord.history(post)
+    assert repr(record.args) == repr((FIXED,))
+    assert concoord.encode(NOON) == concoord.encode(FIXED)
+
+
+@pytest.mark.skipif(IS_PORTABLE, reason="it needs the abstract socket of Linux")
+@pytest.mark.parametrize("version", [1, 2, 3])
+def test_client_of_an_earlier_release_gets_no_zone_and_no_warning(site, session, version):
+    post = concoord.proxy_for(Post)(session=session, name=f"for {version}")
+    post.keep(NOON)
+    post.put("42")
+    with contextlib.closing(RawClient(site.bootstrap, version)) as old:
+        assert old.call(f"for {version}", "kept") == concoord.encode(FIXED)
+        assert old.call(f"for {version}", "put", 42) == concoord.encode(None)
+    with contextlib.closing(RawClient(site.bootstrap, 4)) as new:
+        assert b"[Europe/Berlin]" in new.call(f"for {version}", "kept")
+        assert b"where stored keys have" in new.call(f"for {version}", "put", b"42")
+
+
+@pytest.mark.heavy
+def test_version_3_takes_and_returns_no_zone():
+    with WorkerProcess("blog.Post", version=3) as worker:
+        refusal = worker.call("keep", spelled(f"{NOON.isoformat()}[Europe/Berlin]")).error
+        assert isinstance(refusal, ValueError)
+        assert worker.call("queued") == "UTC+01:00"

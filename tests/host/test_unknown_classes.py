@@ -1,0 +1,162 @@
+"""Arguments of classes that the hosted modules don't import, and models that validators change."""
+
+import dataclasses
+import enum
+import warnings
+from typing import NamedTuple
+
+import attrs
+import blog
+import pydantic
+import pytest
+from blog import Draft, Login, Pin, Post, Tag
+from support.frames import WorkerProcess
+
+import concoord
+from concoord import standin
+from concoord.exception import ConcoordWarning
+from concoord.testing import Cluster, LocalObjects
+
+pytestmark = pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+
+
+class NewTag(Tag):
+    pass
+
+
+class NewDraft(Draft):
+    pass
+
+
+class CheckedDraft(Draft):
+    captcha: str = ""
+
+
+class LongTag(pydantic.BaseModel):
+    name: str
+
+
+class Sketch(pydantic.BaseModel):
+    title: str
+    tags: list[LongTag]
+
+
+@dataclasses.dataclass(frozen=True)
+class Writer:
+    name: str
+
+
+@attrs.define
+class Picture:
+    url: str
+
+
+class Spot(NamedTuple):
+    x: int
+
+
+class Feeling(enum.Enum):
+    GLAD = 1
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(1, Post) as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=[pytest.param("cluster", marks=pytest.mark.cluster), "local"])
+def post(request):
+    if request.param == "local":
+        yield LocalObjects(Post).get(Post)
+        return
+    address = request.getfixturevalue("cluster").address
+    with concoord.proxy_for(Post)(address, name=request.node.name) as proxy:
+        yield proxy
+
+
+@pytest.mark.parametrize("cls", [NewDraft, Draft])
+def test_argument_becomes_its_annotated_class(post, cls):
+    post.save(cls(title="t", tags=[NewTag(name="a")]))
+    assert post.shown() == "Draft(title='t', tags=[Tag(name='a')])"
+
+
+def test_argument_of_a_constructor_does_so_too(post):
+    concoord.create(post, NewDraft(title="t"))
+    assert post.shown() == "Draft(title='t', tags=[])"
+
+
+def test_annotations_lead_through_containers_and_unions(post):
+    ann = blog.Author("ann")
+    shown = post.show(
+        Writer("ann"),
+        images={Writer("ann"): [Picture("u"), None]},
+        pair=(Spot(1), Feeling.GLAD),
+        bundle={"author": Writer("ann")},
+        one=Writer("ann"),
+        other=NewDraft(title="t"),
+    )
+    images = {ann: [blog.Image("u"), None]}
+    pair = blog.Place(1), blog.Mood.GLAD
+    assert shown == repr([ann, images, pair, {"author": ann}, ann, Draft(title="t")])
+
+
+@pytest.mark.parametrize(
+    ("method", "value", "name"),
+    [
+        ("save", CheckedDraft(title="t", captcha="x"), "CheckedDraft"),
+        ("save", Sketch(title="t", tags=[LongTag(name="too long")]), "LongTag"),
+        ("save", Writer("ann"), "Writer"),
+        ("keep", [{"a": NewDraft(title="t")}], "NewDraft"),
+    ],
+)
+def test_argument_that_fits_no_annotation_stays_whole_and_warns(post, method, value, name):
+    with pytest.warns(ConcoordWarning) as warned:
+        getattr(post, method)(value)
+    texts = [str(it.message) for it in warned]
+    assert any(f"of Post.{method} gets a stand-in for {__name__}.{name}" in it for it in texts)
+    assert {it.filename for it in warned} == {__file__}
+    assert post.kept() == value
+
+
+def test_caller_is_warned_of_a_field_that_the_class_lacks(cluster):
+    origin = standin.Origin(standin.DATACLASS, False, False, "blog", "Draft")
+    newer = standin.Record(origin, {"title": "t", "summary": "s"}, {"__unset__": []})
+    with concoord.proxy_for(Post)(cluster.address) as post:
+        with pytest.warns(ConcoordWarning, match="Draft lacks the field 'summary'"):
+            post.save(newer)
+        assert post.kept() == Draft(title="t")
+
+
+def test_only_a_filter_for_its_class_makes_a_warning_an_error(post):
+    with pytest.raises(ConcoordWarning):
+        post.keep(Writer("ann"))
+    with warnings.catch_warnings(record=True) as warned:
+        warnings.resetwarnings()
+        warnings.simplefilter("error")
+        post.keep(Writer("bob"))
+    assert [it.category for it in warned] == [ConcoordWarning]
+    assert post.kept() == Writer("bob")
+
+
+def test_validator_of_a_field_may_change_its_length(post):
+    login = Login(password="secret", codes=["ab"], key="k")
+    post.keep(login)
+    assert post.kept() == login
+    with pytest.raises(pydantic.ValidationError, match="string_too_long"):
+        post.keep(login.model_copy(update={"name": "no validator"}))
+
+
+def test_validator_of_a_model_may_do_so_with_a_warning(post):
+    with pytest.warns(ConcoordWarning, match="a field of Pin breaks its length"):
+        post.keep(Pin(digits="1234"))
+    assert post.kept().digits == "hash(1234)"
+
+
+@pytest.mark.heavy
+def test_calls_of_version_3_keep_their_results():
+    with WorkerProcess("blog.Post", version=3) as worker:
+        worker.call("save", NewDraft(title="t"))
+        assert worker.call("shown") == "NewDraft(title='t', tags=[])"
+        refusal = worker.call("keep", Login(password="secret")).error
+        assert isinstance(refusal, pydantic.ValidationError)
