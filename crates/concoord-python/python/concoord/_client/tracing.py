@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import enum
+import functools
 import importlib
 import os
 import sys
@@ -21,6 +23,15 @@ HEADERS = "traceparent", "tracestate"
 
 _NO_SPAN = contextlib.nullcontext()
 _tracer: Any = None
+
+
+class Conventions(enum.Enum):
+    """The attributes of calls, by the word that asks for them. The first that is named counts."""
+
+    BOTH = "rpc/dup"
+    STABLE = "rpc"
+    OLD = None
+    """Those up to version 1.37 of OpenTelemetry's conventions, and `rpc.system.name`."""
 
 
 def is_on() -> bool:
@@ -76,9 +87,19 @@ async def awaited(
 
 
 def _call_span(client: Client, class_name: str, method: str) -> Any:
-    facts = {"rpc.system": "concoord", "rpc.service": class_name, "rpc.method": method}
-    name = f"{class_name.rpartition('.')[2]}/{method}"
-    return span(name, "CLIENT", {**facts, "concoord.object": client.name})
+    facts = {"rpc.system.name": "concoord", "concoord.object": client.name}
+    conventions = _conventions()
+    if conventions is not Conventions.STABLE:
+        facts |= {"rpc.system": "concoord", "rpc.service": class_name, "rpc.method": method}
+    if conventions is not Conventions.OLD:
+        facts["rpc.method"] = f"{class_name}/{method}"
+    return span(f"{class_name.rpartition('.')[2]}/{method}", "CLIENT", facts)
+
+
+@functools.cache
+def _conventions() -> Conventions:
+    chosen = {it.strip() for it in os.environ.get("OTEL_SEMCONV_STABILITY_OPT_IN", "").split(",")}
+    return next((it for it in Conventions if it.value in chosen), Conventions.OLD)
 
 
 def _propagator() -> Any:
