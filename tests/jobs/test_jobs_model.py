@@ -406,6 +406,34 @@ def test_key_with_a_greater_limit_uses_all_its_slots_after_older_jobs(objects):
     assert [it["id"] for it in queue.take("worker", {"task": POLICY}, 9, 0)] == ["d", "e", "f"]
 
 
+class Exports:
+    @concoord.atomic
+    def request(self, name, **options):
+        concoord.start_job("", "task", id=name, key="key", **options)
+
+
+@pytest.mark.parametrize(
+    ("given", "of_task", "limit"),
+    [({}, {"per_key": 5}, 5), ({"per_key": 1}, {"per_key": 5}, 1), ({}, {}, 1)],
+)
+def test_job_that_is_started_by_name_has_the_limit_of_its_task(given, of_task, limit):
+    objects = LocalObjects(Jobs, Exports)
+    queue = objects.get(Jobs)
+    for name in "abcdefghijkl":
+        objects.get(Exports).request(name, **given)
+    order = []
+    while len(order) < 12:
+        running = []
+        while taken := queue.take("worker", {"task": POLICY | of_task}, 9, 0):
+            running += taken
+        assert len(running) == min(limit, 12 - len(order))
+        assert queue.show(running[0]["id"])["per_key"] == limit
+        for job in running:
+            queue.finish(job["id"], job["token"], b"")
+            order.append(job["id"])
+    assert "".join(order) == "abcdefghijkl"
+
+
 def test_job_with_a_smaller_limit_is_not_overtaken_and_blocks_none_once_cancelled(objects):
     def taken():
         return [it["id"] for it in queue.take("worker", {"task": POLICY}, 9, 0)]

@@ -76,6 +76,8 @@ def test_version_4_has_the_results_of_version_3_in_release_2_2(of_2_2):
         "import dataclasses\n"
         "from concoord._host import rules\n"
         "rules.LATEST = dataclasses.replace(rules.LATEST, contains_load_failures=False)\n"
+        # With this one, the jobs of timers have other step keys.
+        "rules.LATEST = dataclasses.replace(rules.LATEST, repeats_jobs_of_timers=False)\n"
     )
     with Workers(cached_objects=4, versions={3: 4}, prelude=prelude) as new:
         assert first_difference(of_2_2, new, range(SEEDS, SEEDS + SEEDS // 10), 3) is None

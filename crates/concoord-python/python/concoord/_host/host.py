@@ -15,7 +15,7 @@ from concoord._host.arguments import Arguments
 from concoord._host.migration import pages, stored_types
 from concoord._host.migration.rollback import Direction
 from concoord._host.platform_parts import platform_parts
-from concoord._host.runtime import blas, copies, determinism, scope, searches, sorted_dict
+from concoord._host.runtime import blas, copies, determinism, origins, scope, searches, sorted_dict
 from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import headers, inspection, layouts, mappings, undo
 from concoord._host.state.records import Adopted, Unstored
@@ -179,16 +179,19 @@ class Host:
         _forget_last_call()
         called = None if class_name is None else (class_name, name)
         draws.step = session, sequence, thread, method, called
+        origins.timer = None
 
     def seed_timer(self, class_name: str, name: str, number: int) -> None:
         """Begin the random numbers and the budget of a timer."""
         _forget_last_call()
         draws.step = "timer", (class_name, name), number
+        origins.timer = origins.Timer(name, number)
 
     def seed_lost_hook(self, class_name: str, name: str, session: int) -> None:
         """Begin the random numbers and the budget of `__concoord_lost__`."""
         _forget_last_call()
         draws.step = "lost", (class_name, name), session
+        origins.timer = None
 
     def reset_budget(self) -> None:
         """Begin the budget of a read. It continues the random numbers of its request."""

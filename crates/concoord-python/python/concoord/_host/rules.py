@@ -84,6 +84,10 @@ class Rules:
     """An object that can't be loaded raises the reason, and can be removed."""
     marks_partly_run: bool = True
     """An error of ConCoord that leaves changes of its call in place is a `PartlyRunError`."""
+    repeats_jobs_of_timers: bool = True
+    """A timer that fires again starts its jobs with the same step keys."""
+    leaves_per_key_to_task: bool = True
+    """`start_job` passes `per_key` only if it is given."""
 
 
 LATEST = Rules()
@@ -101,6 +105,8 @@ VERSION_3 = dataclasses.replace(
     limits_blas=False,
     contains_load_failures=False,
     marks_partly_run=False,
+    repeats_jobs_of_timers=False,
+    leaves_per_key_to_task=False,
 )
 VERSION_2 = dataclasses.replace(
     VERSION_3,

@@ -7,6 +7,7 @@ from typing import Any
 from concoord._concoord import encode
 from concoord._duration import Duration, to_seconds
 from concoord._host import rules
+from concoord._host.runtime import origins
 from concoord._host.runtime.functions import get, hosted_class
 from concoord._jobs.values import encode_for_job
 
@@ -22,13 +23,14 @@ def start_job(
     delay: Duration = 0,
     priority: int = 0,
     key: str | None = None,
-    per_key: int = 1,
+    per_key: int | None = None,
     **kwargs: Any,
 ) -> str:
     """Start a job as part of the running atomic method, and return its id.
 
     If the method raises, the job was never started. `per_key` is how many jobs of this task with
-    this `key` may run at once. The other options are those of `Task.start`.
+    this `key` may run at once, if that is not to be the limit of the task. The other options are
+    those of `Task.start`.
     """
     jobs = get(hosted_class(JOBS, "concoord.start_job"), queue)
     if rules.current.limits_encoding:
@@ -36,7 +38,13 @@ def start_job(
     else:
         encoded = encode((args, kwargs))
     delay = to_seconds("delay", delay)
-    started: str = jobs.start(
-        task, id=id, delay=delay, priority=priority, key=key, per_key=per_key, encoded=encoded
-    )
+    options: dict[str, Any] = {"id": id, "delay": delay, "priority": priority, "key": key}
+    options["per_key"] = per_key
+    if per_key is None and key is not None and rules.current.leaves_per_key_to_task:
+        del options["per_key"]
+    elif per_key is None:
+        options["per_key"] = 1
+    if origin := origins.of_job(queue, task, encoded if id is None else id):
+        options["kwargs"] = {"origin": origin}
+    started: str = jobs.start(task, **options, encoded=encoded)
     return started

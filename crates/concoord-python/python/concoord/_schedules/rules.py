@@ -177,10 +177,10 @@ def stored_task(
             f"queue, not {task!r:.200}"
         )
         raise TypeError(message)
-    per_key = 1 if per_key is None else per_key
     check_name("the name of a task", task)
     check_name("the name of a queue", queue or "default")
-    check_number("per_key", per_key, 1, COUNT_MAX)
+    if per_key is not None:
+        check_number("per_key", per_key, 1, COUNT_MAX)
     check_name("the id of a job, which has the name of its schedule,", job_id(name, 1))
     check_number("priority", priority, -PRIORITY_MAX, PRIORITY_MAX)
     if key is not None:
@@ -189,7 +189,9 @@ def stored_task(
     if encoded is None:
         raise TooLargeError("the arguments of a rule may take 1 MiB, and these take more")
     job = {"task": task, "encoded": encoded, "priority": priority}
-    return {"queue": queue, **job, "key": key, "per_key": per_key}
+    if key is not None and per_key is None:
+        return {"queue": queue, **job, "key": key}
+    return {"queue": queue, **job, "key": key, "per_key": per_key or 1}
 
 
 @dataclasses.dataclass(frozen=True)

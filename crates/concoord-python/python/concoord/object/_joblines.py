@@ -4,6 +4,9 @@ A job that may begin stands in a *line*. A task has one for each `Lane`, and a w
 lines that it may serve. A job with a key first needs one of the key's *slots*, and keeps that while
 it is ready or running. So no call reads a job that it can't use, however many are held back.
 
+A job that was started without `per_key` has the limit of its task, which only workers know. So the
+first such job of a key gets a slot, and its worker says how many more there are.
+
 Adding or removing a job twice does no harm. The conversion of an old queue relies on that.
 """
 
@@ -12,10 +15,13 @@ from __future__ import annotations
 from typing import Any
 
 import concoord
-from concoord.object._jobterms import APART, SUSPECT, TRUSTED, Lane, Place
+from concoord.object._jobterms import APART, COUNT_MAX, SUSPECT, TRUSTED, Lane, Place
 
 LAST = b""
 """In a key, this sorts after all numbers and texts."""
+
+NEW_SLOTS_MAX = 2
+"""A job that begins passes on at most this many slots, so that no `take` changes too many items."""
 
 
 class Lines:
@@ -24,7 +30,7 @@ class Lines:
     def __init__(self) -> None:
         """Begin without jobs."""
         self.entries = concoord.SortedDict[tuple[Any, ...], tuple[Any, ...]]()
-        """The fields of a `Place`, under the keys that the functions below return."""
+        """The fields of a `Place`, or a limit, under the keys that the functions below return."""
         self.lengths: dict[str, dict[Lane, int]] = {}
         self.suspects = 0
         """How many running jobs are not trusted."""
@@ -62,6 +68,17 @@ class Lines:
         if job.key is not None:
             self._discard(_slot(job))
             self._fill_slots(job)
+            if _limit(job) in self.entries and not self.holders(job, 1):
+                del self.entries[_limit(job)]
+
+    def set_limit(self, job: Place, per_key: int) -> bool:
+        """Note the limit of the task of a job that has begun. Return whether others may begin."""
+        if per_key == 1:
+            self._discard(_limit(job))
+            return False
+        self.entries[_limit(job)] = (per_key,)
+        self._fill_slots(job, NEW_SLOTS_MAX)
+        return True
 
     def has_slot(self, job: Place) -> bool:
         """Return whether the key of a job lets it run."""
@@ -90,12 +107,17 @@ class Lines:
         self.entries[_in_line(job)] = tuple(job)
         count(self.lengths, job.task, job.lane, len(self.entries) - before)
 
-    def _fill_slots(self, of: Place) -> None:
+    def _fill_slots(self, of: Place, most: int = COUNT_MAX) -> None:
         """Give the free slots of a key to its first jobs. Their limits may differ."""
         slots = "slot", of.task, of.key
-        while blocked := self._scan(("blocked", of.task, of.key), 1):
+        for _ in range(most):
+            if not (blocked := self._scan(("blocked", of.task, of.key), 1)):
+                return
             (job,) = blocked
-            if len(self.entries.keys(start=slots, stop=(*slots, LAST))) >= job.per_key:
+            limit = job.per_key
+            if job.has_limit_of_task:
+                (limit,) = self.entries.get(_limit(job), (1,))
+            if len(self.entries.keys(start=slots, stop=(*slots, LAST))) >= limit:
                 return
             self.entries[_slot(job)] = self.entries.pop(_blocked(job))
             self._line_up(job)
@@ -122,6 +144,10 @@ def _blocked(job: Place) -> tuple[Any, ...]:
 
 def _slot(job: Place) -> tuple[Any, ...]:
     return "slot", job.task, job.key, job.id
+
+
+def _limit(job: Place) -> tuple[Any, ...]:
+    return "limit", job.task, job.key
 
 
 def _suspect(job: Place) -> tuple[Any, ...]:

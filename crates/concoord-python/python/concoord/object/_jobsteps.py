@@ -105,6 +105,11 @@ class Steps:
             self.failures -= step.failed_try is not None
         return step
 
+    def failed_tries(self) -> list[tuple[str, int]]:
+        """Return the keys of the failures whose steps have not succeeded later."""
+        steps = [it for it in self.all() if not it.is_given_up and it.name not in self.outcomes]
+        return [(it.name, it.failed_try) for it in steps if it.failed_try is not None]
+
     def forget_failures(self, tries: list[tuple[str, int]]) -> None:
         """Let these steps run again. The task may then skip what has followed them."""
         forgotten = [it.number for name, nth in tries if (it := self.discard((name, nth)))]

@@ -28,6 +28,9 @@ apart from all other such jobs: one of them may be the cause."""
 MISSED = "TimeoutError: the signal "
 """The start of the error of an attempt that has not caught the time-out of `wait_for`."""
 
+RACE_OVER = "the race has ended"
+"""The note of a cancellation that only ends a wait. No task gets to see it."""
+
 NOT_IN_NAMES = re.compile(r"[\0-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 """Control characters, line breaks and surrogates."""
 
@@ -43,6 +46,10 @@ STEPS_MAX = 1000
 
 COUNT_MAX = 1000
 """Limit for the jobs of one worker, for those of one key, and for a page of jobs."""
+
+OF_TASK = 1.0
+"""The `per_key` of a job that has the limit of its task. It is the only one that is no int. After a
+rollback, the class of release 2.2 reads it as its default."""
 
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""
@@ -79,8 +86,13 @@ class Place(NamedTuple):
     task: str
     id: str
     key: str | None
-    per_key: int
+    per_key: float
     lane: Lane
+
+    @property
+    def has_limit_of_task(self) -> bool:
+        """Whether its `per_key` is `OF_TASK`."""
+        return isinstance(self.per_key, float)
 
 
 class Step(NamedTuple):
@@ -104,6 +116,11 @@ class Step(NamedTuple):
     def key(self) -> StepKey:
         """What no other outcome of the job has."""
         return self.name if self.failed_try is None else (self.name, self.failed_try)
+
+    @property
+    def is_given_up(self) -> bool:
+        """Whether the end of a race has left it behind."""
+        return self.kind == CANCELLATION and self.note == RACE_OVER
 
     def checked(self) -> Step:
         """Raise an error for fields that would make a later call fail."""

@@ -32,6 +32,7 @@ from concoord.object._jobterms import (
     FAILED,
     FINISHED,
     LOST,
+    OF_TASK,
     PRIORITY_MAX,
     PROTOCOL,
     READY,
@@ -64,7 +65,7 @@ TASKS_MAX = 1000
 TAKEN_MAX, TAKEN_BYTES_MAX = 100, 512 << 10
 """One reply gets no further job after these."""
 
-TRACE_CHARS_MAX = 1024
+TRACE_CHARS_MAX = ORIGIN_CHARS_MAX = 1024
 
 HOLDERS_SHOWN = 10
 """`show` names so many of the jobs that hold the slots of a key."""
@@ -119,28 +120,34 @@ class Jobs:
         delay: float = 0,
         priority: int = 0,
         key: str | None = None,
-        per_key: int = 1,
+        per_key: int | None = None,
         encoded: bytes | None = None,
     ) -> str:
         """Start a job, unless one has this id. Return the id.
 
         Jobs with a greater `priority` run first. At most `per_key` jobs of this task and `key` run
-        at once. `encoded` is `concoord.encode((args, kwargs))`, and replaces those two. `kwargs`
-        may then have the `trace` that the job continues.
+        at once: by default, as many as the workers of the task say.
+
+        `encoded` is `concoord.encode((args, kwargs))`, and replaces those two. `kwargs` may then
+        have the `trace` that the job continues, and an `origin`. Jobs with the same origin have the
+        same step keys, so one that is started again after a restore repeats no payment.
         """
         id = uuid.uuid4().hex if id is None else id
         _check_start(task, delay, priority, key, per_key)
+        limit = per_key or (1 if key is None else OF_TASK)
         if task not in self.tasks and len(self.tasks) >= TASKS_MAX:
             message = f"a queue may have jobs of at most {TASKS_MAX} tasks"
             raise ValueError(message)
         if not isinstance(args, list | tuple | None) or not isinstance(kwargs, dict | None):
             message = "args must be a list, and kwargs a dict"
             raise TypeError(message)
-        fields = {"id": id, "task": task, "priority": priority, "key": key, "per_key": per_key}
+        fields = {"id": id, "task": task, "priority": priority, "key": key, "per_key": limit}
         fields["arguments"] = _encoded(encoded, (args or (), kwargs or {}))
         fields["queue_name"] = concoord.object_name()
         if encoded is not None and kwargs and isinstance(kwargs.get("trace"), str):
             fields["trace"] = kwargs["trace"][:TRACE_CHARS_MAX]
+        if encoded is not None and kwargs and isinstance(kwargs.get("origin"), str):
+            fields["origin"] = kwargs["origin"][:ORIGIN_CHARS_MAX]
         queue = concoord.get(type(self), concoord.object_name())
         self._move(_job(id).start(queue, self.totals["started"], delay, fields), "started")
         return id
@@ -163,6 +170,11 @@ class Jobs:
     def retry(self, id: str) -> bool:
         """Run a dead or cancelled job again, with its stored steps. Return False for any other."""
         return self._move(_existing(id).retry())
+
+    @concoord.atomic
+    def retry_failed_steps(self, id: str) -> bool:
+        """Do `retry`, and let the steps whose failures are stored run again, too."""
+        return self._move(_existing(id).retry_failed_steps())
 
     @concoord.atomic
     def delete(self, id: str) -> bool:
@@ -309,6 +321,7 @@ class Jobs:
         for task, limit in limits.items():
             check_name("the name of a task", task)
             check_concurrency(limit)
+            check_number("per_key", tasks[task].get("per_key", 1), 1, COUNT_MAX)
         if worker not in self.staff:
             lost = concoord.call_when_lost(concoord.caller().session, "_forget_worker", worker)
             self.staff[worker] = lost, time.time(), tuple(tasks)
@@ -495,8 +508,13 @@ class Jobs:
         for job in sorted(jobs, key=lambda it: it.order[1:])[:most]:
             if size > TAKEN_BYTES_MAX or not self.lines.admits(worker, job.lane, is_old=is_old):
                 continue
-            begun = _job(job.id).begin(worker, check_policy(policies[job.task]))
+            policy = check_policy(policies[job.task])
+            if job.has_limit_of_task:
+                policy["per_key"] = policies[job.task].get("per_key", 1)
+            begun = _job(job.id).begin(worker, policy)
             self._move(begun[0] if begun else (job, None))
+            if begun and job.has_limit_of_task and self.lines.set_limit(job, policy["per_key"]):
+                self._offer(job.task)
             if begun:
                 taken.append(_for_old_worker(begun[1]) if is_old else begun[1])
                 size += begun[1]["size"]
@@ -599,12 +617,15 @@ class Jobs:
         return concoord.wake(command, [])
 
 
-def _check_start(task: str, delay: float, priority: int, key: str | None, per_key: int) -> None:
+def _check_start(
+    task: str, delay: float, priority: int, key: str | None, per_key: int | None
+) -> None:
     check_name("the name of a task", task)
     check_name("the name of a queue", concoord.object_name() or "default")
     check_number("delay", delay)
     check_number("priority", priority, -PRIORITY_MAX, PRIORITY_MAX)
-    check_number("per_key", per_key, 1, COUNT_MAX)
+    if per_key is not None:
+        check_number("per_key", per_key, 1, COUNT_MAX)
     if key is not None:
         check_name("the key of a job", key)
 

@@ -106,6 +106,8 @@ class Schedule:
         """The due times of a rule with a task."""
         self.started_ms: list[int] = []
         """The due times of the latest jobs."""
+        self.first_task_ms: int | None = None
+        """Since when it has tasks. So other schedules with its name give jobs other step keys."""
         self.error: str | None = None
         """Why the last job could not be started."""
         self.is_paused = False
@@ -192,6 +194,7 @@ class Schedule:
         if task != self.task:
             self.started_ms = []
         self.rule, self.task, self.timetable = rule, task, timetable
+        self._note_first_task()
         if task is not None:
             for command in list(self.waiters):
                 self._remove(command)
@@ -342,6 +345,7 @@ class Schedule:
         vars(self).update({**vars(Schedule()), **vars(self)})
         if self.rule is not None and self.new_rule_due_ms and not self.backlog:
             self.backlog = [Span(self.rule, None, self.due_ms, self.due_ms)]
+        self._note_first_task()
         self._watch_sessions()
 
     def __concoord_cancelled__(self, command: Command) -> None:
@@ -386,6 +390,10 @@ class Schedule:
             concoord.cancel_later(self.limit_timer)
         self.holder, self.has_begun, self.limit_timer = None, False, None
         self.failures += has_failed
+
+    def _note_first_task(self) -> None:
+        if self.task is not None and self.first_task_ms is None:
+            self.first_task_ms = _now_ms()
 
     def _is_past(self, due_ms: int) -> bool:
         """Return whether a time is one that earlier rules cover."""
@@ -476,7 +484,9 @@ class Schedule:
                 raise RuntimeError(message)
         if span.rule["catch_up"] == "latest":
             due_ms = _timetable.latest(timetable, due_ms, min(_now_ms(), span.until_ms))
-        queue.start(**options, id=job_id(name, due_ms))
+        # After a restore, this due time may come again. Its job then has the same step keys.
+        job = job_id(name, due_ms)
+        queue.start(**options, kwargs={"origin": f"schedule {self.first_task_ms} {job}"}, id=job)
         self.started_ms.append(due_ms)
         self.last_assigned_ms, self.error = due_ms, None
         self._advance(_timetable.after(timetable, due_ms if span.rule["catch_up"] else _now_ms()))

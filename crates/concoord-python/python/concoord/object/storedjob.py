@@ -91,6 +91,9 @@ class StoredJob:
 
     by_state = concoord.Index("queue_name", "state", "order")
 
+    origin: str | None = None
+    """What has started the job, if that would start it again after a restore."""
+
     def __init__(self) -> None:
         """Create a job that has not been started."""
         self.state: str | None = None
@@ -102,7 +105,7 @@ class StoredJob:
         self.number = self.priority = 0
         """The jobs of a queue are numbered in the order of their start."""
         self.key: str | None = None
-        self.per_key = 1
+        self.per_key: float = 1
         self.trace: str | None = None
         self.steps = Steps()
         self.policy: dict[str, Any] = {}
@@ -163,11 +166,10 @@ class StoredJob:
         return move, {
             "id": self.id,
             "task": self.task,
-            "per_key": None if self.key is None else self.per_key,
+            "per_key": None if self.key is None else self._per_key(),
             "token": token,
             "attempt": self.attempt,
-            # An id may be used again after its job was deleted.
-            "identity": f"{concoord.object_name()} {self.created} {self.number}",
+            "identity": self._identity(),
             "arguments": self.steps.value("arguments"),
             "outcomes": list(map(tuple, outcomes)),
             "size": self.steps.size,
@@ -319,12 +321,19 @@ class StoredJob:
             return None
         # If the task has caught a time-out, its later steps may have had effects.
         if self.state == DEAD and (self._last_error() or "").startswith(MISSED):
-            for last in self.steps.all()[-1:]:
+            for last in [it for it in self.steps.all() if not it.is_given_up][-1:]:
                 if last.kind in (SIGNAL, ANY_SIGNAL) and last.result is None:
                     self.steps.discard(last.key)
         self.attempt = self.first_attempt = self.attempt + (self.state == DEAD)
         self.refusals = 0
         return self._enter(READY)
+
+    @concoord.internal
+    def retry_failed_steps(self) -> Move | None:
+        """Do `retry`, and forget the failures of the steps that have no result."""
+        if self.state in (DEAD, CANCELLED):
+            self.steps.forget_failures(self.steps.failed_tries())
+        return self.retry()
 
     @concoord.internal
     def delete(self) -> Move | None:
@@ -386,7 +395,7 @@ class StoredJob:
         objection = self._present_objection()
         return {
             **self.summary(),
-            "per_key": self.per_key,
+            "per_key": self._per_key(),
             "arguments": preview(self.steps.value("arguments"), _call_text),
             "result": preview(self.steps.value("result")),
             "signals": self.steps.signals,
@@ -486,6 +495,16 @@ class StoredJob:
             while self.waiters:
                 concoord.cancel_later(self.waiters.popitem()[1])
         return before, self.place()
+
+    def _identity(self) -> str:
+        if self.origin is not None:
+            return f"{self.queue_name}\0{self.origin}"
+        # An id may be used again after its job was deleted.
+        return f"{concoord.object_name()} {self.created} {self.number}"
+
+    def _per_key(self) -> int:
+        """Only a job with the limit of its task has that in its policy."""
+        return int(self.policy.get("per_key", self.per_key))
 
     def _order(self) -> tuple[Any, ...]:
         if self.state == READY:

@@ -243,6 +243,11 @@ def begin_read(time_ms: int) -> None:
         draws.reset(_system_bytes(16))
 
 
+def entry_index() -> int:
+    """Return the index of the current entry."""
+    return _index
+
+
 def time_ms() -> int:
     """Return the time of the current entry, in milliseconds since 1970."""
     return _time_ns // 1_000_000
