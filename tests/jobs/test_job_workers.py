@@ -7,12 +7,14 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.waiting import until
 
 from concoord._jobs import run as run_module
 from concoord._jobs.fit import unfit_jobs
+from concoord.exception import JobInterrupted
 from concoord.proxy.jobs import Jobs
 from concoord.testing import Cluster
 
@@ -55,6 +57,125 @@ def test_stop_stores_running_steps_and_hands_each_job_back_when_it_rests(jobs, c
     with jobs.worker():
         assert [it.result(30) for it in handles] == [None] * 2
     assert sorted(calls) == ["next", "next", "quick", "slow"]
+
+
+@pytest.mark.parametrize("where", ["step", "pool", "to_thread", "branch"])
+def test_threads_of_a_step_end_with_the_grace(jobs, where):
+    seen = []
+
+    def work():
+        try:
+            seen.append("began")
+            until(lambda: False)
+        except BaseException as error:
+            seen.append(type(error))
+
+    def in_pool():
+        pending = [pool.submit(work), pool.submit(seen.append, "queued")]
+        return [it.result() for it in pending]
+
+    async def awaiting(job):
+        await job.step("a", asyncio.to_thread, work)
+
+    tasks = {
+        "step": lambda job: job.step("a", work),
+        "pool": lambda job: job.step("a", in_pool),
+        "to_thread": awaiting,
+        "branch": lambda job: job.timeout("a", 600, work),
+    }
+    handle = jobs.task(name="task")(tasks[where]).start()
+    with ThreadPoolExecutor(1) as pool:
+        with jobs.worker(grace=0):
+            until(lambda: seen)
+        until(lambda: len(seen) > 1)
+        assert pool.submit(int).result() == 0
+    assert (seen, handle.status()) == (["began", JobInterrupted], "ready")
+    handle.cancel()
+
+
+def test_work_that_a_finished_job_has_left_in_a_pool_outlives_the_worker(jobs):
+    has_stopped = threading.Event()
+    left = []
+    handle = jobs.task(lambda job: left.append((job, pool.submit(has_stopped.wait)))).start()
+    with ThreadPoolExecutor() as pool:
+        try:
+            with jobs.worker(grace=30):
+                handle.result(30)
+        finally:
+            has_stopped.set()
+    assert left[0][1].result()
+
+
+BLOCKED = """
+import asyncio, atexit, sys, threading
+from concurrent.futures import ThreadPoolExecutor
+from concoord.proxy.jobs import Jobs
+
+jobs = Jobs(sys.argv[1], name=sys.argv[2])
+shared, own = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
+shared.submit(int).result()
+
+def block():
+    print("blocked", flush=True)
+    threading.Event().wait()
+
+@jobs.task
+def new_pool(job):
+    with ThreadPoolExecutor() as pool:
+        job.step("a", lambda: pool.submit(block).result())
+
+@jobs.task
+def shared_pool(job):
+    job.step("a", lambda: shared.submit(block).result())
+
+@jobs.task
+async def to_thread(job):
+    await job.step("a", asyncio.to_thread, block)
+
+atexit.register(print, "at exit")
+jobs.run_forever(grace=0)
+own.submit(lambda: threading.Event().wait(0.2) or print("own work"))
+sys.exit(3)
+"""
+
+
+@pytest.mark.parametrize("task", ["new_pool", "shared_pool", "to_thread"])
+def test_blocked_thread_of_a_pool_does_not_keep_the_process_alive(cluster, jobs, task):
+    handle = jobs.start(task)
+    command = [sys.executable, "-c", BLOCKED, cluster.address, handle.queue]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen(command, **pipes, text=True) as worker:
+        try:
+            assert worker.stdout.readline() == "blocked\n"
+            worker.terminate()
+            assert worker.communicate(timeout=30)[0] == "own work\nat exit\n"
+        finally:
+            worker.kill()
+    assert (worker.returncode, handle.status()) == (3, "ready")
+    handle.cancel()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_time_out_spans_a_stop_of_its_worker(jobs, is_async):
+    calls = []
+
+    def approve(job):
+        return job.wait_for("approval")
+
+    def plain(job):
+        job.step_with(backoff=0.01)("card", lambda: calls.append(0) or 1 / (len(calls) - 1))
+        return job.timeout("approve", 600, approve, job)
+
+    async def awaiting(job):
+        await job.step_with(backoff=0.01)("card", lambda: calls.append(0) or 1 / (len(calls) - 1))
+        return await job.timeout("approve", 600, approve, job)
+
+    handle = jobs.task(max_attempts=1, strict_steps=True)(awaiting if is_async else plain).start()
+    with jobs.worker():
+        until(lambda: handle.status() == "waiting")
+    handle.signal("approval", "carol")
+    with jobs.worker():
+        assert (handle.result(30), len(calls)) == ("carol", 2)
 
 
 def test_cancellation_reaches_both_kinds_of_tasks_and_frees_their_places(jobs):
@@ -190,6 +311,42 @@ with jobs.worker(concurrency=1):
 """
 
 
+DJANGO_AT_ONCE = """
+import asyncio, json, sys, threading
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.db import connection
+from concoord.proxy.jobs import Jobs
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": sys.argv[2]}
+settings.configure(DATABASES={"default": database})
+jobs = Jobs(sys.argv[1], name="django at once")
+
+@jobs.task(max_attempts=1)
+async def pong(job):
+    return await sync_to_async(lambda: connection.cursor().execute("select 0").fetchone()[0])()
+
+def pong_twice():
+    return [pong.start().result(30) for _ in "12"]
+
+@jobs.task(max_attempts=1)
+async def read(job):
+    cursor = await sync_to_async(lambda: connection.cursor().execute("select 1 union select 2"))()
+    between = await asyncio.to_thread(pong_twice)
+    during = await sync_to_async(pong_twice)()
+    return [between, during, await sync_to_async(cursor.fetchall)()]
+
+with jobs.worker():
+    print(json.dumps(read.start().result(50)))
+"""
+
+
+def test_async_jobs_share_neither_the_connection_nor_the_thread_of_django(cluster, tmp_path):
+    pytest.importorskip("django")
+    between, during, rows = output_of(DJANGO_AT_ONCE, cluster.address, tmp_path / "db")
+    assert (between, during, rows) == ([0, 0], [0, 0], [[1], [2]])
+
+
 def test_broken_connection_of_django_does_not_reach_the_next_job(cluster, tmp_path):
     pytest.importorskip("django")
     assert output_of(DJANGO, cluster.address, tmp_path / "db") == [1] * 4
@@ -217,6 +374,9 @@ with trace.get_tracer("test").start_as_current_span("request"):
 with jobs.worker():
     handle.result(30)
 spans = {it.context.span_id: it for it in exporter.get_finished_spans()}
+if len(sys.argv) > 2:
+    print(json.dumps({it.name: dict(it.attributes) for it in spans.values()}))
+    sys.exit()
 inner = [it for it in spans.values() if it.parent and it.status.is_ok]
 print(json.dumps([f"{spans[it.parent.span_id].name} > {it.name} {it.kind.name}" for it in inner]))
 """
@@ -230,3 +390,19 @@ def test_trace_continues_into_the_job_its_steps_and_their_calls(cluster):
         "job count > step add INTERNAL",
         *["request > job count CONSUMER"] * 2,
     ]
+
+
+OLD = {"rpc.system": "concoord", "rpc.service": "concoord.object.jobs.Jobs", "rpc.method": "start"}
+STABLE = {"rpc.method": "concoord.object.jobs.Jobs/start"}
+
+
+@pytest.mark.parametrize(
+    ("choice", "facts"), [("http", OLD), ("rpc", STABLE), ("rpc, rpc/dup", OLD | STABLE)]
+)
+def test_spans_follow_the_chosen_conventions(cluster, monkeypatch, choice, facts):
+    pytest.importorskip("opentelemetry.sdk")
+    monkeypatch.setenv("OTEL_SEMCONV_STABILITY_OPT_IN", choice)
+    spans = output_of(TRACED, cluster.address, "attributes")
+    always = {"rpc.system.name": "concoord", "concoord.object": "traced"}
+    assert spans["Jobs/start"] == always | facts
+    assert spans["job count"]["messaging.system"] == "concoord"

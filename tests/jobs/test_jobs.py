@@ -487,11 +487,11 @@ def test_worker_logs_its_start_its_hand_back_and_its_stop(jobs, caplog):
 def test_worker_warns_once_of_jobs_with_another_per_key(jobs, caplog):
     task = jobs.task(name="task", per_key=2)(lambda job: None)
     with jobs.worker():
-        for handle in task.start(key="k"), jobs.start("task"):
+        for handle in task.start(key="k"), jobs.start("task"), jobs.start("task", key="k"):
             handle.result(30)
         assert "per_key" not in caplog.text
         for _ in range(2):
-            jobs.start("task", key="k").result(30)
+            jobs.start("task", key="k", per_key=1).result(30)
     assert caplog.text.count("started with per_key=1, so per_key=2") == 1
 
 

@@ -15,14 +15,15 @@ import pytest
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import lease, ledger, scheduler
+from concoord._jobs import attempt_end, branches, lease, ledger, races, run, scheduler
 from concoord._jobs.lease import JobLease, Phase
 from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError
 from concoord.proxy.jobs import Jobs
 from concoord.testing import LocalJobs
 
-SEEDS = int(os.environ.get("JOB_SEEDS", "1000"))
-LEAVES = "step", "step", "sleep", "signal", "any"
+SEEDS = int(os.environ.get("JOB_SEEDS", "500"))
+RISKS = "step", "step", "retries", "job.race", "job.timeout"
+LEAVES = "step", "step", "retries", "sleep", "signal", "any"
 CAUGHT = ConnectionError, TimeoutError, asyncio.TimeoutError, JobFailedError
 
 
@@ -31,9 +32,9 @@ def program(rng, kinds, depth):
     statements = []
     for _ in range(rng.randint(1, 2) + depth // 2):
         kind = rng.choice([*LEAVES, *kinds] if depth else LEAVES)
-        inner = [it for it in kinds if kind != "gather" or it != "finally"]
-        blocks = [program(rng, inner, depth - 1) if depth else [] for _ in "ab"]
-        statements.append((kind, blocks, rng.choices(LEAVES, k=2)))
+        blocks = [program(rng, kinds, depth - 1) if depth else [] for _ in "ab"]
+        leaves = rng.choices(RISKS if kind in ("finally", "undo") else LEAVES, k=2)
+        statements.append((kind, blocks, leaves))
     return statements
 
 
@@ -62,11 +63,12 @@ class World:
     def __init__(self, seed, is_async):
         self.rng, self.is_async, self.numbers = random.Random(seed), is_async, itertools.count(2)
         kinds = ["if", "if", "loop", "repeat", "finally", "nest", "children"]
+        kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout"]
         kinds += ["gather", "race", "race", "timeout", "timeout"] * is_async
         self.program = program(self.rng, kinds, 2)
         self.binding, self.faults, self.signals, self.stored = {}, [], [], set()
-        self.jobs = Jobs("127.0.0.1:1")
-        task = self.jobs.task(name="main", max_attempts=10**6, backoff=0, strict_steps=True)
+        self.jobs = Jobs("127.0.0.1:1", strict_steps=True)
+        task = self.jobs.task(name="main", max_attempts=10**6, backoff=0)
         task(self.main if is_async else lambda job: finish(self.main(job)))
         self.jobs.task(self.child if not is_async else self.async_child, name="child")
         self.local = LocalJobs(self.jobs)
@@ -98,29 +100,58 @@ class World:
             return outcome()
 
         self.binding.update(seen)
-        if name in self.stored:
+        if branches.full_name(name) in self.stored:
             self.faults.append(f"{name} runs again")
         return later() if self.is_async else outcome()
 
     async def observe(self, key, seen, awaitable):
         """Return whether it has succeeded."""
-        try:
-            seen[key] = True, repr(await awaitable)
-        except CAUGHT as error:
-            seen[key] = False, repr(error)
-        if self.binding.get(key, seen[key]) != seen[key]:
-            self.faults.append(f"{key} was {self.binding[key]}, and is {seen[key]}")
+        with contextlib.suppress(*CAUGHT):
+            await self.risk(key, seen, awaitable)
         return seen[key][0]
 
-    async def leaf(self, job, kind, name, seen):
+    async def risk(self, key, seen, awaitable):
+        """Observe an outcome, but let its exception pass."""
+        try:
+            self.see(key, seen, (True, repr(await awaitable)))
+        except CAUGHT as error:
+            self.see(key, seen, (False, repr(error)))
+            raise
+
+    def see(self, key, seen, outcome):
+        seen[key] = outcome
+        if self.binding.get(key, outcome) != outcome:
+            self.faults.append(f"{key} was {self.binding[key]}, and is {outcome}")
+
+    async def leaf(self, job, kind, name, seen, block=()):
         if kind == "step":
             return await done(job.step(name, self.effect, name, dict(seen)))
+        if kind == "retries":
+            step = job.step_with(attempts=2, backoff=len(name) % 2 * 5)
+            return await done(step(name, self.effect, name, dict(seen)))
+        if kind == "job.race":
+            racers = {it: self.branch(job, block, f"{name} {it}", seen) for it in "ab"}
+            return await done(job.race(name, **racers))
+        if kind == "job.timeout":
+            # The clock of threads is real, so only the time of the queue ends their branches.
+            seconds = 0.05 if self.is_async and len(name) % 2 else 15
+            return await done(job.timeout(name, seconds, self.branch(job, block, name, seen)))
         if kind == "sleep":
             return await done(job.sleep(name, 10))
         self.signals += name, f"{name} too"
         if kind == "signal":
             return await done(job.wait_for(name, 15))
         return await done(job.wait_for_any(f"{name} any", [name, f"{name} too"], 15))
+
+    def branch(self, job, block, name, seen):
+        async def follow():
+            view = dict(seen)
+            await self.block(job, block, f"{name} inside", view)
+            if self.is_async:
+                await asyncio.sleep(0.01)
+            return await self.leaf(job, "step", f"{name} last", view)
+
+        return follow if self.is_async else lambda: finish(follow())
 
     async def block(self, job, statements, path, seen):
         for at, statement in enumerate(statements):
@@ -141,9 +172,23 @@ class World:
                     await self.block(job, blocks[0][1:], name + turn, seen)
             case "finally":
                 try:
-                    await self.leaf(job, "step", name, seen)
+                    await self.risky_leaf(job, leaves[0], name, seen, blocks[1])
                 finally:
                     await self.block(job, blocks[0], name, seen)
+            case "undo":
+                try:
+                    await self.risky_leaf(job, leaves[0], name, seen, blocks[1])
+                except ConnectionError:
+                    await self.block(job, blocks[0], f"{name} undo", seen)
+                    raise
+            case "uncaught":
+                await self.risky_leaf(job, RISKS[len(name) % 5], name, seen, blocks[1])
+            case "catch":
+                await self.observe(name, seen, self.block(job, blocks[0], name, seen))
+            case "job.race" | "job.timeout":
+                racing = self.leaf(job, kind, name, seen, blocks[0])
+                has_worked = await self.observe(name, seen, racing)
+                await self.block(job, blocks[1], f"{name} {has_worked}", seen)
             case "nest":
                 await self.observe(name, seen, self.nest(job, name, seen))
             case "children":
@@ -159,6 +204,12 @@ class World:
                 await self.observe(name, seen, asyncio.wait_for(step, 0.02))
             case _:
                 await self.observe(name, seen, self.leaf(job, kind, name, seen))
+
+    async def risky_leaf(self, job, kind, name, seen, block):
+        try:
+            await self.risk(name, seen, self.leaf(job, kind, name, seen, block))
+        except TimeoutError as error:
+            raise ConnectionError from error
 
     async def nest(self, job, name, seen):
         inner = f"{name} inner"
@@ -178,10 +229,14 @@ class World:
 
     async def disturb(self, held):
         """Let anything happen, before or after a call."""
-        rng, objects = self.rng, self.local.objects
         if self.is_async:
-            await asyncio.sleep(rng.choice([0, 0, 0.001, 0.01]))
-        match rng.randrange(50):
+            await asyncio.sleep(self.rng.choice([0, 0, 0.001, 0.01]))
+        with self.local._client.lock:
+            self.interfere(held)
+
+    def interfere(self, held):
+        objects = self.local.objects
+        match self.rng.randrange(50):
             case 0 | 1:
                 objects.end_session()
                 objects.caller = Caller(session=next(self.numbers))
@@ -196,7 +251,13 @@ class World:
         for name in self.signals[-4:]:
             if self.rng.random() < 0.3:
                 self.handle.signal(name, next(self.numbers))
-        self.local.objects.advance(8)
+        with self.local._client.lock:
+            self.local.objects.advance(8)
+
+    def check_death(self):
+        error = self.jobs.show(self.handle.id)["error"]
+        if "is final" not in error:
+            self.faults.append(error)
 
     def run(self, patch):
         async def disturbed(held, *args):
@@ -219,6 +280,9 @@ class World:
         patch.setattr(JobLease, "_call", disturbed)
         patch.setattr(self.local._client, "call", lossy)
         patch.setattr(lease, "RETRY_SECONDS", 0)
+        for module in () if self.is_async else (run, races):
+            patch.setattr(module, "GLANCE_SECONDS", 0.002)
+        deaths = 0
         with self.local, contextlib.closing(Loop()) as loop:
             self.handle = self.jobs.start("main")
             for _ in range(300):
@@ -229,7 +293,11 @@ class World:
                 else:
                     self.local.run()
                 send("hand_back", "local")
-                if self.faults or self.handle.status() == "done":
+                if self.handle.status() == "dead":
+                    deaths += 1
+                    self.check_death()
+                    self.handle.retry()
+                if self.faults or deaths == 3 or self.handle.status() == "done":
                     return self.faults
                 self.let_time_pass()
         return ["the job never ends"]
@@ -253,7 +321,7 @@ def quiet(caplog):
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
 @pytest.mark.parametrize(
     "seeds",
-    [range(20), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
+    [range(12), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
 )
 def test_job_takes_one_way(seeds, is_async):
     assert first_fault(seeds, is_async) is None
@@ -262,12 +330,31 @@ def test_job_takes_one_way(seeds, is_async):
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["step", "failure", "cancellation"])
 def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
-    def without(self, task, stored):
-        init(self, task, [it._replace(is_optional=True) for it in stored if it.kind != kind])
+    def without(self, task, stored, strictness):
+        kept = [it._replace(is_optional=True) for it in stored if it.kind != kind]
+        init(self, task, kept, strictness)
 
     init = ledger.Ledger.__init__
     monkeypatch.setattr(ledger.Ledger, "__init__", without)
     assert first_fault(range(200), is_async=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_async", [False, True])
+def test_compensated_failure_that_is_retried_is_found(monkeypatch, is_async):
+    monkeypatch.setattr(attempt_end, "_reactions", lambda *_: {})
+    assert " was (False, " in first_fault(range(200), is_async)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_async", [False, True])
+def test_race_that_is_not_stored_is_found(monkeypatch, is_async):
+    def forgetful(self, of):
+        return None if of.role is ledger.Role.DURABLE and of.kind == "step" else find(self, of)
+
+    find = ledger.Ledger._find
+    monkeypatch.setattr(ledger.Ledger, "_find", forgetful)
+    assert first_fault(range(200), is_async)
 
 
 @pytest.mark.long

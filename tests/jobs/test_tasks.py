@@ -1,5 +1,7 @@
 """What a task can do with its job, without a cluster."""
 
+# ruff: noqa: F811 - fixtures
+
 import asyncio
 import contextlib
 import functools
@@ -9,6 +11,7 @@ from unittest.mock import Mock
 
 import pydantic
 import pytest
+from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 
 import concoord
 from concoord import Caller, aio
@@ -25,27 +28,6 @@ from concoord.proxy.jobs import Jobs
 from concoord.testing import LocalJobs, LocalObjects
 
 needs_groups = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
-
-
-@pytest.fixture
-def jobs():
-    return Jobs("127.0.0.1:1", name="q")
-
-
-@pytest.fixture(autouse=True)
-def local(jobs):
-    with LocalJobs(jobs) as local:
-        yield local
-
-
-def deploy(jobs, function, **options):
-    """Define the task, or replace its code."""
-    jobs.tasks.pop("task", None)
-    return jobs.task(name="task", **{"backoff": 0, **options})(function)
-
-
-def flaky(*failures):
-    return Mock(side_effect=[*failures, "paid"])
 
 
 def test_caught_failure_stays_although_the_other_way_fails(jobs):
@@ -76,7 +58,7 @@ def test_failure_that_ends_the_attempt_after_all_is_retried(jobs, is_nested):
             job.step("notify", notify)
             raise RuntimeError from error
 
-    assert (deploy(jobs, pay, strict_steps=True).start().result(), notify.call_count) == ("paid", 1)
+    assert (deploy(jobs, pay).start().result(), notify.call_count) == ("paid", 1)
 
 
 def test_loop_around_one_name_has_all_its_tries_in_each_attempt(jobs):

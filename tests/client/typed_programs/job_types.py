@@ -24,6 +24,8 @@ def invoice(job: Job, customer: str, copies: int = 1) -> str:
     job.step("charge", charge, copies)  # call-overload ArgumentType
     assert_type(job.step("card", charge, customer, former_name="charge"), int)
     assert_type(job.result_of("child", unannotated.start()), int)
+    assert_type(job.step_with(attempts=5, backoff="1m")("retried", charge, customer), int)
+    assert_type(job.timeout("limited", "1m", charge, customer), int)
     return customer
 
 
@@ -35,6 +37,9 @@ def unannotated(job: Any) -> int:
 @awaited.task
 async def crawl(job: AsyncJob, url: str) -> bytes:
     assert_type(await job.step("count", charge, url), int)
+    assert_type(await job.step_with(attempts=5)("retried", fetch, url), bytes)
+    assert_type(await job.timeout("limited", 5, fetch, url), bytes)
+    assert_type(await job.race("first", a=fetch(url), b=lambda: fetch(url)), "tuple[str, Any]")
     job.sleep("pause", days=1)  # unused-coroutine UnusedCoroutine
     return await job.step("fetch", fetch, url)
 

@@ -36,7 +36,7 @@ TESTS_MIN = {
 """How many tests must remain after the rule and the exclusions."""
 
 SUCCESSORS = {"2.1": "2.2"}
-"""A test that the successor has, too, runs only there. Those of 2.0 get `CONCOORD_COMPAT`."""
+"""A test that the successor has, too, runs only there. Others get `CONCOORD_COMPAT`."""
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -127,7 +127,7 @@ def test_examples_of_the_crates_work(tree):
 PLANTED = {
     # The client ignores CONCOORD_COMPAT.
     "2.0": (
-        ("_compat.py", "cls(compat_release())", "cls.V2_1"),
+        ("_compat.py", "cls(compat_release())", "cls.V2_2"),
         "test_schedule.py::test_run_forever_retries_a_failed_job_and_ends_with_the_proxy",
     ),
     # The worker no longer decodes Base64.

@@ -34,6 +34,7 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     _call: Any
     _client: Any
     _awaited_result: Any
+    _retry_failed_steps: Any
 
     def find(
         self,
@@ -57,10 +58,10 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
         return cast("Nothing", self._call("keep_finished", to_seconds("seconds", seconds)))
 
-    async def _call_new(self, method: str) -> Any:
-        """Call a method that the class of release 2.1 lacks."""
+    async def _call_new(self, method: str, *args: Any) -> Any:
+        """Call a method that the class of an earlier release lacks."""
         try:
-            return await self._awaited_result(self._call(method))
+            return await self._awaited_result(self._call(method, *args))
         except NoSuchMethodError as error:
             raise outdated_class(self._client, JOBS, error) from None
 
@@ -81,8 +82,14 @@ class BaseHandle(Generic[Changed]):
         """Cancel the job. Its worker notices within a second. Return False if it has ended."""
         return self._call("cancel")
 
-    def retry(self) -> Changed:
-        """Run a dead or cancelled job again, with its stored steps. Return False for any other."""
+    def retry(self, *, failed_steps: bool = False) -> Changed:
+        """Run a dead or cancelled job again, with its stored steps. Return False for any other.
+
+        With `failed_steps`, the steps whose failures are stored run again, too. The job may then
+        take another way than before.
+        """
+        if failed_steps:
+            return cast("Changed", self._jobs._retry_failed_steps(self.id))  # noqa: SLF001 - of this module
         return self._call("retry")
 
     def delete(self) -> Changed:

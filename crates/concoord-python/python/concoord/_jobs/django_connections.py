@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from concoord._jobs.lease import log
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+T = TypeVar("T")
 
 
 def close_old() -> None:
@@ -17,10 +22,31 @@ def close_old() -> None:
         log.exception("Django can't close its connections")
 
 
-async def close_old_of_loop() -> None:
-    """Do that for the thread in which Django makes the queries of coroutines."""
-    if _database():
-        await sys.modules["asgiref.sync"].sync_to_async(close_old)()
+def close_all() -> None:
+    """Close the connections of a thread that is about to end."""
+    try:
+        if database := _database():
+            database.connections.close_all()
+    except Exception:
+        log.exception("Django can't close its connections")
+
+
+async def with_own_thread(work: Awaitable[T]) -> T:
+    """Give the queries of a coroutine their own thread and connections, as a request has."""
+    if not _database():
+        return await work
+    asgiref = sys.modules["asgiref.sync"]
+    context = asgiref.ThreadSensitiveContext()
+    # Entering it would keep the context of a request in which the worker was started.
+    outer = asgiref.SyncToAsync.thread_sensitive_context.set(context)
+    try:
+        return await work
+    finally:
+        asgiref.SyncToAsync.thread_sensitive_context.reset(outer)
+        # A cancelled query may still occupy the thread, so nothing waits for it.
+        if pool := asgiref.SyncToAsync.context_to_thread_executor.pop(context, None):
+            pool.submit(close_all)
+            pool.shutdown(wait=False)
 
 
 def _database() -> Any:

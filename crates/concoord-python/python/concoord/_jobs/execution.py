@@ -13,16 +13,17 @@ from typing import TYPE_CHECKING, Any
 from concoord import _traceback
 from concoord._client import tracing
 from concoord._client.blocking import finish
-from concoord._jobs import failures
+from concoord._jobs import attempt_end, failures, step_threads
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
+from concoord._jobs.ledger import RUNS_AGAIN, Strictness
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
-from concoord.object._jobterms import TRACEBACK_CHARS_MAX
+from concoord.object._jobterms import ERROR_CHARS_MAX, SLEEP, TRACEBACK_CHARS_MAX, Step, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -44,7 +45,8 @@ def in_thread(
     result = None
     try:
         with _around(task, run, job) as call:
-            result = call()
+            with step_threads.stoppable():
+                result = call()
             if inspect.isawaitable(result):
                 # A plain decorator has hidden an `async def`, which has not used its job yet.
                 job.__class__, scheduler = AsyncJob, run.lease.scheduler
@@ -77,14 +79,22 @@ async def in_loop(task: BaseTask, run: Run) -> None:
 @contextlib.contextmanager
 def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any]]:
     taken = run.lease.taken
+    is_of_2_1 = run.ledger.strictness is Strictness.V2_1
     with dropped_values.collecting() as dropped:
-        args, kwargs = read_arguments(task, taken["arguments"])
+        args, kwargs = read_arguments(None if is_of_2_1 else task, taken["arguments"])
     for text in dropped:
         run.object_to(text)
-    facts = {"messaging.destination.name": task.queue, "messaging.message.id": job.id}
+    facts = {
+        "messaging.system": "concoord",
+        "messaging.operation.name": "process",
+        "messaging.operation.type": "process",
+        "messaging.destination.name": task.queue,
+        "messaging.message.id": job.id,
+    }
     raised = None
     with contextlib.ExitStack() as stack:
         stack.callback(current.reset, current.set(run))
+        stack.enter_context(run.threads.owning())
         stack.enter_context(
             tracing.span(f"job {task.name}", "CONSUMER", facts, taken.get("trace") or "")
         )
@@ -94,7 +104,7 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
             yield lambda: task.function(job, *args, **kwargs)
         except BaseException as error:
             raised = error
-            if isinstance(error, TypeError):
+            if isinstance(error, TypeError) and not is_of_2_1:
                 check_binding(task, args, kwargs)
             raise
     # A hook that only reports the exception must not make the job done.
@@ -129,31 +139,83 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
 
 
 async def _report(run: Run, outcome: Outcome) -> None:
-    lease, is_complete = run.lease, run.end()
-    objection = str(outcome) if isinstance(outcome, MisfitError) else run.objection
-    # The task has not gone on after these.
-    run.ledger.unsent.clear()
+    is_complete = run.end()
+    unsent = run.ledger.unsent
+    # The task has not gone on after these. But the next attempt begins its races anew.
+    unsent[:] = [it for it in unsent if it.is_given_up and is_complete and not run.objection]
     with contextlib.suppress(JobInterrupted):
-        await run.flush()
-        if objection:
-            log.warning("%r is left to other workers: %s", lease, objection)
-            await lease.decline(failures.sendable(objection))
-        elif is_complete:
-            await _store(run, outcome)
+        if isinstance(outcome, MisfitError) or run.objection:
+            await _object(run, outcome)
+        elif not is_complete:
+            await _flush(run)
+        elif isinstance(outcome, bytes):
+            await _finish(run, outcome)
+        else:
+            await _fail(run, outcome)
 
 
-async def _store(run: Run, outcome: Outcome) -> None:
-    if isinstance(outcome, bytes):
-        try:
-            return await run.lease.finish(outcome)
-        except FatalJobError as error:
-            outcome = error
-    log.error("%r has failed", run.lease, exc_info=outcome)
-    leaves = failures.leaves(outcome)
-    fatal = [it for it in leaves if isinstance(it, FatalJobError)]
-    traceback = failures.sendable(_traceback.user_text(outcome)[-TRACEBACK_CHARS_MAX:])
-    line, retried = (
-        failures.line((fatal or leaves)[0]),
-        run.ledger.retried_after(outcome, is_strict=run.is_strict),
+async def _object(run: Run, outcome: Outcome) -> None:
+    """Leave the job to other code."""
+    strictness = run.ledger.strictness
+    text = run.objection.text if run.objection else str(outcome)
+    if run.objection and run.objection.is_in_step:
+        # If the job were declined, each offer would call the function of that step.
+        await _fail(run, FatalJobError(f"{text}. Change the task, and retry the job"))
+    elif strictness is Strictness.V2_1:
+        await _fail(run, TypeError(outcome.details if isinstance(outcome, MisfitError) else text))
+    else:
+        if isinstance(outcome, MisfitError) and strictness is Strictness.WARNING:
+            text += " (with CONCOORD_COMPAT=2.1, workers fail such a job at once)"
+        await _flush(run)
+        log.warning("%r is left to other workers: %s", run.lease, text)
+        await run.lease.decline(failures.sendable(text))
+
+
+async def _finish(run: Run, result: bytes) -> None:
+    if skipped := next(iter(run.ledger.unused), None):
+        run.warn(f"the task has ended without the stored step {skipped!r}")
+    await _flush(run)
+    try:
+        await run.lease.finish(result)
+    except FatalJobError as error:
+        await _fail(run, error)
+
+
+async def _fail(run: Run, error: BaseException) -> None:
+    end = attempt_end.judge(run.ledger, error)
+    advice = end.advice
+    if failure := attempt_end.partial_copy(run.ledger, error):
+        if not run.is_strict:
+            await _run_again(run, failure)
+        advice = failures.missing_part_advice(failure.name)
+    log.error("%r has failed", run.lease, exc_info=error)
+    if end.warning:
+        run.warn(end.warning)
+    await _flush(run)
+    leaves = failures.leaves(error)
+    line = failures.line(next((it for it in leaves if isinstance(it, FatalJobError)), leaves[0]))
+    if advice and advice not in line:
+        line = f"{line[: max(100, ERROR_CHARS_MAX - len(advice) - 3)]} ({advice})"
+    traceback = failures.sendable(_traceback.user_text(error)[-TRACEBACK_CHARS_MAX:])
+    await run.lease.fail(line, traceback, end.retried, is_fatal=end.is_fatal)
+
+
+async def _run_again(run: Run, failure: Step) -> None:
+    """Begin a run that calls the step again. This uses no attempt, and returns only if it fails."""
+    run.warn(
+        f"the step {failure.name!r} runs again, since the task uses a part of its exception that "
+        "can't be stored: catch it inside the step, and return what the task needs"
     )
-    return await run.lease.fail(line, traceback, retried, is_fatal=bool(fatal))
+    number = next(run.ledger.numbers)
+    pause = Wait(f"{failure.name[:40]} (again {number})", SLEEP, 0, is_optional=True)
+    with contextlib.suppress(FatalJobError):  # the job has no room
+        await run.flush()
+        async with run.lease.scheduler.lock:
+            await run.lease.store([failure._replace(note=f"{RUNS_AGAIN}{failure.note}")], [])
+            if not run.lease.has_old_class:
+                await run.lease.poll([pause], number, may_suspend=True)
+
+
+async def _flush(run: Run) -> None:
+    with contextlib.suppress(FatalJobError):  # the job has no room, but must still end its run
+        await run.flush()

@@ -25,6 +25,11 @@ CHECKED_MAX = 20_000
 class MisfitError(Exception):
     """A job does not fit. The message has none of its values, so it is the same for many jobs."""
 
+    def __init__(self, message: str, value: object = None) -> None:
+        """Take the value that does not fit, if there is one."""
+        super().__init__(message)
+        self.details = message if value is None else f"{message}: {value!r:.300}"
+
 
 class Misfit(NamedTuple):
     """The jobs of a task that don't fit for the same reason."""
@@ -127,6 +132,6 @@ def _read(what: str, encoded: bytes) -> Any:
         value, misfit = read_stored(encoded)
     except Exception as error:
         raise MisfitError(f"{what} can't be read: {type(error).__name__}") from error
-    if misfit:
-        raise MisfitError(f"{what} no longer fits the class {misfit}")
+    if misfit is not None:
+        raise MisfitError(f"{what} no longer fits the class {misfit.__concoord_class__}", misfit)
     return value

@@ -9,15 +9,17 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from concoord._client.blocking import finish
 from concoord._duration import Duration, to_seconds
 from concoord._interface import signature_of
+from concoord._jobs import branches, races
 from concoord._jobs.lease import JobLease
+from concoord._jobs.retries import Retries
 from concoord._jobs.run import Run
 from concoord.object._jobterms import ANY_SIGNAL, SIGNAL, SLEEP, Wait, check_name, check_number
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
 
+    from concoord._jobs.branches import Ending
     from concoord._jobs.calls import BaseHandle
-    from concoord._jobs.run import Ending
 
     Pending = Coroutine[Any, Any, Ending]
 
@@ -28,6 +30,38 @@ T_co = TypeVar("T_co", covariant=True)
 
 class _Handle(Protocol[T_co]):
     def result(self) -> T_co: ...
+
+
+class _Step(Protocol):
+    @overload
+    def __call__(
+        self, name: str, function: Callable[..., T], /, *args: Any, former_name: str, **kwargs: Any
+    ) -> T: ...
+    @overload
+    def __call__(
+        self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+
+
+class _AsyncStep(Protocol):
+    @overload
+    async def __call__(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        /,
+        *args: Any,
+        former_name: str,
+        **kwargs: Any,
+    ) -> Any: ...
+    @overload
+    async def __call__(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
+    @overload
+    async def __call__(
+        self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T: ...
 
 
 class BaseJob:
@@ -54,13 +88,29 @@ class BaseJob:
 
     @property
     def lost(self) -> bool:
-        """Whether this worker has lost the job, or may have. A long step should then raise."""
-        return self._run.lease.is_in_doubt()
+        """Whether the job may be lost, or the caller's race is. A long step should then raise."""
+        return branches.has_lost() or self._run.lease.is_in_doubt()
 
-    def _step(self, name: str, function: Any, args: Any, kwargs: dict[str, Any]) -> Pending:
+    def _step(
+        self,
+        name: str,
+        function: Any,
+        args: Any,
+        kwargs: dict[str, Any],
+        retries: Retries | None = None,
+    ) -> Pending:
         is_option = "former_name" in kwargs and not _takes_former_name(function)
         former_name = kwargs.pop("former_name") if is_option else None
-        return self._run.step(name, former_name, functools.partial(function, *args, **kwargs))
+        call = functools.partial(function, *args, **kwargs)
+        if retries:
+            return retries.step(self._run, name, former_name, call)
+        return self._run.step(name, former_name, call)
+
+    def _timeout(
+        self, name: str, seconds: Duration, function: Any, args: Any, kwargs: dict[str, Any]
+    ) -> Pending:
+        entry = functools.partial(function, *args, **kwargs) if args or kwargs else function
+        return races.timeout(self._run, name, _seconds("seconds", seconds, {}), entry)
 
     def _sleep(self, name: str, seconds: float, former_name: str | None) -> Pending:
         return self._run.wait(Wait(name, SLEEP, seconds, former_name=former_name))
@@ -113,6 +163,45 @@ class Job(BaseJob):
         `former_name=` finds the outcome of a renamed step, unless the function takes that keyword.
         """
         return _unpack(finish(self._step(name, function, args, kwargs)))
+
+    def step_with(
+        self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
+    ) -> _Step:
+        """Return a `step` that calls its function up to `attempts` times, until that returns.
+
+        The task sees only the last exception. `FatalJobError` is not retried. Between the tries,
+        the job sleeps for up to `backoff`, which doubles each time until it reaches `max_backoff`.
+        """
+        retries = _retries(attempts, backoff, max_backoff)
+
+        def step(name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+            return _unpack(finish(self._step(name, function, args, kwargs, retries)))
+
+        return step
+
+    def race(self, name: str, /, **branches: Callable[[], Any]) -> tuple[str, Any]:
+        """Run functions at once. Return the keyword and the result of the first to end, or raise.
+
+        They may have steps and waits. The outcome is stored, so later runs call none of them. Each
+        gets a thread, and a loser ends when its running step does.
+        """
+        return tuple(_unpack(finish(races.race(self._run, name, branches))))
+
+    def timeout(
+        self,
+        name: str,
+        seconds: Duration,
+        function: Callable[P, T],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
+        """Return the result of a function, or raise `TimeoutError`. This is a `race` against time.
+
+        The time goes on while the job sleeps or waits inside of the function.
+        """
+        result: T = _unpack(finish(self._timeout(name, seconds, function, args, kwargs)))
+        return result
 
     def sleep(
         self, name: str, /, seconds: Duration = 0, *, former_name: str | None = None, **units: float
@@ -193,6 +282,43 @@ class AsyncJob(BaseJob):
         """Call a function, await its result if need be, and store that. It runs at least once."""
         return _unpack(await self._step(name, function, args, kwargs))
 
+    def step_with(
+        self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
+    ) -> _AsyncStep:
+        """Return a `step` with retries, as `Job.step_with` does. Await its call, not this one."""
+        retries = _retries(attempts, backoff, max_backoff)
+
+        async def step(name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+            return _unpack(await self._step(name, function, args, kwargs, retries))
+
+        return step
+
+    async def race(
+        self, name: str, /, **branches: Callable[[], Any] | Coroutine[Any, Any, Any]
+    ) -> tuple[str, Any]:
+        """Do `Job.race` with functions or coroutines. The losers are cancelled."""
+        return tuple(_unpack(await races.race(self._run, name, branches)))
+
+    @overload
+    async def timeout(
+        self, name: str, seconds: Duration, function: Coroutine[Any, Any, T], /
+    ) -> T: ...
+    @overload
+    async def timeout(
+        self,
+        name: str,
+        seconds: Duration,
+        function: Callable[P, Awaitable[T]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T: ...
+    async def timeout(
+        self, name: str, seconds: Duration, function: Any, /, *args: Any, **kwargs: Any
+    ) -> Any:
+        """Do `Job.timeout` with a function or a coroutine. A time-out cancels it."""
+        return _unpack(await self._timeout(name, seconds, function, args, kwargs))
+
     async def sleep(
         self, name: str, /, seconds: Duration = 0, *, former_name: str | None = None, **units: float
     ) -> None:
@@ -237,6 +363,10 @@ def _unpack(ending: Ending) -> Any:
     if error is not None:
         raise error
     return value
+
+
+def _retries(attempts: int, backoff: Duration, max_backoff: Duration) -> Retries:
+    return Retries(attempts, to_seconds("backoff", backoff), to_seconds("max_backoff", max_backoff))
 
 
 def _takes_former_name(function: Any) -> bool:

@@ -2,23 +2,57 @@
 
 A step ends with a result, a failure or a cancellation. The last two stay *unsent* until the task
 goes on: if they end the attempt instead, the step is simply run again. If they end it after they
-were stored, as after a `finally`, `retried_after` names them, and the queue forgets them.
+were stored, `attempt_end` decides whether the queue forgets them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import dataclasses
+import enum
 import itertools
 import time
 from typing import TYPE_CHECKING
 
-from concoord._jobs import failures
+from concoord._jobs import branches, failures
 from concoord.exception import FatalJobError
-from concoord.object._jobterms import CANCELLATION, FAILURE, Step, StepKey, check_name
+from concoord.object._jobterms import (
+    CANCELLATION,
+    FAILURE,
+    RACE_OVER,
+    STEP,
+    Step,
+    StepKey,
+    check_name,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+
+RUNS_AGAIN = "runs again after "
+"""The note of a failure begins so if the task needs more of its exception than is stored."""
+
+FAILURES_BYTES_MAX = 2 << 20
+"""Without `strict_steps`, further failures are not stored, so that results still have room."""
+
+
+class Strictness(enum.Enum):
+    """How firmly a job keeps to the way that it has taken."""
+
+    STRICT = enum.auto()
+    WARNING = enum.auto()
+    V2_1 = enum.auto()
+    """Failures are neither stored nor replayed, and no job is declined."""
+
+
+class Role(enum.Enum):
+    """Who has asked for a try."""
+
+    PLAIN = enum.auto()
+    DURABLE = enum.auto()
+    """The task, with a form whose failures are always stored: a race, or a step with retries."""
+    IMPLIED = enum.auto()
+    """Such a form, for a further try, a pause or a deadline. That is no decision of the task."""
 
 
 @dataclasses.dataclass(eq=False)
@@ -28,9 +62,12 @@ class Try:
     name: str
     kind: str
     former_name: str | None
+    role: Role
+    branch: branches.Branch | None
+    asked: int
     began: int
     ended: int = 0
-    """These two count the beginnings and ends of all tries."""
+    """These three count the beginnings and ends of all tries."""
     nth: int = 0
     """How many tries with this name have failed before."""
     repeats: Try | None = None
@@ -39,7 +76,13 @@ class Try:
     outcome: Step | None = None
     is_new: bool = False
     """Whether the outcome is from this run."""
+    has_begun: bool = False
+    """Whether it may have had an effect, in this run or an earlier one."""
+    is_required: bool = False
+    """Whether later runs must ask for it before a new step, even if others have run beside it."""
     error: BaseException | None = None
+    is_hidden: bool = False
+    """Whether it was tried again without the task seeing its error."""
     is_late: bool = False
     """Whether a time-out has come before its stored outcome was returned."""
 
@@ -52,104 +95,166 @@ class Try:
 class Ledger:
     """The stored outcomes, those of this run, and the tries that are under way."""
 
-    def __init__(self, task: str, stored: Iterable[Step]) -> None:
+    def __init__(self, task: str, stored: Iterable[Step], strictness: Strictness) -> None:
         """Begin a run."""
-        self._task, self._started = task, time.monotonic()
+        self.strictness = strictness
+        self._task = task
+        self._started = time.monotonic()
         self._outcomes: dict[StepKey, Step] = {}
         self._latest: dict[str, Try] = {}
-        self._failed: list[Try] = []
         self._ticks = itertools.count()
-        self._last_beginning = self.last_end = -1
+        self._last_asked = -1
+        self._failure_bytes = 0
+        self.last_beginning = self.last_end = self.last_stored = -1
+        self.tries: list[Try] = []
+        self.failed: list[Try] = []
         self.open: set[Try] = set()
         self.unsent: list[Step] = []
-        self.unused: dict[str, None] = {}
-        """The stored steps that the task must ask for before it begins a new one."""
-        self.last_stored = -1
+        self.stored: list[Step] = []
+        """The outcomes of earlier runs."""
+        self.given_up: set[str] = set()
+        """The steps and waits that were left behind by the end of a race."""
         for step in stored:
-            self._outcomes[step.key] = step
-            if step.former_name is not None:  # for a worker that has the code from before
-                self._outcomes[step._replace(name=step.former_name).key] = step
-            if not step.is_optional:
-                self.unused[step.name] = None
-            self.last_stored = max(self.last_stored, step.number)
+            self._load(step)
+        self.unused = {it.name: None for it in self.stored if not it.is_optional}
+        """The stored steps that the task must ask for before it begins a new one."""
+        if any(map(self._runs_again, self.stored)):
+            self.unused.clear()
         self.numbers = itertools.count(self.last_stored + 1)
 
-    def begin(self, name: str, kind: str, former_name: str | None) -> Try:
+    def begin(self, name: str, kind: str, former_name: str | None, role: Role = Role.PLAIN) -> Try:
         """Reserve the name of a step, and find its outcome if it has one."""
-        new = Try(name, kind, former_name, next(self._ticks))
-        self._last_beginning = new.began
+        for each in (name,) if former_name is None else (name, former_name):
+            check_name("the name of a step", each)
+        name = branches.full_name(name)
+        former_name = former_name and branches.full_name(former_name)
+        tick = self.last_beginning = next(self._ticks)
+        new = Try(name, kind, former_name, role, branches.current.get(), asked=tick, began=tick)
         for each in new.names:
             check_name("the name of a step", each)
             if each in self._latest and self._latest[each].error is None:
-                raise FatalJobError(
-                    f"the task {self._task} has two steps with the name {each!r}. Each step, sleep "
-                    'and wait needs its own: in a loop, write f"page-{number}"'
-                )
+                raise self.duplicate(each)
         if last := self._latest.get(name):
-            new.nth, new.repeats = last.nth + 1, last if last.ended + 1 == new.began else None
-        keys: list[StepKey] = [*((it, new.nth) for it in new.names), *new.names]
-        new.outcome = next((self._outcomes[it] for it in keys if it in self._outcomes), None)
+            new.nth = last.nth + 1
+            if last.is_hidden or last.ended + 1 == tick:
+                new.repeats = last
+        new.outcome = self._find(new)
         if new.outcome:
             if new.outcome.kind not in (kind, FAILURE, CANCELLATION):
                 raise FatalJobError(
                     f"{name!r} was a {new.outcome.kind} before, and is a {kind} now"
                 )
+            new.has_begun = True
+            self._last_asked = max(self._last_asked, new.outcome.number)
             self.unused.pop(new.outcome.name, None)
+        self.unused.pop(name, None)
         self._latest.update(dict.fromkeys(new.names, new))
+        self.tries.append(new)
         self.open.add(new)
         return new
+
+    def duplicate(self, name: str) -> FatalJobError:
+        """Return the error for a name that is used twice."""
+        return FatalJobError(
+            f"the task {self._task} has two steps with the name {name!r}. Each step, sleep "
+            'and wait needs its own: in a loop, write f"page-{number}"'
+        )
 
     def add(self, of: Try, ending: bytes | BaseException, number: int) -> Step:
         """Note how a new try has ended."""
         now = time.monotonic()
         # Steps at the same time, or one inside another, have no order that all runs must keep.
-        overlaps = len(self.open) > 1 or any(it.ended > of.began for it in self._failed[-1:])
-        facts = number, now - of.started, overlaps, of.former_name
+        overlaps = len(self.open) > 1 or any(it.ended > of.began for it in self.failed[-1:])
+        facts = number, now - of.started, overlaps and not of.is_required, of.former_name
         if isinstance(ending, bytes):
             step = Step(of.name, of.kind, ending, *facts)
         elif isinstance(ending, asyncio.CancelledError):
             step = Step(of.name, CANCELLATION, b"%f" % (now - self._started), *facts, of.nth)
         else:
-            dumped, note = failures.dump(ending), failures.line(ending)
-            step = Step(of.name, FAILURE, dumped, *facts, of.nth, note)
+            note = failures.line(ending)
+            if (earlier := self._outcomes.get((of.name, of.nth))) and self._runs_again(earlier):
+                note = RUNS_AGAIN + note
+            step = Step(of.name, FAILURE, failures.dump(ending), *facts, of.nth, note)
         of.outcome = self._outcomes[step.key] = step
         of.is_new = True
-        self.unsent.append(step)
+        drops_failure = self.strictness is Strictness.V2_1 or self.is_full
+        if step.failed_try is None or of.role is not Role.PLAIN or not drops_failure:
+            self.unsent.append(step)
+            self._failure_bytes += _failure_bytes(step)
         return step
+
+    @property
+    def is_full(self) -> bool:
+        """Whether failures have used up their share of the job's room."""
+        return self.strictness is Strictness.WARNING and self._failure_bytes > FAILURES_BYTES_MAX
 
     def begin_work(self, of: Try) -> None:
         """Note that a new try goes on. Earlier cancellations have reached their steps by now."""
-        of.began = self._last_beginning = next(self._ticks)
+        of.began = self.last_beginning = next(self._ticks)
+
+    def is_at_rest(self) -> bool:
+        """Return whether no open try is past its beginning."""
+        return not any(it.has_begun or it.began > it.asked for it in list(self.open))
+
+    def unfinished_parts(self) -> list[Step]:
+        """Return the stored outcomes that may belong inside of a step that has not ended."""
+        later = (it for it in self.stored if it.number > self._last_asked)
+        return [it for it in later if it.is_optional and it.kind != CANCELLATION]
+
+    def saved_seconds(self) -> float:
+        """Return how far this run may be ahead of the earlier ones, since it skips their steps."""
+        replayed = [it.outcome for it in list(self.tries) if it.outcome and not it.is_new]
+        return sum(it.seconds for it in replayed if it.kind in (STEP, FAILURE))
 
     def withdraw(self, step: Step) -> None:
         """Forget a result that the queue has refused."""
         del self._outcomes[step.key]
 
+    def give_up(self, name: str, nth: int) -> None:
+        """Note that the end of a race has left a try behind. The queue then drops its wait."""
+        number = next(self.numbers)
+        step = Step(name, CANCELLATION, b"0", number, is_optional=True, failed_try=nth)
+        self.unsent.append(step._replace(note=RACE_OVER))
+
     def end(self, of: Try, error: BaseException | None) -> None:
         """Note that the task now sees the end of a try. After an error, its name is free again."""
-        of.ended, of.error = next(self._ticks), error
+        of.ended = next(self._ticks)
+        of.error = error
         if not of.is_late:
             self.last_end = of.ended
         self.open.discard(of)
         if error is not None and of.outcome is not None:
-            self._failed.append(of)
+            self.failed.append(of)
 
-    def retried_after(self, error: BaseException, *, is_strict: bool) -> list[StepKey]:
-        """Return the failures that end the attempt with this error, so their steps run again.
+    def has_result(self, name: str) -> bool:
+        """Return whether a try with this name has succeeded."""
+        return name in self._outcomes
 
-        These are its causes, the steps inside of those, those that were cancelled along with them,
-        and the tries that a loop has made just before. A new failure is also retried if no step
-        began after it.
-        """
-        causes = failures.causes(error, is_strict=is_strict)
-        culprits = {id(it.error): it for it in self._failed if id(it.error) in causes}.values()
-        retried = set()
-        for each in reversed(self._failed):
-            is_bound = id(each.error) in causes or isinstance(each.error, asyncio.CancelledError)
-            if is_bound and any(each.began < it.ended and it.began < each.ended for it in culprits):
-                retried.add(each)
-            if each in retried and each.repeats:
-                retried.add(each.repeats)
-        retried.update(it for it in self._failed if it.is_new and it.ended > self._last_beginning)
-        outcomes = [it.outcome for it in self._failed if it in retried and it.outcome]
-        return [it.key for it in outcomes if it.failed_try is not None]
+    def _load(self, step: Step) -> None:
+        self.last_stored = max(self.last_stored, step.number)
+        if step.is_given_up:
+            self.given_up.add(step.name)
+            return
+        self.stored.append(step)
+        self._failure_bytes += _failure_bytes(step)
+        self._outcomes[step.key] = step
+        if step.former_name is not None:  # for a worker that has the code from before
+            self._outcomes[step._replace(name=step.former_name).key] = step
+
+    def _find(self, of: Try) -> Step | None:
+        keys: list[StepKey] = list(of.names)
+        if self.strictness is not Strictness.V2_1 or of.role is not Role.PLAIN:
+            keys[:0] = [(it, of.nth) for it in of.names]
+        found = (self._outcomes[it] for it in keys if it in self._outcomes)
+        return next((it for it in found if not self._runs_again(it)), None)
+
+    def _runs_again(self, step: Step) -> bool:
+        if self.strictness is Strictness.STRICT or step.kind != FAILURE:
+            return False
+        return (step.note or "").startswith(RUNS_AGAIN)
+
+
+def _failure_bytes(step: Step) -> int:
+    if step.failed_try is None:
+        return 0
+    return len(step.result or b"") + len(step.note or "")

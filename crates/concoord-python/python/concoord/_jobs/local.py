@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import threading
 from typing import TYPE_CHECKING, Any
 
 from concoord._client import aio
@@ -13,7 +14,6 @@ from concoord._duration import Duration
 from concoord._host.local_objects import LocalObjects
 from concoord._jobs import execution
 from concoord._jobs.lease import JobLease
-from concoord._jobs.run import Run
 from concoord.object._jobterms import FINISHED
 from concoord.object.jobs import Jobs
 
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from concoord._jobs.run import Run
     from concoord._jobs.tasks import BaseTask, Registry
 
 
@@ -78,12 +79,13 @@ class LocalJobs:
 
     def _ready(self) -> Iterator[tuple[BaseTask, Run]]:
         while True:
-            self.objects.advance()
+            with self._client.lock:
+                self.objects.advance()
             offers = {name: it.offer() for name, it in self._jobs.tasks.items()}
             if not (taken := self._client.call("take", "local", offers, 1, 0)):
                 return
             task = self._jobs.tasks[taken[0]["task"]]
-            yield task, Run(JobLease(self._client, taken[0]), is_strict=task.strict_steps)
+            yield task, task._new_run(JobLease(self._client, taken[0]))
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         if method != "wait":
@@ -109,10 +111,14 @@ class _Client:
     """What a `JobLease` needs of a client."""
 
     def __init__(self, objects: LocalObjects, name: str) -> None:
-        self.name, self._queue = name, objects.get(Jobs, name)
+        self.name = name
+        self.lock = threading.RLock()
+        """The branches of a race call from their own threads."""
+        self._queue = objects.get(Jobs, name)
 
     def call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        return getattr(self._queue, method)(*args, **kwargs)
+        with self.lock:
+            return getattr(self._queue, method)(*args, **kwargs)
 
     def health(self) -> tuple[str, float, int, int]:
         return "connected", 0, 1, 0

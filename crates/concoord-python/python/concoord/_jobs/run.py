@@ -1,7 +1,8 @@
 """One run of a task: from its first line until it returns, raises, or has to wait.
 
-A job never takes two ways, because of one rule: **before a step or a wait begins, each outcome that
-the task has seen is stored.**
+**Before a step or a wait begins, each outcome that the task has seen is stored.** So a later run
+takes the same way, unless the queue forgets a failure (see `attempt_end`), or the task branches on
+something that is not stored. A run that has left the stored way is noticed at its first new step.
 
 Threads and asyncio share these coroutines. They return the exception of a step instead of raising
 it, since a coroutine would turn a `StopIteration` into another error.
@@ -14,13 +15,15 @@ import contextlib
 import contextvars
 import hashlib
 import inspect
+import math
 import time
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import failures
+from concoord._jobs import branches, failures, step_threads
+from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
-from concoord._jobs.ledger import Ledger, Try
+from concoord._jobs.ledger import Ledger, Role, Strictness, Try
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
 from concoord._values import dropped_values
@@ -32,6 +35,7 @@ from concoord.object._jobterms import (
     COUNT_MAX,
     FAILURE,
     FINISHED,
+    RACE_OVER,
     SIGNAL,
     STEP,
     WARNINGS_MAX,
@@ -41,10 +45,7 @@ from concoord.object._jobterms import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-Ending = tuple[Any, BaseException | None]
-"""What a step returns, or what it raises."""
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 GLANCE_SECONDS = 0.02
 """How often a branch looks whether the other ones have come to rest."""
@@ -54,19 +55,38 @@ POLL_SECONDS = 1
 
 BLOCKING_SECONDS = 1
 
+LEAD_SECONDS_MAX = 10
+"""How long a new step waits at most for the task to come back to the stored way."""
+
 current: contextvars.ContextVar[Run | None] = contextvars.ContextVar("run", default=None)
 _running: contextvars.ContextVar[Try | None] = contextvars.ContextVar("step", default=None)
+
+
+class Objection(NamedTuple):
+    """Why the job needs a worker with other code."""
+
+    text: str
+    is_in_step: bool = False
+    """Whether each worker with this code would call the function of a step before it objects."""
 
 
 class Run:
     """Performs the steps and waits of a task."""
 
-    def __init__(self, lease: JobLease, *, is_strict: bool = False) -> None:
+    def __init__(
+        self,
+        lease: JobLease,
+        strictness: Strictness = Strictness.WARNING,
+        time_limit: float | None = None,
+    ) -> None:
         """Begin with the stored outcomes."""
-        self.lease, self.ledger = lease, Ledger(lease.taken["task"], lease.stored())
-        self.is_strict = is_strict
-        self.objection: str | None = None
-        """Why the job needs a worker with other code."""
+        self.lease = lease
+        self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
+        self.threads = step_threads.StepThreads()
+        self.objection: Objection | None = None
+        self.races: dict[Try, Race] = {}
+        self._lead_seconds_max = min(LEAD_SECONDS_MAX, (time_limit or math.inf) / 2)
+        self._has_read_ahead = False
         self.blocked_by: list[str] = []
         """The jobs of this queue for which the task waits without giving up its worker."""
         self._working: set[Try] = set()
@@ -76,24 +96,41 @@ class Run:
         self._refused: dict[int, FatalJobError] = {}
         self._ended_in: Phase | None = None
 
+    @property
+    def is_strict(self) -> bool:
+        """Whether the task has `strict_steps`."""
+        return self.ledger.strictness is Strictness.STRICT
+
+    @property
+    def is_in_step(self) -> bool:
+        """Whether the caller is the function of a step."""
+        return _running.get() is not None
+
     def step_key(self) -> str:
         """Return the idempotency key of the running step. A new name does not change it."""
-        if (step := _running.get()) is None:
+        step = _running.get()
+        branch = branches.current.get()
+        if step and step.branch is branch:
+            name = step.former_name or step.name
+        elif branch:
+            name = branch.prefix
+        else:
             message = "job.step_key exists only inside a step: read it in the function of the step"
             raise RuntimeError(message)
-        text = f"{self.lease.taken['identity']}\n{step.former_name or step.name}"
+        text = f"{self.lease.taken['identity']}\n{name}"
         return hashlib.sha256(text.encode()).hexdigest()[:32]
 
     async def step(self, name: str, former_name: str | None, function: Callable[[], Any]) -> Ending:
         """Call a function, unless the step has an outcome."""
-        return await self._perform(name, STEP, former_name, lambda it: self._work(it, function))
+        step = await self.begin(name, STEP, former_name)
+        return await self.perform(step, lambda it: self.work(it, function))
 
-    async def wait(self, wait: Wait) -> Ending:
+    async def wait(self, wait: Wait, role: Role = Role.PLAIN) -> Ending:
         """Sleep, or wait for signals."""
         wait.checked()
-        return await self._perform(
-            wait.name, wait.kind, wait.former_name, lambda it: self._wait(it, wait)
-        )
+        step = await self.begin(wait.name, wait.kind, wait.former_name, role)
+        named = wait._replace(name=step.name, former_name=step.former_name)
+        return await self.perform(step, lambda it: self._wait(it, named))
 
     async def results(self, name: str, ids: list[str], *, return_exceptions: bool) -> Ending:
         """Wait for other jobs. Their results are then stored like that of a step."""
@@ -102,7 +139,7 @@ class Run:
         async def have_ended() -> bool:
             outcomes.clear()
             while left := ids[len(outcomes) : len(outcomes) + COUNT_MAX]:
-                outcomes.extend(await self.lease.follow(name, left))
+                outcomes.extend(await self.lease.follow(step.name, left))
             return all(it[0] in (None, *FINISHED) for it in outcomes)
 
         def values() -> list[Any]:
@@ -114,10 +151,11 @@ class Run:
             return found
 
         async def collect(step: Try) -> BaseException | None:
-            await self._wait(step, Wait(name, CHILDREN), have_ended)
-            return await self._work(step, values)
+            await self._wait(step, Wait(step.name, CHILDREN), have_ended)
+            return await self.work(step, values)
 
-        return await self._perform(name, CHILDREN, None, collect)
+        step = await self.begin(name, CHILDREN, None)
+        return await self.perform(step, collect)
 
     def warn(self, text: str) -> None:
         """Log a warning, and show it at the job."""
@@ -175,16 +213,23 @@ class Run:
             self._refused[steps[0].number] = error
         del self.ledger.unsent[: len(steps)]
 
-    async def _perform(
-        self,
-        name: str,
-        kind: str,
-        former_name: str | None,
-        produce: Callable[[Try], Awaitable[BaseException | None]],
+    async def begin(
+        self, name: str, kind: str, former_name: str | None, role: Role = Role.PLAIN
+    ) -> Try:
+        """Ask for a step. `perform` must follow at once."""
+        await self.check()
+        # Each run asks for the steps of one `gather` together. Threads have no such order.
+        is_first = self.is_strict and self.is_in_loop and self.ledger.is_at_rest()
+        step = self.ledger.begin(name, kind, former_name, role)
+        step.is_required = is_first
+        return step
+
+    async def perform(
+        self, step: Try, produce: Callable[[Try], Awaitable[BaseException | None]]
     ) -> Ending:
-        await self._check()
-        step = self.ledger.begin(name, kind, former_name)
-        stored, value = step.outcome, None
+        """Return the stored outcome of a step, or else the one that `produce` gives it."""
+        stored = step.outcome
+        value = None
         try:
             error = await (self._replay(step, stored) if stored else produce(step))
             if error is None and step.outcome:
@@ -193,14 +238,14 @@ class Run:
             error = raised
             # This takes precedence over a result that the task has not seen.
             is_new = not stored and self.lease.phase < Phase.INTERRUPTED
-            if is_new and isinstance(error, asyncio.CancelledError):
+            if is_new and isinstance(error, asyncio.CancelledError) and not branches.has_lost():
                 self.ledger.add(step, error, next(self.ledger.numbers))
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
-        return value, error
+        return Ending(value, error)
 
     async def _replay(self, step: Try, stored: Step) -> BaseException | None:
         scheduler = self.lease.scheduler
@@ -218,6 +263,7 @@ class Run:
                 # follows another outcome: this branch has lost a race.
                 if self.lease.phase >= Phase.INTERRUPTED or self.ledger.last_end != last_end:
                     raise
+                self._leave_lost_race()
                 step.is_late = True
         return None
 
@@ -226,11 +272,11 @@ class Run:
         if outcome.result is None:
             # `StoredJob.retry` recognizes this text.
             missed = TimeoutError(f"the signal {outcome.name!r} has not come in time")
-            return None, missed if outcome.kind in (SIGNAL, ANY_SIGNAL) else None
+            return Ending(error=missed if outcome.kind in (SIGNAL, ANY_SIGNAL) else None)
         what = f"the result of {outcome.name!r}"
         try:
             if outcome.kind == FAILURE:
-                return None, failures.load(outcome.result)
+                return Ending(error=failures.load(outcome))
             with dropped_values.collecting() as dropped:
                 value, misfit = read_stored(outcome.result)
         except Exception as error:
@@ -238,38 +284,73 @@ class Run:
             self._decline(f"{what} can't be read: {failures.line(error)}")
         for text in dropped:
             self.object_to(f"{what}: {text}")
-        if misfit:
-            self.object_to(f"{what} no longer fits the class {misfit}")
-        return (outcome.note, value) if outcome.kind == ANY_SIGNAL else value, None
+        if misfit is not None:
+            self.object_to(f"{what} no longer fits the class {misfit.__concoord_class__}")
+        return Ending((outcome.note, value) if outcome.kind == ANY_SIGNAL else value)
 
-    async def _work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
-        lease, scheduler = self.lease, self.lease.scheduler
-        await self._prepare(step)
-        while lease.is_in_doubt() and lease.phase is Phase.WORKING:
-            await scheduler.sleep(GLANCE_SECONDS)
-        if lease.phase is Phase.STOPPING and _running.get() is None:
-            lease.enter(Phase.INTERRUPTED)
-        await self._check()
+    async def work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
+        """Produce the outcome of a step by calling its function."""
+        await self.admit(step)
         self._working.add(step)
         try:
             ending = await self._call(step, function)
-            outcome = self.ledger.add(step, ending, next(self.ledger.numbers))
-            with scheduler.ticket(outcome.number) as ticket:
-                if isinstance(ending, bytes):
-                    await self.flush()
-                    if error := self._refused.pop(outcome.number, None):
-                        self.ledger.add(step, ending := error, outcome.number)
-                await scheduler.turn(ticket)
+            self._leave_lost_race()
+            return await self.conclude(step, ending, {})
         finally:
             self._working.discard(step)
+
+    async def admit(self, step: Try) -> None:
+        """Wait until a new step may have an effect, or end the task."""
+        lease = self.lease
+        await self._prepare(step)
+        if not self._has_read_ahead:
+            # If the code does not fit the inner steps of an earlier run, no function is called.
+            self._has_read_ahead = True
+            for each in self.ledger.unfinished_parts():
+                self._read(each)
+        while lease.is_in_doubt() and lease.phase is Phase.WORKING:
+            await lease.scheduler.sleep(GLANCE_SECONDS)
+        if lease.phase is Phase.STOPPING and not self.is_in_step:
+            lease.enter(Phase.INTERRUPTED)
+        # Before the check, since another thread may end the attempt right after it.
+        step.has_begun = lease.phase < Phase.INTERRUPTED and not branches.has_lost()
+        await self.check()
+
+    async def conclude(
+        self, step: Try, ending: bytes | BaseException, given_up: Mapping[str, int]
+    ) -> BaseException | None:
+        """Give a step its outcome, together with the tries that it leaves behind."""
+        scheduler = self.lease.scheduler
+        if not isinstance(ending, bytes) and self.ledger.is_full:
+            self.warn(f"the job has no room for the failure of {step.name!r}, which may run again")
+        outcome = self.ledger.add(step, ending, next(self.ledger.numbers))
+        for name, nth in given_up.items():
+            self.ledger.give_up(name, nth)
+        with scheduler.ticket(outcome.number) as ticket:
+            if isinstance(ending, bytes):
+                await self.flush()
+                if error := self._refused.pop(outcome.number, None):
+                    self.ledger.add(step, ending := error, outcome.number)
+            await scheduler.turn(ticket)
         return None if isinstance(ending, bytes) else ending
 
+    def leave_behind(self, race: Race) -> list[Try]:
+        """Stop waiting for the open tries of a race that is over, and return them."""
+        tries = list(self.ledger.open)
+        left = [it for it in tries if it.branch and set(it.branch.lineage) & set(race.branches)]
+        for each in left:
+            self.ledger.open.discard(each)
+            self._working.discard(each)
+            self._waiting.pop(each, None)
+        return left
+
     async def _call(self, step: Try, function: Callable[[], Any]) -> bytes | BaseException:
-        outer, started = _running.set(step), time.monotonic()
+        outer = _running.set(step)
+        started = time.monotonic()
         try:
             with tracing.span(f"step {step.name}", "INTERNAL"):
                 result = function()
-                if isinstance(self.lease.scheduler, LoopScheduler):
+                if self.is_in_loop:
                     if time.monotonic() - started > BLOCKING_SECONDS:
                         self.warn(f"{step.name!r} blocks the event loop: use asyncio.to_thread")
                     result = await result if inspect.isawaitable(result) else result
@@ -291,50 +372,90 @@ class Run:
         self._waiting[step] = wait
         try:
             await self._prepare(step)
-            while not (is_over and await is_over()) and not await self._poll(step):
-                for _ in range(round(POLL_SECONDS / GLANCE_SECONDS)):
+            pause = min(POLL_SECONDS, (wait.seconds or math.inf) + GLANCE_SECONDS)
+            while not (is_over and await is_over()) and not await self._poll(step, wait):
+                for _ in range(round(pause / GLANCE_SECONDS)):
                     await self.lease.scheduler.sleep(GLANCE_SECONDS)
-                    if self._may_suspend() or self.lease.phase >= Phase.INTERRUPTED:
+                    has_left = self.lease.phase >= Phase.INTERRUPTED or branches.has_lost()
+                    if has_left or self._may_suspend():
                         break
+                pause = POLL_SECONDS
         finally:
-            del self._waiting[step]
+            self._waiting.pop(step, None)
 
-    async def _poll(self, step: Try) -> Step | None:
-        scheduler, number = self.lease.scheduler, next(self.ledger.numbers)
+    async def _poll(self, step: Try, wait: Wait) -> Step | None:
+        scheduler = self.lease.scheduler
+        number = next(self.ledger.numbers)
         with scheduler.ticket(number) as ticket:
             await scheduler.turn(ticket)
             await self.flush()
-            await self._check()
-            # No step begins while the job may be leaving.
-            async with scheduler.lock:
-                others = dict(self._waiting)
-                waits = others.pop(step), *others.values()
-                marked = [it._replace(is_optional=len(self.ledger.open) > 1) for it in waits]
-                step.outcome = await self.lease.poll(
-                    marked, number, may_suspend=self._may_suspend()
-                )
+            if not self._must_end():
+                return await self._ask_queue(step, wait, number)
+        # This waits for the running steps, so it must not hold them back with its ticket.
+        return await self._interrupt()
+
+    async def _ask_queue(self, step: Try, wait: Wait, number: int) -> Step | None:
+        # No step begins while the job may be leaving.
+        async with self.lease.scheduler.lock:
+            may_suspend = self._may_suspend()
+            self._leave_lost_race()
+            step.has_begun = True
+            others = [it for each, it in list(self._waiting.items()) if each is not step]
+            is_optional = len(self.ledger.open) > 1
+            marked = [it._replace(is_optional=is_optional) for it in (wait, *others)]
+            step.outcome = await self.lease.poll(marked, number, may_suspend=may_suspend)
         return step.outcome
 
     def _may_suspend(self) -> bool:
         scheduler = self.lease.scheduler
-        if not isinstance(scheduler, LoopScheduler) or _running.get():
+        races = dict(self.races)
+        if self.is_in_step or not (races or self.is_in_loop):
             return True
-        is_idle = len(self.ledger.open) == len(self._waiting) and not self.ledger.unsent
-        return is_idle and scheduler.is_awaited()
+        waiting = set(self._waiting)
+        if self.ledger.unsent or self.ledger.open - waiting - set(races):
+            return False
+        # A branch may also be busy between its steps.
+        resting = {branch for it in waiting if it.branch for branch in it.branch.lineage}
+        if any(it.is_over or not resting.issuperset(it.branches) for it in races.values()):
+            return False
+        return not isinstance(scheduler, LoopScheduler) or scheduler.is_awaited()
 
     async def _prepare(self, step: Try) -> None:
         """Let all branches catch up with the earlier runs, and store what the task has seen."""
-        with self.lease.scheduler.ticket(self.ledger.last_stored + 0.5) as ticket:
-            await self.lease.scheduler.turn(ticket)
-            self.ledger.begin_work(step)
+        await self._let_others_catch_up(step)
+        if self.ledger.unused and self.is_strict and self.is_in_loop:
+            await self._give_up_lead()
+            await self._let_others_catch_up(step)
+        self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
             self.object_to(
                 f"the step {step.name!r} is new, but the task has skipped the stored step "
-                f"{unused[0]!r}. If you renamed it, pass former_name={unused[0]!r}. If the step's "
-                "function accepts that keyword, wrap the function in a lambda"
+                f"{unused[0]!r}. If a time-out or a race chose the way, use job.timeout or "
+                f"job.race. If you renamed the step, pass former_name={unused[0]!r}, and wrap a "
+                "function that accepts that keyword in a lambda"
             )
         await self.flush()
+
+    async def _let_others_catch_up(self, step: Try) -> None:
+        scheduler = self.lease.scheduler
+        with scheduler.ticket(self.ledger.last_stored + 0.5) as ticket:
+            await scheduler.turn(ticket)
+        if step.branch and not self.is_in_loop:
+            step.branch.has_caught_up = True
+            while step.branch.race.is_catching_up:
+                await scheduler.sleep(GLANCE_SECONDS / 10)
+        self._leave_lost_race()
+
+    async def _give_up_lead(self) -> None:
+        """Let the time pass that the stored steps have taken.
+
+        Meanwhile another branch may reach a stored step, or a time-out may come as it did before.
+        """
+        seconds = min(self.ledger.saved_seconds() * 1.1, self._lead_seconds_max)
+        for _ in range(math.ceil(seconds / GLANCE_SECONDS)):
+            if self.ledger.unused and self.lease.phase is Phase.WORKING:
+                await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""
@@ -342,23 +463,38 @@ class Run:
             self._decline(text)
         self.warn(text)
 
-    def _decline(self, objection: str) -> NoReturn:
-        self.objection = objection
+    def _decline(self, text: str) -> NoReturn:
+        step = _running.get()
+        is_in_step = step is not None and step.kind == STEP
+        self.objection = self.objection or Objection(text, is_in_step)
         self.lease.enter(Phase.INTERRUPTED)
         raise self.lease.interruption()
 
-    async def _check(self) -> None:
+    async def check(self) -> None:
         """End a task that must not go on. A running step may still complete its inner steps."""
-        limit = Phase.LEFT if _running.get() and not self.objection else Phase.INTERRUPTED
-        if self.lease.phase >= limit:
+        self._leave_lost_race()
+        if self._must_end():
             await self._interrupt()
+
+    def _must_end(self) -> bool:
+        limit = Phase.LEFT if self.is_in_step and not self.objection else Phase.INTERRUPTED
+        return self.lease.phase >= limit
+
+    def _leave_lost_race(self) -> None:
+        if branches.has_lost():
+            raise asyncio.CancelledError if self.is_in_loop else JobInterrupted(RACE_OVER)
 
     async def _interrupt(self) -> NoReturn:
         scheduler = self.lease.scheduler
-        if _running.get() is None:
+        if not self.is_in_step:
             await self.let_steps_end()
         if isinstance(scheduler, LoopScheduler) and scheduler.is_in_branch():
             # With `asyncio.wait`, the task would take this branch for one that is done.
             scheduler.cancel()
             raise asyncio.CancelledError
         raise self.lease.interruption()
+
+    @property
+    def is_in_loop(self) -> bool:
+        """Whether the task is a coroutine."""
+        return isinstance(self.lease.scheduler, LoopScheduler)

@@ -11,8 +11,11 @@ import weakref
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar
 
 from concoord._client import tracing
+from concoord._compat import Compat
 from concoord._duration import Duration, to_seconds
 from concoord._interface import signature_of
+from concoord._jobs.ledger import Strictness
+from concoord._jobs.run import Run, current
 from concoord._jobs.values import encode_for_job
 from concoord.object._jobterms import (
     COUNT_MAX,
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVarTuple, Unpack
 
     from concoord._concoord import Client
+    from concoord._jobs.lease import JobLease
 
     Ts = TypeVarTuple("Ts")
     R_co = TypeVar("R_co", covariant=True)
@@ -124,7 +128,17 @@ class BaseTask:
 
     def offer(self) -> dict[str, Any]:
         """Return what a worker tells the queue about the task."""
-        return {**vars(self.policy), PROTOCOL: 2}
+        return {**vars(self.policy), "per_key": self.per_key, PROTOCOL: 2}
+
+    def _new_run(self, lease: JobLease) -> Run:
+        """Prepare to run a job of this task."""
+        if self.strict_steps:
+            strictness = Strictness.STRICT
+        elif Compat.from_env() is Compat.V2_2:
+            strictness = Strictness.WARNING
+        else:
+            strictness = Strictness.V2_1
+        return Run(lease, strictness, self.policy.time_limit)
 
     def _start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Start a job with the options that are among `kwargs`."""
@@ -153,6 +167,8 @@ class Registry:
     """The tasks of a proxy."""
 
     _client: Client
+    _strict_steps = False
+    """The default of its tasks."""
 
     @functools.cached_property
     def tasks(self) -> dict[str, BaseTask]:
@@ -179,7 +195,8 @@ class Registry:
     def _register(self, cls: type[BaseTask], function: Any, options: TaskOptions) -> Any:
         if function is None:
             return lambda decorated: self._register(cls, decorated, options)
-        task = cls(self, function, **options)
+        with_default: TaskOptions = {"strict_steps": self._strict_steps, **options}
+        task = cls(self, function, **with_default)
         if self.tasks.setdefault(task.name, task) is not task:
             message = f"there is a task {task.name!r} already: give this one another name="
             raise ValueError(message)
@@ -188,7 +205,7 @@ class Registry:
 
 
 def start_arguments(
-    args: Any, kwargs: dict[str, Any] | None, options: StartOptions
+    args: Any, kwargs: dict[str, Any] | None, per_key: int | None, options: StartOptions
 ) -> dict[str, Any]:
     """Return the keyword arguments of the call `start`. The id is known before its reply."""
     if not isinstance(args, list | tuple):
@@ -199,7 +216,12 @@ def start_arguments(
     arguments = {**options, "id": uuid.uuid4().hex if given is None else given, "encoded": encoded}
     if "delay" in options:
         arguments["delay"] = to_seconds("delay", options["delay"])
-    if trace := tracing.context():
-        # The class of release 2.1 ignores this argument, but would refuse a new one.
-        arguments["kwargs"] = {"trace": trace}
+    if per_key is not None:
+        arguments["per_key"] = per_key
+    facts = {"trace": tracing.context()}
+    if given is not None and (run := current.get()) and run.is_in_step:
+        facts["origin"] = f"step {run.step_key()} {given}"
+    if any(facts.values()):
+        # The classes of earlier releases ignore what they don't know here, unlike a new argument.
+        arguments["kwargs"] = {name: it for name, it in facts.items() if it}
     return arguments

@@ -40,11 +40,11 @@ def encoded_result(what: str, value: Any) -> bytes:
         raise FatalJobError(message) from error
 
 
-def read_stored(encoded: bytes) -> tuple[Any, str | None]:
-    """Decode a value. Name a class that this process has, but that a part of it does not fit."""
+def read_stored(encoded: bytes) -> tuple[Any, Any]:
+    """Decode a value. Return also a part that does not fit its class in this process, or None."""
     with instances.misfits() as misfits:
         value = decode(encoded)
-    return value, misfits[0].__concoord_class__ if misfits else None
+    return value, misfits[0] if misfits else None
 
 
 def value_of(job: str, outcome: tuple[Any, ...], *, returns_error: bool = False) -> Any:

@@ -18,6 +18,7 @@ import secrets
 import signal
 import socket
 import threading
+import weakref
 from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
@@ -25,9 +26,8 @@ from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
 from concoord._client.upgrade_advice import outdated_class
 from concoord._duration import Duration, to_seconds
-from concoord._jobs import django_connections, execution
+from concoord._jobs import django_connections, execution, step_threads
 from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
-from concoord._jobs.run import Run
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.start import JOBS
 from concoord._jobs.threads import Threads
@@ -37,6 +37,7 @@ from concoord.object._jobterms import COUNT_MAX, check_number, time_limit
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
 
+    from concoord._jobs.run import Run
     from concoord._jobs.tasks import BaseTask, Registry
 
 CONCURRENCY = 10
@@ -76,6 +77,9 @@ class Worker:
         self._has_room = asyncio.Event()
         self._stopped: futures.Future[BaseException | None] = futures.Future()
         self._ends_processes = False
+        self._overdue: weakref.WeakSet[step_threads.StepThreads] = weakref.WeakSet()
+        """The threads of the runs that were cut off."""
+        step_threads.watch_pools()
 
     def stop(self, error: BaseException | None = None) -> None:
         """Make `run` return, or raise this error. A second call ends the grace. Thread-safe."""
@@ -113,6 +117,7 @@ class Worker:
 
     async def _let_work_end(self) -> None:
         if not self._running:
+            self._end_threads()
             return
         clock = asyncio.get_running_loop().time
         began, returning = clock(), self._spawn(self._hand_back_idle_jobs())
@@ -127,18 +132,23 @@ class Worker:
                         run in self._limits
                         and self._limits[run].when() < clock() + CLEAN_UP_SECONDS
                     ):
-                        _cut_off(run)
+                        self._cut_off(run)
                         work.cancel()
                 await asyncio.wait(self._running, timeout=LOOK_SECONDS)
         finally:
             returning.cancel()
             for run in self._running.values():
                 log.info("%r is cut off, so its running step will be repeated", run.lease)
-                _cut_off(run)
+                self._cut_off(run)
             if self._ends_processes:
                 self._threads.end_processes()
+            self._end_threads()
         if self._running:
             await asyncio.wait(self._running, timeout=CLEAN_UP_SECONDS)
+
+    def _end_threads(self) -> None:
+        for threads in list(self._overdue):
+            threads.end()
 
     async def _hand_back_idle_jobs(self) -> None:
         while True:
@@ -214,11 +224,11 @@ class Worker:
                         lease.lose()
             for run in runs:
                 if run.lease.is_lost:
-                    _cut_off(run)
+                    self._cut_off(run)
 
     def _begin(self, taken: dict[str, Any]) -> None:
         loop, task = asyncio.get_running_loop(), self._tasks[taken["task"]]
-        run = Run(JobLease(self._client, taken), is_strict=task.strict_steps)
+        run = task._new_run(JobLease(self._client, taken))  # noqa: SLF001 - of this package
         self._warn_once(task, run)
         work: asyncio.Future[None]
         if task.is_async:
@@ -227,8 +237,22 @@ class Worker:
             work = self._threads.run(lambda: _work_in_thread(task, run, loop))
         self._running[work] = run
         if limit := time_limit(task.policy.time_limit, run.lease.stored()):
-            self._limits[run] = loop.call_later(limit, _time_out, task, run, work)
+            self._limits[run] = loop.call_later(limit, self._time_out, task, run, work)
         work.add_done_callback(self._end)
+
+    def _time_out(self, task: BaseTask, run: Run, work: asyncio.Future[None]) -> None:
+        """Free the place of a job. That counts the attempt by a timer of its own."""
+        if run.lease.phase is not Phase.LEFT:
+            log.error("%r has passed its time limit of %g s", run.lease, task.policy.time_limit)
+        self._cut_off(run)
+        work.cancel()
+
+    def _cut_off(self, run: Run) -> None:
+        """Cancel a task. A thread ends at its next step, unless the worker stops before."""
+        run.lease.enter(Phase.LEFT)
+        self._overdue.add(run.threads)
+        if isinstance(scheduler := run.lease.scheduler, LoopScheduler):
+            scheduler.cancel()
 
     def _warn_once(self, task: BaseTask, run: Run) -> None:
         per_key = run.lease.taken["per_key"]
@@ -258,30 +282,17 @@ class Worker:
 
 
 def _work_in_thread(task: BaseTask, run: Run, loop: asyncio.AbstractEventLoop) -> None:
+    def wait_for(work: Coroutine[Any, Any, Any]) -> Any:
+        wrapped = django_connections.with_own_thread(work)
+        return asyncio.run_coroutine_threadsafe(wrapped, loop).result()
+
     django_connections.close_old()
-    execution.in_thread(task, run, lambda it: asyncio.run_coroutine_threadsafe(it, loop).result())
+    execution.in_thread(task, run, wait_for)
     django_connections.close_old()
 
 
 async def _work_in_loop(task: BaseTask, run: Run) -> None:
-    await django_connections.close_old_of_loop()
-    await execution.in_loop(task, run)
-    await django_connections.close_old_of_loop()
-
-
-def _time_out(task: BaseTask, run: Run, work: asyncio.Future[None]) -> None:
-    """Free the place of a job. That counts the attempt by a timer of its own."""
-    if run.lease.phase is not Phase.LEFT:
-        log.error("%r has passed its time limit of %g s", run.lease, task.policy.time_limit)
-    _cut_off(run)
-    work.cancel()
-
-
-def _cut_off(run: Run) -> None:
-    """Cancel a task. Python can't stop a thread, which ends at its next step."""
-    run.lease.enter(Phase.LEFT)
-    if isinstance(scheduler := run.lease.scheduler, LoopScheduler):
-        scheduler.cancel()
+    await django_connections.with_own_thread(execution.in_loop(task, run))
 
 
 def run_until_signal(jobs: Registry, concurrency: int, grace: Duration) -> None:

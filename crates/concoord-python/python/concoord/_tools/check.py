@@ -87,7 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 14 if found else 0
 
 
-def check(cls: type, compat: Compat = Compat.V2_1) -> list[Finding]:
+def check(cls: type, compat: Compat = Compat.V2_2) -> list[Finding]:
     """Return the findings of a class, at most one for each line."""
     program = Program(cls, compat)
     if not program.classes:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Unpack
 
+    from concoord._client.session import Session
     from concoord._duration import Duration
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
@@ -115,6 +116,20 @@ class Jobs(
 
     _class = JOBS
 
+    def __init__(
+        self,
+        bootstrap: str = "",
+        timeout: Duration = 60,
+        name: str = "",
+        session: Session | Proxy | None = None,
+        *,
+        strict_steps: bool = False,
+        **arguments: Any,
+    ) -> None:
+        """Take the arguments of any proxy. `strict_steps` is the default for its tasks."""
+        super().__init__(bootstrap, timeout, name, session, **arguments)
+        self._strict_steps = strict_steps
+
     def connect_to(self, bootstrap: str) -> None:
         """Use another cluster from now on, such as that of a test. The tasks stay."""
         Proxy.__init__(self, bootstrap, self._client.timeout, self._client.name)
@@ -137,12 +152,12 @@ class Jobs(
         args: Sequence[Any] = (),
         kwargs: dict[str, Any] | None = None,
         *,
-        per_key: int = 1,
+        per_key: int | None = None,
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
         """Start a job by the name of its task. The options are those of `Task.start`."""
-        arguments = tasks.start_arguments(args, kwargs, options)
-        await self._call("start", task, per_key=per_key, **arguments)
+        arguments = tasks.start_arguments(args, kwargs, per_key, options)
+        await self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
 
     def handle(self, id: str) -> Handle[Any]:
@@ -160,6 +175,9 @@ class Jobs(
     async def workers(self) -> list[dict[str, Any]]:
         """Return the workers, each with its tasks and the number of its jobs."""
         return cast("list[dict[str, Any]]", await self._call_new("workers"))
+
+    def _retry_failed_steps(self, id: str) -> Any:
+        return self._call_new("retry_failed_steps", id)
 
     async def run_forever(
         self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS

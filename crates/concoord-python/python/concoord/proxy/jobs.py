@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Unpack
 
+    from concoord._client.session import Session
     from concoord._duration import Duration
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
@@ -124,6 +125,20 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
 
     _class = JOBS
 
+    def __init__(
+        self,
+        bootstrap: str = "",
+        timeout: Duration = 60,
+        name: str = "",
+        session: Session | None = None,
+        *,
+        strict_steps: bool = False,
+        **arguments: Any,
+    ) -> None:
+        """Take the arguments of any proxy. `strict_steps` is the default for its tasks."""
+        super().__init__(bootstrap, timeout, name, session, **arguments)
+        self._strict_steps = strict_steps
+
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
         return Client.lazy(bootstrap, timeout, type(self), name)
 
@@ -149,7 +164,8 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         - `time_limit`: how long the job may stay on a worker.
         - `concurrency`: how many jobs of the task may run at once, on all workers together.
         - `per_key`: the same for its jobs with one `key`. Default 1.
-        - `strict_steps`: stop before a new step if the task has skipped a stored one.
+        - `strict_steps`: never take two ways. A failure is final once a step has begun after it,
+          and a run that has skipped a stored step begins no new one. Default: that of the proxy.
         """
         return self._register(Task, function, options)
 
@@ -159,12 +175,12 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         args: Sequence[Any] = (),
         kwargs: dict[str, Any] | None = None,
         *,
-        per_key: int = 1,
+        per_key: int | None = None,
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
         """Start a job by the name of its task. The options are those of `Task.start`."""
-        arguments = tasks.start_arguments(args, kwargs, options)
-        self._call("start", task, per_key=per_key, **arguments)
+        arguments = tasks.start_arguments(args, kwargs, per_key, options)
+        self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
 
     def handle(self, id: str) -> Handle[Any]:
@@ -182,6 +198,9 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     def workers(self) -> list[dict[str, Any]]:
         """Return the workers, each with its tasks and the number of its jobs."""
         return cast("list[dict[str, Any]]", finish(self._call_new("workers")))
+
+    def _retry_failed_steps(self, id: str) -> Any:
+        return finish(self._call_new("retry_failed_steps", id))
 
     def run_forever(self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS) -> None:
         """Run so many jobs at once, until SIGTERM or Ctrl-C. Then hand them back, and return.

@@ -1,0 +1,159 @@
+"""Ends the threads that work for a job when its worker stops.
+
+These are the threads of its task and branches, and those of each `ThreadPoolExecutor` while they
+run what the job has submitted. `asyncio.to_thread` and `sync_to_async` use such pools.
+
+A thread gets `JobInterrupted` at its next line of Python. One that is blocked can't be ended, but
+neither its pool nor the exit of the process waits for it. Python has no public way to do any of it.
+"""
+
+# ruff: noqa: SLF001 - see above
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import functools
+import sys
+import threading
+import weakref
+from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import thread as pools
+from typing import TYPE_CHECKING, Any
+
+from concoord.exception import JobInterrupted
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+_current: contextvars.ContextVar[StepThreads | None] = contextvars.ContextVar("of", default=None)
+_left_behind: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
+
+
+class StepThreads:
+    """The threads of one run."""
+
+    def __init__(self) -> None:
+        """Begin with none."""
+        self._lock = threading.RLock()
+        self._busy: dict[threading.Thread, ThreadPoolExecutor | None] = {}
+        self._submitted: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
+        self._is_ended = False
+
+    @contextlib.contextmanager
+    def owning(self) -> Iterator[None]:
+        """Let the work that begins during a block belong to this run."""
+        outer = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(outer)
+
+    def end(self) -> None:
+        """Interrupt the threads, and drop what waits for one."""
+        with self._lock:
+            if self._is_ended:
+                return
+            self._is_ended = True
+            waiting = list(self._submitted)
+            for thread, pool in self._busy.items():
+                _raise_in(thread, JobInterrupted)
+                if pool is not None:
+                    _leave_behind(thread, pool)
+        for future in waiting:
+            future.cancel()
+
+    @contextlib.contextmanager
+    def _using_thread(self, pool: ThreadPoolExecutor | None) -> Iterator[None]:
+        thread = threading.current_thread()
+        if thread in self._busy:
+            yield
+            return
+        try:
+            with self._lock:
+                if self._is_ended:
+                    raise JobInterrupted("the worker has stopped")
+                self._busy[thread] = pool
+            yield
+        finally:
+            with self._lock:
+                self._busy.pop(thread, None)
+                if self._is_ended:
+                    # The thread may go on to work that is not of this job.
+                    _raise_in(thread, None)
+                    if pool is not None:
+                        _waited_for()[thread] = pool._work_queue
+
+    def _submit(self, pool: ThreadPoolExecutor, submit: Any, work: Callable[[], Any]) -> Any:
+        def owned() -> Any:
+            with self.owning(), self._using_thread(pool):
+                return work()
+
+        # Libraries still submit while they clean up after a cancellation.
+        if self._is_ended:
+            return submit(pool, work)
+        future = submit(pool, owned)
+        with self._lock:
+            self._submitted.add(future)
+        return future
+
+
+def stoppable() -> contextlib.AbstractContextManager[None]:
+    """Let a worker that stops interrupt this thread during a block."""
+    threads = _current.get()
+    return threads._using_thread(None) if threads else contextlib.nullcontext()
+
+
+@functools.cache
+def watch_pools() -> None:
+    """From now on, note what jobs submit to pools of threads. Other callers are not affected."""
+    plain: Any = ThreadPoolExecutor.submit
+
+    @functools.wraps(plain)
+    def submit(self: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        threads = _current.get()
+        # The pools of interpreters pickle their functions.
+        if threads is None or type(self).__module__ == "concurrent.futures.interpreter":
+            return plain(self, function, *args, **kwargs)
+        return threads._submit(self, plain, functools.partial(function, *args, **kwargs))
+
+    ThreadPoolExecutor.submit = submit  # type: ignore[method-assign,assignment]
+    # These run in reverse order, so the pools have ended their other threads before.
+    threading._threading_atexits.insert(0, _exit_without_left_threads)  # type: ignore[attr-defined]
+
+
+def _raise_in(thread: threading.Thread, error: type[BaseException] | None) -> None:
+    """Let a thread raise an exception, or with None withdraw that."""
+    try:
+        import ctypes
+    except ImportError:  # Python can be built without it
+        return
+    pending = None if error is None else ctypes.py_object(error)
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), pending)
+
+
+def _waited_for() -> Any:
+    """Return the threads of pools that the exit of the process waits for."""
+    return pools._threads_queues
+
+
+def _leave_behind(thread: threading.Thread, pool: Any) -> None:
+    _left_behind.add(thread)
+    _waited_for().pop(thread, None)
+    # Another thread may be iterating over the old set.
+    pool._threads = pool._threads - {thread}
+
+
+class _StopWaiting(BaseException):
+    """Leaves the function in which Python waits for threads. The rest of the exit is as usual."""
+
+
+def _exit_without_left_threads() -> None:
+    if not any(it.is_alive() and not it.daemon for it in _left_behind):
+        return
+    spared = {*_left_behind, threading.current_thread()}
+    while others := [it for it in threading.enumerate() if not it.daemon and it not in spared]:
+        others[0].join()
+    report = sys.unraisablehook
+    sys.unraisablehook = lambda it: None if it.exc_type is _StopWaiting else report(it)
+    raise _StopWaiting

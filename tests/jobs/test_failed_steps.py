@@ -1,0 +1,411 @@
+"""When the failure of a step is final, when the step runs again, and what a job says about it."""
+
+# ruff: noqa: F811 - fixtures
+
+import asyncio
+import contextlib
+import email.message
+import io
+import urllib.error
+from unittest.mock import Mock
+
+import pydantic
+import pytest
+from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
+
+from concoord import aio
+from concoord._jobs import ledger
+from concoord.exception import FatalJobError, JobFailedError
+from concoord.proxy.jobs import Jobs
+
+
+def order(effects, ending):
+    def ship():
+        if "refund" not in effects:
+            raise ConnectionError
+        effects.append("ship")
+
+    async def task(job):
+        await done(job.step("charge", effects.append, "charge"))
+        try:
+            await done(job.step("ship", ship))
+            return
+        except ConnectionError as error:
+            caught = error
+            await done(job.step("refund", effects.append, "refund"))
+            if ending == "raise":
+                raise
+        if ending == "from":
+            raise RuntimeError from caught
+        await done(job.sleep("nap"))
+        raise caught
+
+    return task
+
+
+ENDINGS = pytest.mark.parametrize("ending", ["raise", "from", "after a sleep"])
+
+
+@ENDINGS
+def test_strict_job_that_has_refunded_ships_only_if_an_operator_says_so(jobs, either, ending):
+    effects = []
+    handle = deploy(jobs, either(order(effects, ending)), strict_steps=True).start()
+    for attempt in 1, 2:
+        with pytest.raises(JobFailedError, match=r"'ship' is final, since 'refund'.*failed_steps"):
+            handle.result()
+        assert (effects, jobs.show(handle.id)["attempt"]) == (["charge", "refund"], attempt)
+        assert handle.retry(failed_steps=attempt == 2)
+    assert (handle.result(), effects) == (None, ["charge", "refund", "ship"])
+    assert not handle.retry(failed_steps=True)
+
+
+@ENDINGS
+def test_other_job_takes_both_ways_with_a_warning(jobs, either, ending):
+    effects = []
+    handle = deploy(jobs, either(order(effects, ending))).start()
+    assert (handle.result(), effects) == (None, ["charge", "refund", "ship"])
+    (warning,) = jobs.show(handle.id)["warnings"]
+    assert "'ship' will run again, although 'refund' has begun" in warning
+
+
+@pytest.mark.parametrize("proxy", [Jobs, aio.Jobs])
+def test_queue_sets_the_default_of_its_tasks(proxy):
+    strict = proxy("127.0.0.1:1", strict_steps=True)
+    strict.connect_to("127.0.0.1:2")
+    assert strict.task(name="a")(lambda job: None).strict_steps
+    assert not strict.task(name="b", strict_steps=False)(lambda job: None).strict_steps
+    assert not proxy("127.0.0.1:1").task(lambda job: None).strict_steps
+
+
+def test_strict_job_retries_a_failure_that_no_step_has_followed(jobs):
+    card = flaky(*(OSError() for _ in range(3)))
+
+    async def pay(job):
+        with contextlib.suppress(OSError):
+            return await job.step("card", card)
+        return await job.step("card", card)
+
+    async def pack(job):
+        await job.step("pack", asyncio.sleep, 0.01)
+        await job.step("label", int)
+
+    async def task(job):
+        return await asyncio.gather(pay(job), pack(job))
+
+    assert deploy(jobs, task, strict_steps=True).start().result() == ["paid", None]
+
+
+@pytest.mark.parametrize("handler", [["cancel"], ["cancel", "notify"]], ids=len)
+def test_run_that_misses_a_time_out_of_asyncio_begins_no_step(jobs, local, handler):
+    effects = []
+
+    async def book(job):
+        if not effects:
+            await asyncio.Event().wait()
+        await job.step("book", effects.append, "book")
+
+    async def task(job):
+        try:
+            await asyncio.wait_for(book(job), 60 if effects else 0.1)
+        except asyncio.TimeoutError:
+            await asyncio.gather(*(job.step(it, effects.append, it) for it in handler))
+            raise OSError from None
+
+    handle = deploy(jobs, task, strict_steps=True).start()
+    local.run()
+    assert effects == handler
+    assert "use job.timeout" in jobs.show(handle.id)["waits_for"]
+
+
+def test_time_out_of_asyncio_comes_again_although_the_run_skips_a_slow_step(jobs, monkeypatch):
+    effects = []
+
+    async def book(job):
+        if not effects:
+            await asyncio.Event().wait()
+        await job.step("book", effects.append, "book")
+
+    async def task(job):
+        try:
+            await asyncio.wait_for(book(job), 0.1)
+        except asyncio.TimeoutError:
+            await job.step("cancel", effects.append, "cancel")
+        await job.sleep("nap")
+
+    monkeypatch.setattr(ledger.Ledger, "saved_seconds", lambda _: 9)
+    assert (deploy(jobs, task, strict_steps=True).start().result(), effects) == (None, ["cancel"])
+
+
+def test_task_that_ends_on_another_way_gets_a_warning(jobs):
+    def task(job):
+        if job.attempt == 1:
+            job.step("cancel", int)
+            raise OSError
+
+    handle = deploy(jobs, task, strict_steps=True).start()
+    handle.result()
+    assert "ended without the stored step 'cancel'" in jobs.show(handle.id)["warnings"][0]
+
+
+def test_strict_step_that_sleeps_is_called_once(jobs, local, either):
+    send = Mock(return_value=None)
+
+    async def mail(job):
+        send()
+        await done(job.sleep("nap"))
+
+    async def task(job):
+        await done(job.step("mail", either(mail), job))
+
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    local.advance(hours=1)
+    with pytest.raises(JobFailedError, match="'nap' waits inside the step 'mail'"):
+        handle.result()
+    assert send.call_count == 1
+
+
+def define_price(monkeypatch, **fields):
+    model = pydantic.create_model("Price", __module__=__name__, **fields)
+    monkeypatch.setitem(globals(), "Price", model)
+    return model
+
+
+def test_job_whose_inner_step_does_not_fit_is_declined_before_any_call(jobs, local, monkeypatch):
+    def outer(job):
+        calls.append(job.attempt)
+        return job.step("inner", model, amount=7).amount / (job.attempt - 1)
+
+    calls = []
+    model = define_price(monkeypatch, amount=(int, ...))
+    task = deploy(jobs, lambda job: job.step("outer", outer, job), strict_steps=True, backoff=1)
+    handle = task.start()
+    local.run()
+    define_price(monkeypatch, cents=(int, ...))
+    for _ in range(3):
+        local.advance(60)
+    assert (calls, handle.status()) == ([1], "sleeping")
+    monkeypatch.setitem(globals(), "Price", model)
+    local.objects.advance(60)
+    assert (handle.result(), calls) == (7, [1, 2])
+
+
+def notifying(send):
+    async def task(job):
+        failed = []
+        for who in "ann", "bob":
+            try:
+                await done(job.step(who, send[who]))
+            except ConnectionError:
+                failed.append(who)
+        if failed:
+            raise RuntimeError(f"not sent to {failed}")
+
+    return task
+
+
+def test_job_that_dies_of_a_caught_failure_names_the_remedy(jobs, either):
+    send = {"ann": flaky(ConnectionError()), "bob": flaky()}
+    handle = deploy(jobs, either(notifying(send))).start()
+    remedy = r"not sent .* 'ann' is stored.*failed_steps=True.*CONCOORD_COMPAT=2.1"
+    with pytest.raises(JobFailedError, match=remedy):
+        handle.result()
+    assert (handle.retry(failed_steps=True), handle.result()) == (True, None)
+    assert [it.call_count for it in send.values()] == [2, 1]
+
+
+@pytest.mark.parametrize("release", ["2.0", "2.1"])
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_next_attempt_of_release_2_1_runs_a_caught_step(
+    jobs, local, either, monkeypatch, release, is_stored
+):
+    send = {"ann": flaky(ConnectionError()), "bob": flaky()}
+    handle = deploy(jobs, either(notifying(send)), backoff=1).start()
+    if is_stored:
+        local.run()
+    monkeypatch.setenv("CONCOORD_COMPAT", release)
+    local.advance(1)
+    assert handle.status() == "done"
+    assert [it.call_count for it in send.values()] == [2, 1]
+
+
+def test_strict_task_ignores_the_choice_of_release_2_1(jobs, monkeypatch):
+    monkeypatch.setenv("CONCOORD_COMPAT", "2.1")
+    with pytest.raises(JobFailedError, match="is final"):
+        deploy(jobs, order([], "raise"), strict_steps=True).start().result()
+
+
+@pytest.mark.parametrize("release", ["", "2.1", "2.2"])
+def test_wrong_arguments_fail_at_once_only_as_in_release_2_1(jobs, local, monkeypatch, release):
+    monkeypatch.setenv("CONCOORD_COMPAT", release)
+    deploy(jobs, lambda job, one: None, max_attempts=1)
+    handle = jobs.start("task", [1, 2])
+    local.run()
+    assert (handle.status() == "dead") == (release == "2.1")
+    while handle.status() != "dead":
+        local.advance(300)
+    text = "takes 2 positional arguments" if release == "2.1" else "CONCOORD_COMPAT=2.1"
+    with pytest.raises(JobFailedError, match=f"TypeError: .*{text}"):
+        handle.result()
+
+
+def too_many_requests():
+    headers = email.message.Message()
+    headers["Retry-After"] = "5"
+    headers.status = 429
+    return urllib.error.HTTPError("url", 429, "slow down", headers, io.BytesIO(b"5"))
+
+
+def with_opaque_part():
+    error = OSError()
+    error.pause = iter([5])
+    return error
+
+
+USES = pytest.mark.parametrize(
+    ("failure", "seconds_of"),
+    [
+        (too_many_requests, lambda it: int(it.headers["Retry-After"])),
+        (too_many_requests, lambda it: int(it.headers.get("Retry-After"))),
+        (too_many_requests, lambda it: 5 * len(it.headers)),
+        (too_many_requests, lambda it: int(it.read())),
+        (with_opaque_part, lambda it: next(it.pause)),
+    ],
+    ids=range(5),
+)
+
+
+def fetching(fetch, seconds_of):
+    async def task(job):
+        try:
+            return await done(job.step("get", fetch))
+        except OSError as error:
+            await done(job.sleep("pause", seconds_of(error)))
+            await done(job.sleep("more", 5))
+            return await done(job.step("again", fetch))
+
+    return task
+
+
+@USES
+@pytest.mark.parametrize("count", [1, 3])
+def test_step_runs_again_if_the_task_needs_more_than_is_stored_of_its_failure(
+    jobs, local, either, failure, seconds_of, count
+):
+    fetch = flaky(*(failure() for _ in range(count)))
+    handle = deploy(jobs, either(fetching(fetch, seconds_of)), max_attempts=1).start()
+    local.advance(5)
+    local.advance(5)
+    assert (handle.result(), fetch.call_count) == ("paid", count + 1)
+    (warning,) = jobs.show(handle.id)["warnings"]
+    assert "the step 'get' runs again" in warning
+
+
+@USES
+def test_strict_task_is_told_that_its_exception_is_a_partial_copy(jobs, local, failure, seconds_of):
+    fetch = flaky(failure())
+    handle = deploy(jobs, fetching(fetch, seconds_of), strict_steps=True).start()
+    local.advance(5)
+    with pytest.raises(JobFailedError, match=r"the step 'get' .* catch it inside the step"):
+        handle.result()
+    assert fetch.call_count == 1
+
+
+def test_partial_copy_stays_although_a_step_in_its_handler_fails(jobs):
+    card = flaky(too_many_requests())
+    debit = Mock(side_effect=lambda: int("1" if debit.call_count > 2 else "one"))
+
+    def pay(job):
+        try:
+            return job.step("card", card)
+        except OSError:
+            return job.step("debit", debit)
+
+    assert (deploy(jobs, pay).start().result(), card.call_count) == (1, 1)
+
+
+def test_failures_leave_room_for_results(jobs):
+    poll = flaky(*(OSError("x" * 16_000) for _ in range(250)))
+
+    def task(job):
+        while True:
+            with contextlib.suppress(OSError):
+                return job.step("poll", poll), len(job.step("get", bytes, 500_000))
+
+    handle = deploy(jobs, task).start()
+    assert handle.result() == ("paid", 500_000)
+    assert "no room for the failure of 'poll'" in jobs.show(handle.id)["warnings"][0]
+
+
+@pytest.mark.parametrize("release", ["2.1", "2.2"])
+def test_step_with_retries_sleeps_between_its_tries(jobs, local, either, monkeypatch, release):
+    monkeypatch.setenv("CONCOORD_COMPAT", release)
+    card = flaky(OSError(), OSError())
+    keys = set()
+
+    async def task(job):
+        step = job.step_with(attempts=3, backoff="1m")
+        paid = await done(step("card", lambda it: keys.add(job.step_key) or card(it), it=7))
+        await done(job.sleep("nap"))
+        return paid
+
+    handle = deploy(jobs, either(task), max_attempts=1).start()
+    for seconds, calls in (29, 1), (31, 2), (59, 2):
+        local.advance(seconds)
+        assert (handle.status(), card.call_count) == ("sleeping", calls)
+    local.advance(61)
+    assert (handle.result(), card.call_count, len(keys)) == ("paid", 3, 1)
+    card.assert_called_with(7)
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_each_attempt_gives_a_step_all_its_tries(jobs, local, either, backoff, is_strict):
+    card = flaky(*(OSError() for _ in range(5)))
+
+    async def task(job):
+        return await done(job.step_with(attempts=3, backoff=backoff)("card", card)), job.attempt
+
+    handle = deploy(jobs, either(task), strict_steps=is_strict).start()
+    for _ in range(4):
+        local.run()
+        assert (handle.status() == "done") == (backoff == 0)
+        local.objects.advance(2)
+    assert (handle.result(), jobs.show(handle.id)["warnings"]) == (("paid", 2), [])
+
+
+def test_handler_sees_only_the_last_failure_of_a_step_with_retries(jobs, either):
+    ship = flaky(OSError(1), OSError(2))
+    refund = Mock(return_value=None)
+
+    async def task(job):
+        try:
+            await done(job.step_with(attempts=2, backoff=0)("ship", ship))
+        except OSError as error:
+            await done(job.step("refund", refund, *error.args))
+            raise
+
+    with pytest.raises(JobFailedError, match="is final"):
+        deploy(jobs, either(task), strict_steps=True).start().result()
+    refund.assert_called_once_with(2)
+
+
+def test_fatal_error_is_not_retried_by_its_step(jobs):
+    card = flaky(FatalJobError("stolen"))
+    with pytest.raises(JobFailedError, match="stolen"):
+        deploy(jobs, lambda job: job.step_with()("card", card)).start().result()
+
+
+def test_retries_inside_a_step_keep_the_job_on_its_worker(jobs):
+    card = flaky(OSError())
+    task = deploy(
+        jobs,
+        lambda job: job.step("outer", job.step_with(backoff=0.001), "card", card),
+        strict_steps=True,
+    )
+    assert task.start().result() == "paid"
+
+
+@pytest.mark.parametrize("options", [{"attempts": 0}, {"attempts": 2.5}, {"backoff": -1}])
+def test_wrong_retries_are_refused(jobs, options):
+    with pytest.raises(JobFailedError, match=next(iter(options))):
+        deploy(jobs, lambda job: job.step_with(**options)).start().result()

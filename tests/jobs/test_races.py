@@ -1,0 +1,183 @@
+"""`job.race` and `job.timeout`, with threads and with asyncio."""
+
+# ruff: noqa: F811 - fixtures
+
+import asyncio
+import contextlib
+import threading
+from unittest.mock import Mock
+
+import pytest
+from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
+from support.waiting import until
+
+from concoord.exception import JobFailedError
+from concoord.proxy.jobs import AsyncJob
+
+pytestmark = pytest.mark.filterwarnings("error")
+
+
+def hang(job):
+    """Block until the caller has lost its race."""
+    if isinstance(job, AsyncJob):
+        return asyncio.Event().wait()
+    return until(lambda: job.lost)
+
+
+def test_time_out_is_stored_although_a_later_run_would_be_in_time(jobs, either):
+    effects = []
+
+    async def book(job):
+        await done(job.step("check", int))
+        if not effects:
+            await done(hang(job))
+        await done(job.step("book", effects.append, "book"))
+
+    async def task(job):
+        try:
+            await done(job.timeout("booking", 0.1, either(book), job))
+        except TimeoutError as error:
+            await done(job.step("cancel", effects.append, "cancel"))
+            await done(job.sleep("nap"))
+            return str(error)
+
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    assert (handle.result(), effects) == ("'booking' has not ended within 0.1 s", ["cancel"])
+
+
+@pytest.mark.parametrize("is_in_time", [False, True])
+def test_time_goes_on_while_the_job_waits_without_a_worker(jobs, local, either, is_in_time):
+    async def approve(job):
+        await done(job.sleep("grace", days=1))
+        return await done(job.wait_for("approval"))
+
+    async def task(job):
+        with contextlib.suppress(TimeoutError):
+            return await done(job.timeout("approve", "48h", either(approve), job))
+
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    local.advance(days=1)
+    local.advance(hours=23)
+    assert handle.status() == "waiting"
+    if not is_in_time:
+        local.objects.advance(hours=2)
+    handle.signal("approval", "carol")
+    assert handle.result() == ("carol" if is_in_time else None)
+
+
+def test_attempt_after_a_time_out_has_the_whole_time_again(jobs, local, either):
+    check = Mock(return_value=None)
+
+    async def approve(job):
+        await done(job.step("check", check))
+        return await done(job.wait_for("approval")), job.attempt
+
+    async def task(job):
+        return await done(job.timeout("approve", 60, either(approve), job))
+
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    local.advance(61)
+    local.advance(59)
+    handle.signal("approval", "carol")
+    assert (handle.result(), check.call_count) == (("carol", 2), 1)
+
+
+def test_winner_is_stored_and_the_loser_begins_no_further_step(jobs, either):
+    calls = []
+    has_lost = threading.Event()
+
+    async def slow(job):
+        try:
+            await done(job.step("get", lambda: calls.append("slow") or hang(job)))
+        finally:
+            try:
+                await done(job.step("next", calls.append, "next"))
+            finally:
+                has_lost.set()
+
+    async def fast(job):
+        while not calls:
+            await done(asyncio.sleep(0) if isinstance(job, AsyncJob) else until(lambda: calls))
+        return await done(job.step("get", lambda: calls.append("fast") or 7))
+
+    async def task(job):
+        won = await done(job.race("r", a=lambda: either(slow)(job), b=lambda: either(fast)(job)))
+        assert has_lost.wait(30)
+        await done(job.sleep("nap"))
+        return won
+
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    assert (handle.result(), calls) == (("b", 7), ["slow", "fast"])
+    kinds = {it["name"]: it["kind"] for it in jobs.show(handle.id)["steps"]}
+    assert kinds == {"r/b/get": "step", "r": "step", "r/a/get": "cancellation", "nap": "sleep"}
+
+
+@pytest.mark.parametrize("first", ["yes", "no"])
+def test_first_signal_wins_and_the_other_one_can_still_be_awaited(jobs, local, either, first):
+    async def task(job):
+        waits = {it: lambda it=it: job.wait_for(it) for it in ("yes", "no")}
+        return await done(job.race("answer", **waits)), await done(job.wait_for(second))
+
+    second = "no" if first == "yes" else "yes"
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    local.run()
+    assert handle.signal(first, 1)
+    assert handle.signal(second, 2)
+    assert handle.result() == ((first, 1), 2)
+
+
+def test_failure_of_the_winner_is_that_of_the_race(jobs, either):
+    card = flaky(OSError())
+
+    async def task(job):
+        pay = lambda: job.step("card", card)  # noqa: E731
+        return await done(job.race("r", pay=pay, stop=lambda: job.wait_for("stop"))), job.attempt
+
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    assert handle.result() == (("pay", "paid"), 2)
+    assert all(it["ended"] for it in jobs.show(handle.id)["steps"])
+
+
+def test_steps_and_keys_of_different_races_differ(jobs, either):
+    async def task(job):
+        found = []
+        for page in "ab":
+            found.append(await done(job.timeout(page, 60, job.step, "get", lambda: job.step_key)))
+            found.append(await done(job.timeout(page * 2, 60, lambda: job.step_key)))
+            await done(job.sleep(f"nap {page}"))
+        return found
+
+    assert len(set(deploy(jobs, either(task)).start().result())) == 4
+
+
+def test_time_out_inside_a_step_uses_the_clock_of_the_worker(jobs, either):
+    async def task(job):
+        await done(job.step("outer", job.timeout, "limit", 0.01, hang, job))
+
+    with pytest.raises(JobFailedError, match="TimeoutError: 'limit' has not ended"):
+        deploy(jobs, either(task), strict_steps=True).start().result()
+
+
+def test_coroutines_can_be_branches(jobs):
+    async def task(job):
+        won = await job.race("r", a=job.sleep("a", 60), b=job.timeout("t", 60, job.step, "b", int))
+        last = await job.timeout("t", 60, job.step("c", str))
+        await job.sleep("nap")
+        return *won, last
+
+    assert deploy(jobs, task, strict_steps=True).start().result() == ("b", 0, "")
+
+
+@pytest.mark.parametrize(
+    ("task", "text"),
+    [
+        (lambda job: job.race("r"), "needs 1 to 100 branches"),
+        (lambda job: job.race("r", a=7), "must be a function"),
+        (lambda job: job.race("r", a=object), "the result of 'r' can't be stored"),
+        (lambda job: [job.race("r", a=int) for _ in "12"], "two steps with the name 'r'"),
+    ],
+    ids=range(4),
+)
+def test_mistake_gives_a_clear_error(jobs, task, text):
+    with pytest.raises(JobFailedError, match=text):
+        deploy(jobs, task).start().result()
