@@ -204,6 +204,26 @@ def test_jobs_are_retried_cancelled_and_deleted(cluster, run):
     assert "misspelled" not in run().stdout
 
 
+def test_retry_forgets_stored_failures_only_if_it_is_asked_to(cluster, run):
+    with Jobs(cluster.address, name="failed steps") as jobs:
+
+        @jobs.task(max_attempts=1, strict_steps=True)
+        def order(job):
+            try:
+                return job.step("ship", lambda: 1 // (job.attempt - 1))
+            finally:
+                job.step("notify", int)
+
+        handle = order.start()
+        with jobs.worker():
+            for options in [], ["--failed-steps"]:
+                with pytest.raises(JobFailedError, match="is final"):
+                    handle.result(30)
+                run("retry", "failed steps", handle.id, *options)
+            assert handle.result(30) == 0
+        handle.delete()
+
+
 def test_queue_is_paused_and_resumed_and_lists_its_workers(cluster, run):
     with filled(cluster, "paused") as jobs, jobs.worker():
         assert run("pause", "paused").stdout == "paused is paused\n"

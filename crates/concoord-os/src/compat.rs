@@ -10,7 +10,7 @@ use crate::user_text::variable;
 pub enum Compat {
     /// Behave as release 2.0.
     V2_0,
-    /// Behave as release 2.1 and later ones.
+    /// Behave as release 2.1 and later ones. Only the Python package tells those apart.
     #[default]
     V2_1,
 }

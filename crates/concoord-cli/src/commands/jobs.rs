@@ -54,7 +54,7 @@ enum Action {
         id: String,
     },
     /// Run dead or cancelled jobs again; they keep their stored steps
-    Retry(Targets),
+    Retry(Retry),
     /// Cancel jobs that have not ended
     Cancel(Targets),
     /// Delete jobs that are done, dead or cancelled
@@ -89,6 +89,15 @@ struct Selection {
 }
 
 #[derive(Debug, clap::Args)]
+struct Retry {
+    #[command(flatten)]
+    targets: Targets,
+    /// Also run the steps again whose failures are stored; a job may then take another way
+    #[arg(long)]
+    failed_steps: bool,
+}
+
+#[derive(Debug, clap::Args)]
 struct Targets {
     /// Name of the queue
     queue: String,
@@ -107,6 +116,7 @@ struct Targets {
 #[derive(Clone, Copy)]
 enum Change {
     Retry,
+    RetryFailedSteps,
     Cancel,
     Delete,
 }
@@ -116,6 +126,9 @@ impl Change {
     const fn words(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Retry => ("retry", "retried", "it is neither dead nor cancelled"),
+            Self::RetryFailedSteps => {
+                ("retry_failed_steps", "retried", "it is neither dead nor cancelled")
+            }
             Self::Cancel => ("cancel", "cancelled", "it has ended"),
             Self::Delete => ("delete", "deleted", "it has not ended, so cancel it first"),
         }
@@ -138,7 +151,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         Action::Queues => count(&queues, json),
         Action::List(selection) => list(&queues, selection, json),
         Action::Show { queue, id } => show(&queues, queue, id, json),
-        Action::Retry(targets) => change(&queues, targets, Change::Retry, json),
+        Action::Retry(Retry { targets, failed_steps }) => {
+            let retry = if *failed_steps { Change::RetryFailedSteps } else { Change::Retry };
+            change(&queues, targets, retry, json)
+        }
         Action::Cancel(targets) => change(&queues, targets, Change::Cancel, json),
         Action::Delete(targets) => change(&queues, targets, Change::Delete, json),
         Action::Pause(Queue { queue }) => switch(&queues, queue, "pause", json),
