@@ -284,7 +284,7 @@ impl Sessions {
     }
 
     /// Whether the session of a call has not ended, and no copy of the call was applied.
-    pub(super) fn is_new(&self, &Call { session, sequence, .. }: &Call) -> bool {
+    pub(crate) fn is_new(&self, &Call { session, sequence, .. }: &Call) -> bool {
         let Some(open) = self.open.get(&session) else { return session.0 > self.opened };
         sequence >= open.acked && !open.calls.contains_key(&sequence)
     }

@@ -395,7 +395,7 @@ impl Requests {
         }
         self.gate.waiting.forget_deadlines(facts.now());
         self.hosted_reads.waiting.forget_deadlines(facts.now());
-        self.reads.requeue_overdue(facts.now());
+        self.reads.find_overdue(facts.now());
         if facts.is_established_serving_leader() {
             self.activity.queue_expirations(&mut self.queue, facts, actions);
         } else if let Some(leader) = facts.serving_leader() {

@@ -200,6 +200,8 @@ fn large_call_on_a_slow_link_takes_the_time_of_its_transfer() {
             world.break_stream(world.leader(), world.follower());
             world.crash(3 - world.leader() - world.follower(), End::Killed);
         }
+        let is_at_leader = seed % 4 < 2;
+        world.clients_follow_leader = is_at_leader;
         let (client, start) = (world.client(), world.now);
         let value = Value::Bytes(vec![0; 3_500_000]);
         world
@@ -213,10 +215,27 @@ fn large_call_on_a_slow_link_takes_the_time_of_its_transfer() {
         world
             .call(client, object("concoord.object.counter.Counter", "small"), "increment", vec![])
             .unwrap();
-        assert!((13 * SECOND..16 * SECOND).contains(&(world.now - start)), "{}", world.now - start);
+        // A follower must first pass it to the leader.
+        let transfers = if is_at_leader { 1 } else { 2 };
+        let taken = world.now - start;
+        assert!((13 * SECOND..transfers * 16 * SECOND).contains(&taken), "{seed}: {taken}");
         release_lock(&mut world, holder);
         assert_eq!(world.term(), term);
     }
+}
+
+#[test]
+fn read_is_answered_although_each_round_trip_outlasts_its_retry() {
+    let mut world = three_hosts(0);
+    let reference = || object("concoord.object.atomicreference.AtomicReference", "large");
+    let (writer, reader) = (world.client(), world.client());
+    world.call(reader, reference(), "get", vec![]).unwrap();
+    world.links = (0..3).map(|node| (node, Link::Slow { bytes_per_second: 180_000 })).collect();
+    world.submit(writer, reference(), "set", vec![Value::Bytes(vec![0; 3_500_000])]);
+    world.run_for(SECOND);
+    let start = world.now;
+    world.call(reader, reference(), "get", vec![]).unwrap();
+    assert!(world.now - start < 3 * SECOND, "{}", world.now - start);
 }
 
 #[test]

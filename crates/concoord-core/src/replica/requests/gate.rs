@@ -23,10 +23,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, SessionId};
 use concoord_protocol::limits::{
-    CLIENT_WAITING_BYTES_MAX, DEFERRED_BYTES_MAX, FORWARDED_BYTES_MAX, UNFINISHED_BYTES_MAX,
-    WAITING_BYTES_MAX,
+    CLIENT_WAITING_BYTES_MAX, DEFERRED_BYTES_MAX, FORWARDED_BYTES_MAX, SMALL_FRAME_BYTES,
+    UNFINISHED_BYTES_MAX, WAITING_BYTES_MAX,
 };
 use concoord_protocol::view::ReplicaId;
 
@@ -194,6 +195,7 @@ impl Gate {
 
     /// Lets a new command pass, or makes it wait.
     fn sort(&mut self, queued: Queued, parts: &mut Passing<'_>) {
+        let queued = without_needless_bytes(queued, parts.machine);
         let time = parts.time_of(&queued);
         if let Some(call) = call_of(&queued) {
             let id = call.id();
@@ -303,6 +305,16 @@ impl Gate {
         let waiting = std::mem::take(&mut self.waiting);
         *self = Self { waiting, refused: self.refused, ..Self::default() };
     }
+}
+
+/// The copy of a large call that was applied only fetches its reply, so it needs no arguments.
+fn without_needless_bytes(queued: Queued, machine: &Machine) -> Queued {
+    let Some(call) = call_of(&queued) else { return queued };
+    if call.size() <= SMALL_FRAME_BYTES || machine.state().sessions.is_new(call) {
+        return queued;
+    }
+    let bare = Call { arguments: Bytes::new(), ..call.clone() };
+    Queued { command: Arc::new(Command::Call(bare)), ..queued }
 }
 
 fn call_of(queued: &Queued) -> Option<&Call> {

@@ -10,8 +10,8 @@
 //! 3. The replica waits until it has applied this index. Then the reads run on its own state, those
 //!    of hosted objects in the worker.
 //!
-//! If no read index arrives within [`INDEX_TIMEOUT`], or there is a new leader, the replica
-//! requests another one.
+//! If no read index arrives within [`INDEX_TIMEOUT`], the replica repeats its request. That keeps its number,
+//! so a late answer still counts: a slow link may need longer for each one. A new leader gets a new request.
 //!
 //! Keep-alives and backups use the same path: a keep-alive confirms that the session is open, and a
 //! backup must contain all answered calls.
@@ -49,6 +49,8 @@ pub(super) struct Reads {
     last_request_tick: u64,
     /// Reads that wait for their index, by the number of the request.
     unconfirmed: BTreeMap<u64, IndexRequest>,
+    /// The numbers of those that must be repeated.
+    overdue: Vec<u64>,
     /// Reads that run once this index is applied.
     confirmed: BTreeMap<u64, Vec<Read>>,
 }
@@ -116,10 +118,24 @@ impl Reads {
         self.queued.extend(unconfirmed.into_values().flat_map(|request| request.reads));
     }
 
-    pub(super) fn requeue_overdue(&mut self, now: Duration) {
-        let overdue =
-            self.unconfirmed.extract_if(.., |_, request| request.sent_at + INDEX_TIMEOUT <= now);
-        self.queued.extend(overdue.flat_map(|(_, request)| request.reads));
+    /// Marks the requests that must be repeated.
+    pub(super) fn find_overdue(&mut self, now: Duration) {
+        self.unconfirmed.retain(|_, request| !request.reads.is_empty());
+        let overdue = self.unconfirmed.iter().filter(|(_, it)| it.sent_at + INDEX_TIMEOUT <= now);
+        self.overdue = overdue.map(|(number, _)| *number).collect();
+    }
+
+    pub(super) const fn has_overdue(&self) -> bool {
+        !self.overdue.is_empty()
+    }
+
+    /// Takes a request that is repeated now: its number, and its reads.
+    pub(super) fn take_overdue(&mut self, now: Duration) -> Option<(u64, &[Read])> {
+        let number = std::iter::from_fn(|| self.overdue.pop())
+            .find(|number| self.unconfirmed.contains_key(number))?;
+        let request = self.unconfirmed.get_mut(&number)?;
+        request.sent_at = now;
+        Some((number, &request.reads))
     }
 
     pub(super) fn confirm(&mut self, confirmed: Vec<ConfirmedRead>) {

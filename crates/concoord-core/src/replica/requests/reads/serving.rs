@@ -30,7 +30,8 @@ impl Requests {
     /// stream.
     pub(crate) fn request_read_index(&mut self, parts: &mut Proposing<'_>) {
         let Proposing { leader, clock, consensus, actions, .. } = parts;
-        if !self.reads.needs_index(clock.ticks()) {
+        let needs_index = self.reads.needs_index(clock.ticks());
+        if !needs_index && !self.reads.has_overdue() {
             return;
         }
         let may_ask = match leader {
@@ -45,13 +46,21 @@ impl Requests {
         if !may_ask {
             return;
         }
-        let reads = self.reads.take_queued(clock.ticks());
-        if let Leader::Other(leader) = *leader {
-            self.activity.mark_unreported(reads.iter().filter_map(|read| read.kind.session()));
-            self.activity.report(leader, actions);
+        let mut report = |reads: &[Read]| {
+            if let Leader::Other(leader) = *leader {
+                self.activity.mark_unreported(reads.iter().filter_map(|read| read.kind.session()));
+                self.activity.report(leader, actions);
+            }
+        };
+        while let Some((number, reads)) = self.reads.take_overdue(clock.now()) {
+            report(reads);
+            consensus.repeat_read(number);
         }
-        let number = consensus.read();
-        self.reads.await_index(number, clock.now(), reads);
+        if needs_index {
+            let reads = self.reads.take_queued(clock.ticks());
+            report(&reads);
+            self.reads.await_index(consensus.read(), clock.now(), reads);
+        }
     }
 
     /// These requests got their read index.
