@@ -64,3 +64,11 @@ class Halfway:
     def __concoord_removing__(self):
         self.marks.append("hook")
         raise exception.RefusedError("it stays")
+
+
+class Brittle:
+    def touch(self):
+        pass
+
+    def __concoord_removing__(self):
+        raise KeyError("children")

@@ -8,7 +8,7 @@ mod restore;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use concoord::{Client, ObjectName, Options as ClientOptions, Value};
+use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use concoord_json::to_json;
 use concoord_os::Compat;
 use concoord_protocol::classes::Prefer;
@@ -25,7 +25,7 @@ use crate::commands::export::saved::Saved;
 use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
-use crate::output::{IntegerOptions, say_result, table, text};
+use crate::output::{IntegerOptions, note, say_result, table, text};
 use crate::text::holders;
 use crate::text::state::{self, StatePath};
 
@@ -284,7 +284,21 @@ fn remove(
     if erases {
         require_version(client, Version::V3)?;
     }
-    let existed = if erases { client.erase(object) } else { client.remove(object) }?;
+    let operation = if erases { Operation::Erase } else { Operation::Remove };
+    let call_options = CallOptions { object: Some(object.clone()), ..CallOptions::default() };
+    let call =
+        client.prepare(call_options, operation.method(), &Arguments::default(), options.timeout)?;
+    let reply = client.call_prepared(call, &mut || false);
+    let existed = reply.result? == Value::Bool(true);
+    if !reply.warnings.is_empty() {
+        for warning in &reply.warnings {
+            note(format!("WARNING: {}.", escape::line(warning)));
+        }
+        let json = json!({ "removed": existed, "warnings": reply.warnings });
+        say_result(options.json, &json, &format!("{name} is removed, with a warning"));
+        let incomplete = Failure::new(Exit::Raised, "data of other objects may be left");
+        return if erases { Err(incomplete) } else { Ok(()) };
+    }
     let done = if erases && !existed {
         format!("there is no {name}; any events and history of that name are erased")
     } else if erases {

@@ -14,7 +14,7 @@ use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::{ClusterOptions, with_address};
 use crate::options::parse::{quota, seconds};
 use crate::options::units::{Retention, warn_if_tiny};
-use crate::output::{grouped, note, say_result, table};
+use crate::output::{grouped, say_result, table};
 use crate::replica_connection::ReplicaConnection;
 use crate::text::archive_status::retention;
 use crate::text::time::in_words;

@@ -180,6 +180,10 @@ pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult
             // A broken object must not be able to stay for ever.
             runner.outbox().truncate(earlier_events);
             report_failure(runner, key, &PyString::new(py, REMOVING_HOOK), &error)?;
+            if runner.rules().warns_callers {
+                runner.notes().add_failed_hook(py, key, REMOVING_HOOK, &error);
+                runner.host().warn_of_removal(py, &key.class.name, error.value(py))?;
+            }
         }
     }
     runner.remove(py, key)

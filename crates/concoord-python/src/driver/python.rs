@@ -70,6 +70,7 @@ python_class! {
         fn check_stack();
         fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
         fn warn(text: &str);
+        fn warn_of_removal(class: &str, error: &Any<'py>);
         fn take_warnings() -> Vec<String>;
         fn fit_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Arguments<'py>;
 

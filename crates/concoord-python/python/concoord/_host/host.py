@@ -235,6 +235,13 @@ class Host:
         if self._failures is not None:
             self._failures.append(error)
 
+    def warn_of_removal(self, class_name: str, error: BaseException) -> None:
+        """Tell the caller of a removal that the hook has failed."""
+        caller_warnings.add(
+            f"the object of {class_name} is removed, but __concoord_removing__ has raised "
+            f"{type(error).__name__}, so its work is not done. The replica's log has the traceback"
+        )
+
     def warn(self, text: str) -> None:
         """Write to the log of the replica."""
         sys.stderr.write(f"WARNING: {text}\n")

@@ -358,6 +358,12 @@ impl Notes {
         self.change(|notes| notes.end(Some(outcome)));
     }
 
+    /// Notes the exception of a hook that has no record of its own, and has not ended its call.
+    pub(crate) fn add_failed_hook(&self, py: Python<'_>, key: &Key, hook: &str, error: &PyErr) {
+        self.change(|notes| notes.begin(Noted::of(Kind::InnerCall, key, hook), true));
+        self.end(py, Err(error));
+    }
+
     /// Notes that the running method removes an object.
     pub(crate) fn add_removal(&self, key: &Key) {
         if self.count_inner() {

@@ -1,0 +1,36 @@
+"""A removal whose hook fails says so."""
+
+import contextlib
+import subprocess
+
+import pytest
+from halfway import Brittle
+from support.paths import CONCOORD
+
+import concoord
+from concoord.exception import ConcoordWarning
+from concoord.testing import Cluster
+
+
+def test_caller_and_history_learn_of_a_failed_hook():
+    with (
+        Cluster(1, Brittle) as cluster,
+        contextlib.closing(concoord.Session(cluster.address)) as session,
+    ):
+
+        def run(*words):
+            command = [*CONCOORD, "objects", *words, "-b", cluster.address]
+            return subprocess.run(command, capture_output=True, text=True, check=False)
+
+        brittle = concoord.proxy_for(Brittle)(session=session, name="a")
+        brittle.touch()
+        with pytest.warns(ConcoordWarning, match="__concoord_removing__ has raised KeyError"):
+            assert concoord.remove(brittle)
+        history = run("history", "Brittle", "a").stdout.splitlines()
+        assert any("__concoord_removing__" in line and "KeyError" in line for line in history)
+
+        brittle.touch()
+        erased = run("remove", "Brittle", "a", "--erase")
+        assert erased.returncode == 7
+        assert "erased" not in erased.stdout
+        assert not concoord.exists(brittle)
