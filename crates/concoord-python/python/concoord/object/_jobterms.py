@@ -48,8 +48,8 @@ COUNT_MAX = 1000
 """Limit for the jobs of one worker, for those of one key, and for a page of jobs."""
 
 OF_TASK = 1.0
-"""The `per_key` of a job that has the limit of its task. It is the only one that is no int. After a
-rollback, the class of release 2.2 reads it as its default."""
+"""The `per_key` of a job that has the limit of its task. It is the only one that is no int. The
+class of release 2.2 would read it as its default."""
 
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""
