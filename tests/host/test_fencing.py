@@ -253,14 +253,11 @@ def test_gateway_passes_the_token_of_its_client_and_guards(api, session) -> None
     opened = api.ask("POST", "sessions", {"label": "editor"})["session"]
     api.ask("POST", f"{sign}{token}", Concoord_Session=opened)
     assert api.ask("POST", f"{sign}{token + 1}", Idempotency_Key="a") == "412 fenced"
-    # The refusal has not used up the key, and then the call runs once.
-    for guard in token + 1, token, token, token + 1:
-        api.ask("POST", f"{sign}{guard}", Idempotency_Key="a")
+    assert api.ask("POST", f"{sign}{token}", Idempotency_Key="a") == "412 fenced"
     callers = concoord.proxy_for(Page)(session=session, name="http").read()
     assert [(it.name, it.host, it.program) for it in callers] == [
         ("web", "", "concoord gateway"),
         ("web", "127.0.0.1", "editor"),
-        ("web", "", "concoord gateway"),
     ]
 
 

@@ -183,13 +183,6 @@ impl IdempotencyKey {
     pub fn new(text: &str) -> Self {
         Self(xxh3_128(text.as_bytes()).to_le_bytes())
     }
-
-    /// Returns the key that takes its place if its first call had no effect.
-    #[must_use]
-    pub fn next(self) -> Self {
-        // No text begins with this byte.
-        Self(xxh3_128(&[&[0xff][..], &self.0].concat()).to_le_bytes())
-    }
 }
 
 /// A call of a method of an object.

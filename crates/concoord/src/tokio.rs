@@ -33,11 +33,6 @@ use crate::route::Route;
 use crate::session::{NewCall, Query, Reply, Session, SessionHealth, Ticket};
 use crate::{Arguments, CallOptions, Error, Interface, Options, Status, Value, reply};
 
-const REPEATED: Result<Value, Error> = Err(Error::Refusal(Refusal::Repeated));
-
-/// After so many attempts that a hosted guard has refused, an idempotency key is used up.
-const FENCED_ATTEMPTS_MAX: usize = 100;
-
 /// How often [`Client::call_once`] asks whether the first call with its key has ended.
 const OUTCOME_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -159,36 +154,13 @@ impl Client {
         arguments: &Arguments,
         timeout: Duration,
     ) -> Result<Value, Error> {
+        const REPEATED: Result<Value, Error> = Err(Error::Refusal(Refusal::Repeated));
         let start = Instant::now();
+        let idempotency_key = Some(IdempotencyKey::new(key));
         let new_call = self.options.new_call(call_options.clone(), 0, method, arguments)?;
-        let mut key = IdempotencyKey::new(key);
-        // Only the worker checks a hosted guard, so a call that it refuses has used its key. That call had
-        // no effect. So all later attempts agree on the next key.
-        for _ in 0..FENCED_ATTEMPTS_MAX {
-            let keyed = NewCall { idempotency_key: Some(key), ..new_call.clone() };
-            let outcome = self.send(keyed, timeout).await;
-            if outcome != REPEATED {
-                return outcome;
-            }
-            let first = self.first_outcome(key, start, timeout).await;
-            if !matches!(first, Err(Error::Refusal(Refusal::Fenced { .. }))) {
-                return first;
-            }
-            key = key.next();
-        }
-        Err(Error::Refusal(Refusal::KeyReused))
-    }
-
-    /// Waits for the outcome of the first call with a key, until `timeout` has passed since `start`.
-    async fn first_outcome(
-        &self,
-        key: IdempotencyKey,
-        start: Instant,
-        timeout: Duration,
-    ) -> Result<Value, Error> {
-        let mut outcome = REPEATED;
+        let mut outcome = self.send(NewCall { idempotency_key, ..new_call }, timeout).await;
         let read = NewCall {
-            idempotency_key: Some(key),
+            idempotency_key,
             method: Operation::GetOutcome.method().into(),
             ..NewCall::default()
         };

@@ -2,8 +2,7 @@
 //!
 //! A hosted object's guard therefore travels with its call, which must be a hosted one as well. The
 //! machine can't wait for the worker's decision. So a call that the worker refuses has used its
-//! idempotency key, and watchers see it, like a call that raises. A client that repeats it gets that
-//! refusal, and goes on with the [next key](concoord_protocol::call::IdempotencyKey::next).
+//! idempotency key, and watchers see it, like a call that raises.
 
 use concoord_protocol::call::{Call, Guard, Outcome};
 use concoord_protocol::operation::Operation;
