@@ -392,15 +392,10 @@ impl Consensus {
     /// with the number that this function returns. The answer may be lost.
     pub(crate) fn read(&mut self) -> u64 {
         self.reads += 1;
-        self.repeat_read(self.reads);
-        self.reads
-    }
-
-    /// Sends the request with that number again.
-    pub(crate) fn repeat_read(&mut self, number: u64) {
         // The context must be unique among all replicas: the leader matches answers to requests by
         // it alone. With the same number, a late answer to another replica would confirm our read.
-        self.node.read_index([self.id().0, number].map(u64::to_le_bytes).concat());
+        self.node.read_index([self.id().0, self.reads].map(u64::to_le_bytes).concat());
+        self.reads
     }
 
     /// Whether a peer needs a snapshot or is receiving one.

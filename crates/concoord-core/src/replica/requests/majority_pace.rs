@@ -99,7 +99,7 @@ fn running_workers(facts: Facts<'_>) -> BTreeMap<ReplicaId, WorkerPulse> {
     let worker_of = |id| {
         let heard = facts.pulses.of(id)?;
         let worker = heard.pulse.worker?;
-        (facts.now() < heard.advanced_at + STALL_TIME).then_some((id, worker))
+        if facts.now() < heard.advanced_at + STALL_TIME { Some((id, worker)) } else { None }
     };
     facts.other_voters_with_objects().filter_map(worker_of).collect()
 }

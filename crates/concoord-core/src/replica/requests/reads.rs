@@ -10,8 +10,9 @@
 //! 3. The replica waits until it has applied this index. Then the reads run on its own state, those
 //!    of hosted objects in the worker.
 //!
-//! If no read index arrives within [`INDEX_TIMEOUT`], the replica repeats its request. That keeps its number,
-//! so a late answer still counts: a slow link may need longer for each one. A new leader gets a new request.
+//! If no read index arrives within [`INDEX_TIMEOUT`], the replica requests another one. A late answer
+//! still counts, since a slow link may need longer for each. Each attempt has a new number: a late
+//! acknowledgement of a number that is used again would confirm newer reads at a former leader.
 //!
 //! Keep-alives and backups use the same path: a keep-alive confirms that the session is open, and a
 //! backup must contain all answered calls.
@@ -51,6 +52,8 @@ pub(super) struct Reads {
     unconfirmed: BTreeMap<u64, IndexRequest>,
     /// The numbers of those that must be repeated.
     overdue: Vec<u64>,
+    /// The number of the first attempt, by that of each later one.
+    first_attempts: BTreeMap<u64, u64>,
     /// Reads that run once this index is applied.
     confirmed: BTreeMap<u64, Vec<Read>>,
 }
@@ -121,6 +124,7 @@ impl Reads {
     /// Marks the requests that must be repeated.
     pub(super) fn find_overdue(&mut self, now: Duration) {
         self.unconfirmed.retain(|_, request| !request.reads.is_empty());
+        self.first_attempts.retain(|_, first| self.unconfirmed.contains_key(first));
         let overdue = self.unconfirmed.iter().filter(|(_, it)| it.sent_at + INDEX_TIMEOUT <= now);
         self.overdue = overdue.map(|(number, _)| *number).collect();
     }
@@ -138,8 +142,13 @@ impl Reads {
         Some((number, &request.reads))
     }
 
+    pub(super) fn add_attempt(&mut self, first: u64, number: u64) {
+        self.first_attempts.insert(number, first);
+    }
+
     pub(super) fn confirm(&mut self, confirmed: Vec<ConfirmedRead>) {
         for ConfirmedRead { request: number, index } in confirmed {
+            let number = self.first_attempts.remove(&number).unwrap_or(number);
             if let Some(request) = self.unconfirmed.remove(&number) {
                 self.confirmed.entry(index).or_default().extend(request.reads);
             }

@@ -52,9 +52,9 @@ impl Requests {
                 self.activity.report(leader, actions);
             }
         };
-        while let Some((number, reads)) = self.reads.take_overdue(clock.now()) {
+        while let Some((first, reads)) = self.reads.take_overdue(clock.now()) {
             report(reads);
-            consensus.repeat_read(number);
+            self.reads.add_attempt(first, consensus.read());
         }
         if needs_index {
             let reads = self.reads.take_queued(clock.ticks());
