@@ -66,9 +66,9 @@ impl Permits {
         self.revoked = revoked;
     }
 
-    /// Forgets one revoked permit of a caller for which `is_its` holds. Returns whether there was one.
-    pub(crate) fn forget_revoked(&mut self, is_its: impl Fn(Caller) -> bool) -> bool {
-        self.revoked.extract_if(.., |_, caller| is_its(*caller)).next().is_some()
+    /// Forgets one revoked permit of a caller. Returns whether there was one.
+    pub(crate) fn forget_revoked(&mut self, caller: Caller) -> bool {
+        self.revoked.extract_if(.., |_, holder| *holder == caller).next().is_some()
     }
 
     pub(crate) fn has_revoked(&self) -> bool {

@@ -34,7 +34,8 @@ pub const BOUNDED: &str = concoord_protocol::builtin::BOUNDED_SEMAPHORE;
 /// 4. the permit that has been held longest;
 /// 5. a new one, unless the semaphore is bounded.
 ///
-/// In 2 and 3, a permit that a reset has revoked counts last. Its release frees nothing, and raises `LockLost`.
+/// After 2 comes a permit that a reset has taken from the caller. Its release frees nothing, and
+/// returns `False`, which clients report as a loss.
 ///
 /// So a semaphore does not grow if one client only acquires and another only releases. Its memory
 /// grows with the number of held permits and waiting calls.
@@ -104,7 +105,7 @@ impl Semaphore {
         Reply::Value(self.held.grant(context.caller, context).into())
     }
 
-    fn release(&mut self, n: i64, context: &mut Context<'_>) -> Result<(), Exception> {
+    fn release(&mut self, n: i64, context: &mut Context<'_>) -> Result<Value, Exception> {
         let n = match u64::try_from(n) {
             Ok(n) if n > 0 => n,
             Ok(_) | Err(_) => return Err(value_error("n must be one or more")),
@@ -129,12 +130,7 @@ impl Semaphore {
         }
         self.value = value - lost;
         self.pass_on(context);
-        if lost > 0 {
-            let words = "the semaphore was reset while the caller held a permit";
-            let args = vec![words.into(), "released".into()];
-            return Err(Exception { args, ..Exception::of("concoord.exception", "LockLost", "") });
-        }
-        Ok(())
+        Ok(if lost > 0 { Value::Bool(false) } else { Value::None })
     }
 
     /// Takes back one permit, chosen as [`Semaphore`] describes.
@@ -142,14 +138,11 @@ impl Semaphore {
         let held = &mut self.held;
         let named = context.guard.take().filter(|token| held.contains(*token));
         let own = named.or_else(|| held.of_caller(caller));
-        if own.is_none() && held.forget_revoked(|holder| holder == caller) {
+        if own.is_none() && held.forget_revoked(caller) {
             return TakenBack::Revoked;
         }
-        let of_session = own.or_else(|| held.of_session(caller.session));
-        if of_session.is_none() && held.forget_revoked(|holder| holder.session == caller.session) {
-            return TakenBack::Revoked;
-        }
-        let Some(token) = of_session.or_else(|| held.oldest()) else { return TakenBack::Nothing };
+        let token = own.or_else(|| held.of_session(caller.session)).or_else(|| held.oldest());
+        let Some(token) = token else { return TakenBack::Nothing };
         held.take(token, context);
         TakenBack::Held
     }
@@ -217,7 +210,9 @@ impl Object for Semaphore {
     ) -> Result<Reply, Exception> {
         match call.method() {
             "acquire" => return Ok(self.acquire(WaitTimeout::of_semaphore(call)?, context)),
-            "release" => self.release(call.small_int(0)?.unwrap_or(1), context)?,
+            "release" => {
+                return self.release(call.small_int(0)?.unwrap_or(1), context).map(Reply::Value);
+            }
             INIT => self.initialise(call, context)?,
             _ => return Err(call.not_implemented()),
         }

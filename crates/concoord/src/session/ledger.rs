@@ -187,7 +187,10 @@ impl Ledger {
             Err(Error::SessionExpired | Error::Closed) => Some(Loss::SessionEnded),
             Ok(Reply::Outcome(Outcome::Refused(Refusal::Fenced { .. }), _)) => Some(Loss::Released),
             Ok(Reply::Outcome(Outcome::Raised(_), _)) if owner != Owner::Count => None,
-            Ok(Reply::Outcome(Outcome::Raised(raised), _)) if is_lock_lost(raised) => {
+            // A reset has taken the permit.
+            Ok(Reply::Outcome(Outcome::Returned(result), _))
+                if owner == Owner::Count && Value::decode(result) == Ok(Value::Bool(false)) =>
+            {
                 Some(Loss::Released)
             }
             // The entries are held again. This includes the permits of a semaphore that has raised
@@ -372,9 +375,4 @@ fn returned(result: &Result<Reply, Error>) -> Option<Value> {
 /// Returns the fencing token that a call returned; `None` if it acquired nothing.
 fn token_of(value: &Value) -> Option<u64> {
     if let Value::Int(token) = value { u64::try_from(*token).ok() } else { None }
-}
-
-/// Whether an encoded exception says that a reset has revoked a permit.
-fn is_lock_lost(raised: &[u8]) -> bool {
-    matches!(Value::decode(raised), Ok(Value::Exception(it)) if it.name == "LockLost")
 }
