@@ -163,6 +163,10 @@ impl KeyVersions {
         self.marks.compacted.max(self.after_gaps())
     }
 
+    fn is_lost(&self, revision: i64) -> bool {
+        self.gaps.iter().any(|gap| gap.before < revision && revision < gap.after)
+    }
+
     fn after_gaps(&self) -> i64 {
         self.gaps.back().map_or(0, |gap| gap.after)
     }
@@ -193,16 +197,18 @@ impl KeyVersions {
             ..=0 => Ok(None),
             _ if revision > self.marks.revision => Err(KeyspaceError::FutureRevision),
             _ if revision < self.marks.compacted => Err(KeyspaceError::Compacted),
-            _ if self.gaps.iter().any(|gap| gap.before < revision && revision < gap.after) => {
-                Err(KeyspaceError::Compacted)
-            }
+            _ if self.is_lost(revision) => Err(KeyspaceError::Compacted),
             _ => Ok(Some(At { revision, position: 0 })),
         }
     }
 
     /// Fails if the versions of a revision were deleted.
-    pub(super) const fn check_kept(&self, revision: i64) -> Result<(), KeyspaceError> {
-        if revision < self.marks.oldest { Err(KeyspaceError::Compacted) } else { Ok(()) }
+    pub(super) fn check_kept(&self, revision: i64) -> Result<(), KeyspaceError> {
+        if revision < self.marks.oldest || self.is_lost(revision) {
+            Err(KeyspaceError::Compacted)
+        } else {
+            Ok(())
+        }
     }
 
     /// Fails unless all changes from a revision on are known.
