@@ -46,7 +46,7 @@ impl ArchiveOptions {
         let keep = self.archive_keep.map_or(KEEP, |keep| keep.checked("--archive-keep"));
         let mut spared_until_ms = 0;
         if self.archive_keep.is_some_and(|keep| keep.is_doubtful) {
-            note("Until then, the backups that the archive has now are kept.");
+            note("So that you can correct it, the existing backups are kept for a week.");
             spared_until_ms = wall_ms();
         }
         if interval > INTERVAL_MAX || keep < interval {
