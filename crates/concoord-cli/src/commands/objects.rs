@@ -290,12 +290,12 @@ fn remove(
         client.prepare(call_options, operation.method(), &Arguments::default(), options.timeout)?;
     let reply = client.call_prepared(call, &mut || false);
     let existed = reply.result? == Value::Bool(true);
-    if !reply.warnings.is_empty() {
-        for warning in &reply.warnings {
-            note(format!("WARNING: {}.", escape::line(warning)));
-        }
+    for warning in &reply.warnings {
+        note(format!("WARNING: {}.", escape::line(warning)));
+    }
+    if reply.warnings.iter().any(|warning| warning.contains("but __concoord_removing__")) {
         let json = json!({ "removed": existed, "warnings": reply.warnings });
-        say_result(options.json, &json, &format!("{name} is removed, with a warning"));
+        say_result(options.json, &json, &format!("{name} is removed, but its hook has failed"));
         let incomplete = Failure::new(Exit::Raised, "data of other objects may be left");
         return if erases { Err(incomplete) } else { Ok(()) };
     }

@@ -168,7 +168,10 @@ fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> 
 /// Removes the object, unless its hook refuses. Returns whether it existed.
 pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<bool> {
     let key = &frame.key;
-    if key.class.has(py, REMOVING_HOOK) && !changed(frame).is_unloadable() {
+    let has_hook = key.class.has(py, REMOVING_HOOK);
+    if has_hook && let Err(reason) = changed(frame).check_loaded() {
+        report_failed_removal(py, runner, key, &reason)?;
+    } else if has_hook {
         let earlier_events = runner.outbox().count();
         let hook = || call_removing_hook(py, runner, frame);
         if let Err(error) = method_ends::run(py, runner, frame, Atomicity::Plain, hook) {
@@ -180,13 +183,24 @@ pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult
             // A broken object must not be able to stay for ever.
             runner.outbox().truncate(earlier_events);
             report_failure(runner, key, &PyString::new(py, REMOVING_HOOK), &error)?;
-            if runner.rules().warns_callers {
-                runner.notes().add_failed_hook(py, key, REMOVING_HOOK, &error);
-                runner.host().warn_of_removal(py, &key.class.name, error.value(py))?;
-            }
+            report_failed_removal(py, runner, key, &error)?;
         }
     }
     runner.remove(py, key)
+}
+
+/// Tells the caller and the history that an object goes without the work of its hook.
+fn report_failed_removal(
+    py: Python<'_>,
+    runner: &Runner,
+    key: &Key,
+    error: &PyErr,
+) -> PyResult<()> {
+    if !runner.rules().warns_callers {
+        return Ok(());
+    }
+    runner.notes().add_failed_hook(py, key, REMOVING_HOOK, error);
+    runner.host().warn_of_removal(py, &key.class.name, error.value(py))
 }
 
 fn call_removing_hook(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<()> {

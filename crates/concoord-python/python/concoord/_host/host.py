@@ -239,7 +239,7 @@ class Host:
         """Tell the caller of a removal that the hook has failed."""
         caller_warnings.add(
             f"the object of {class_name} is removed, but __concoord_removing__ has raised "
-            f"{type(error).__name__}, so its work is not done. The replica's log has the traceback"
+            f"{type(error).__name__}, so its work is not done. The history has the error"
         )
 
     def warn(self, text: str) -> None:
