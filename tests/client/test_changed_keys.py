@@ -64,6 +64,28 @@ def test_named_tuple_does_not_find_a_shorter_plain_one(shared):
         assert Point(1) not in points
 
 
+def test_named_tuple_does_not_find_a_shorter_one_with_other_fields(shared):
+    class Row(NamedTuple):
+        row: int
+
+    with Map(shared.bootstrap) as points:
+        points.update({Row(1): "other class", older(Point, row=2, wing=5): "other field"})
+        assert Point(1) not in points
+        assert Point(2, 5) not in points
+
+
+def test_map_runs_no_default_factory(shared):
+    numbers = iter(range(100))
+
+    @dataclasses.dataclass(frozen=True)
+    class Ticket:
+        number: int = dataclasses.field(default_factory=numbers.__next__)
+
+    with Map(shared.bootstrap) as tickets:
+        tickets.put(Ticket(), "first")
+    assert Ticket().number == 1
+
+
 def spelled(tag, text):
     return standin.Unreadable("value", "", tag + b"\x78" + bytes([len(text)]) + text.encode())
 

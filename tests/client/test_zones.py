@@ -53,10 +53,10 @@ def test_method_computes_in_the_zone_of_its_argument(post):
 
 @pytest.mark.parametrize("fold", [0, 1])
 @pytest.mark.parametrize("day", [dt.date(2026, 10, 25), dt.date(2027, 3, 28)])
-def test_repeated_or_skipped_hour_keeps_its_side(post, day, fold):
+def test_repeated_or_skipped_hour_arrives_with_its_offset(post, day, fold):
     time = dt.datetime.combine(day, dt.time(2, 30, fold=fold), BERLIN)
     post.keep(time)
-    assert post.shown() == repr(time) == repr(post.kept())
+    assert post.shown() == repr(dt.datetime.fromisoformat(time.isoformat())) == repr(post.kept())
 
 
 @pytest.mark.parametrize("zone", ["Asia/Tokyo", "Mars/Olympus", "Europe", "localtime", "../UTC"])

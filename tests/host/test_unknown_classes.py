@@ -41,8 +41,13 @@ class Sketch(pydantic.BaseModel):
     tags: list[LongTag]
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclasses.dataclass
 class Writer:
+    name: str
+
+
+@dataclasses.dataclass(frozen=True)
+class FrozenWriter:
     name: str
 
 
@@ -90,8 +95,8 @@ def test_annotations_lead_through_containers_and_unions(post):
     ann = blog.Author("ann")
     shown = post.show(
         Writer("ann"),
-        images={Writer("ann"): [Picture("u"), None]},
-        pair=(Spot(1), Feeling.GLAD),
+        images={ann: [Picture("u"), None]},
+        pair=(Spot(1), blog.Mood.GLAD),
         bundle={"author": Writer("ann")},
         one=Writer("ann"),
         other=NewDraft(title="t"),
@@ -99,6 +104,13 @@ def test_annotations_lead_through_containers_and_unions(post):
     images = {ann: [blog.Image("u"), None]}
     pair = blog.Place(1), blog.Mood.GLAD
     assert shown == repr([ann, images, pair, {"author": ann}, ann, Draft(title="t")])
+
+
+def test_argument_that_may_be_a_stored_key_stays_a_stand_in(post):
+    with pytest.warns(ConcoordWarning, match="stand-in"):
+        shown = post.show(FrozenWriter("ann"), pair=(Spot(1), Feeling.GLAD))
+    assert "FrozenWriter" in shown
+    assert "Feeling" in shown
 
 
 @pytest.mark.parametrize(

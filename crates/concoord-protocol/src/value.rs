@@ -12,6 +12,7 @@
 mod convert;
 mod encoded;
 mod instance;
+mod older_calls;
 pub(crate) mod shortened;
 pub mod spelling;
 mod value_writer;
@@ -26,6 +27,7 @@ pub use self::convert::FromValue;
 pub use self::encoded::{EncodedArguments, encoded_item};
 pub use self::instance::{Instance, InstanceKind};
 use self::instance::{read_named, write_named};
+pub use self::older_calls::DEFAULTS;
 pub use self::value_writer::{Collection, SizeLimit, TooLarge, ValueWriter};
 use crate::limits::VALUE_DEPTH_MAX;
 

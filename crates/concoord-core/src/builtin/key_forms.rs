@@ -5,15 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use concoord_protocol::value::{Instance, InstanceKind, Value};
+use concoord_protocol::value::{DEFAULTS, Instance, InstanceKind, Value};
 
-use super::stored_value::Key;
-
-/// The attribute that lists those fields.
-const DEFAULTS: &str = "__defaults__";
+use super::stored_value::{Key, StoredValue};
 
 /// A search tries each subset of at most so many fields: the last ones, where new fields usually are.
-const FIELDS_MAX: usize = 8;
+const FIELDS_MAX: usize = 4;
 
 /// Larger keys have no earlier forms.
 const KEY_BYTES_MAX: usize = 4 << 10;
@@ -72,6 +69,21 @@ impl KeyForms {
         });
         Key::of(&value).expect("a key stays valid without some of its fields")
     }
+}
+
+/// Whether two keys have instances of the same classes, with the same fields. Named tuples are equal
+/// even if they don't.
+pub(super) fn have_same_fields(one: &StoredValue, other: &StoredValue) -> bool {
+    let fields_of = |key: &StoredValue| {
+        let mut fields = Vec::new();
+        each_instance(&mut key.value(), &mut |instance| {
+            let Instance { module, name: class, .. } = &*instance;
+            let names = instance.fields.iter().map(|(name, _)| name.clone());
+            fields.push((module.clone(), class.clone(), names.collect::<BTreeSet<_>>()));
+        });
+        fields
+    };
+    fields_of(one) == fields_of(other)
 }
 
 fn defaulted_in(instance: &Instance) -> Vec<Field> {

@@ -10,12 +10,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use concoord_protocol::call::SessionId;
-use concoord_protocol::value::{Exception, Value, may_have_instances};
+use concoord_protocol::value::{Exception, Value};
 use concoord_protocol::version::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::key_forms::KeyForms;
+use super::key_forms::{KeyForms, have_same_fields};
 use super::stored_value::{Key, StoredValue};
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
@@ -165,11 +165,11 @@ impl<T: TableItem> Table<T> {
         if self.entries.contains_key(&present.id) {
             return present;
         }
-        let stored = |earlier| {
+        let stored = |earlier: Key| {
+            let wanted = earlier.original.clone();
             let Key { id, .. } = self.respell(earlier, version);
             let original = self.entries.get(&id)?.key(&id).clone();
-            // A plain tuple has gained no field.
-            may_have_instances(original.bytes()).then_some(Key { id, original })
+            have_same_fields(&original, &wanted).then_some(Key { id, original })
         };
         forms.earlier().find_map(stored).unwrap_or(present)
     }

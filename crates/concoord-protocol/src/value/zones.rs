@@ -48,12 +48,10 @@ pub fn remove(encoded: &mut Bytes) {
 }
 
 /// As [`removed`], for the arguments of a call, or those of the calls of a transaction.
-#[must_use]
-pub fn removed_from_call(call: &Call) -> Option<Call> {
+pub(crate) fn removed_from_arguments(call: &Call) -> Option<Bytes> {
     let is_transaction = call.method == Operation::Transaction.method();
     let strings = if is_transaction { ByteStrings::Encodings } else { ByteStrings::Data };
-    let arguments = rewrite(&call.arguments, strings).ok()??;
-    Some(Call { arguments, ..call.clone() })
+    rewrite(&call.arguments, strings).ok()?
 }
 
 /// All lengths are definite, and count items. So a text can be replaced without regard to what contains it.
@@ -133,7 +131,7 @@ mod tests {
             let method = Operation::Transaction.method().into();
             Call { method, arguments: outer.encode().unwrap(), ..Call::default() }
         };
-        assert_eq!(removed_from_call(&call_with(ZONED)), Some(call_with(PLAIN)));
+        assert_eq!(call_with(ZONED).before_version_4(), Some(call_with(PLAIN)));
     }
 
     #[test]

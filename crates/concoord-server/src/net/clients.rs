@@ -26,7 +26,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, Refusing, Size};
 use concoord_protocol::retention::Retention;
 use concoord_protocol::transaction;
-use concoord_protocol::value::{Arguments, Value, zones};
+use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
 
 use crate::access::{AuditLog, Authenticator, Authorizer, Filtered, Source};
@@ -297,12 +297,12 @@ impl Clients {
         Ok(())
     }
 
-    /// Removes the names of time zones from a call, as long as replicas of release 2.2 may get it.
+    /// Removes what version 4 has added to a call, as long as replicas of release 2.2 may get it.
     fn for_cluster(&self, request: Request, client: &ConnectedClient) -> Request {
         if let Request::Call(call) = &request
             && client.version >= Version::V4
             && self.replica.version() < Version::V4
-            && let Some(plain) = zones::removed_from_call(call)
+            && let Some(plain) = call.before_version_4()
         {
             return Request::Call(plain);
         }

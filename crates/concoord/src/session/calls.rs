@@ -45,7 +45,6 @@ use concoord_protocol::limits::{
 };
 use concoord_protocol::message::{Request, write_frame};
 use concoord_protocol::operation::Operation;
-use concoord_protocol::value::zones;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::ClusterId;
 
@@ -758,7 +757,7 @@ impl SentCall {
         if let Request::Call(call) = &mut self.request {
             call.acked = acked;
             if version < Version::V4
-                && let Some(plain) = zones::removed_from_call(call)
+                && let Some(plain) = call.before_version_4()
             {
                 return write_frame(&Request::Call(plain), to);
             }

@@ -211,6 +211,10 @@ class _Revival:
         """Return `None` if the instance would lose or lack a field, or would be invalid."""
         origin, fields, *rest = stand_in.__reduce__()[1]
         others = dict(*rest)
+        may_be_key = origin.hashable and origin.kind in {DATACLASS, ENUM}
+        if self._is_argument and may_be_key:
+            # Earlier calls may have stored an equal stand-in, which an instance would not find.
+            return None
         if not _has_same_fields(cls, fields, others):
             return None
         if adapter_of(cls) is data_classes:

@@ -5,6 +5,7 @@ It then also finds a key that was stored without them: see `key_forms.rs` in the
 
 from __future__ import annotations
 
+import dataclasses
 from typing import Any, NamedTuple
 
 from concoord._values import instances
@@ -54,7 +55,7 @@ def _listed(key: Any, depth: int = 0) -> Any:
         if declared is None or parts is None:
             return key
         *origin, compared, others = parts
-        defaulted = [name for name, _ in compared if has_default_value(key, name)]
+        defaulted = [name for name, _ in compared if _has_fixed_default(key, name)]
         fields = {name: _listed(it, depth + 1) for name, it in compared}
         further = dict(others) | ({DEFAULTS: defaulted} if defaulted else {})
         stand_in = Record(Origin._make(origin), fields, further)
@@ -62,3 +63,15 @@ def _listed(key: Any, depth: int = 0) -> Any:
     except TypeError:  # the `Map` refuses a part without a hash
         return key
     return stand_in
+
+
+def _has_fixed_default(key: Any, name: str) -> bool:
+    """A factory of the user must not run: it may hand out ids."""
+    cls: Any = type(key)
+    declared = getattr(cls, "model_fields", None) or getattr(cls, "__dataclass_fields__", {})
+    factory = getattr(declared.get(name), "default_factory", None)
+    for attribute in getattr(cls, "__attrs_attrs__", ()):
+        if attribute.name == name:
+            factory = getattr(attribute.default, "factory", None)
+    is_fixed = factory in (None, dataclasses.MISSING, tuple, frozenset)
+    return is_fixed and has_default_value(key, name)

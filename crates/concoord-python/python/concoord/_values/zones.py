@@ -25,6 +25,9 @@ def suffix(time: datetime.datetime) -> str:
     zone_class = getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None)
     if zone_class is None or not isinstance(time.tzinfo, zone_class):
         return ""
+    if time.replace(fold=0).utcoffset() != time.replace(fold=1).utcoffset():
+        # In a repeated or skipped hour, it would not equal what release 2.2 has stored for it.
+        return ""
     name = getattr(time.tzinfo, "key", None)
     return f"[{name}]" if isinstance(name, str) and _NAME.fullmatch(name) else ""
 
