@@ -1,6 +1,7 @@
 //! The link of a session to a replica: sends requests, and leaves a replica that has failed. The
 //! table in `session.rs` lists the signs of a failure.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use concoord_auth::Channel;
 use concoord_protocol::address::Address;
+use concoord_protocol::call::SessionId;
 use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
 use concoord_protocol::message::{
     ClientHello, Hello, PREAMBLE, Request, read_message, take_frame, write_frame,
@@ -85,8 +87,10 @@ pub(super) struct Connection {
     connected_at: Duration,
     /// When `Open` was sent, if it has no answer yet.
     opening_since: Option<Duration>,
-    /// When the first keep-alive without an answer was sent.
-    keep_alive_sent_at: Option<Duration>,
+    /// When each keep-alive without an answer was sent, the oldest first.
+    keep_alives: VecDeque<Duration>,
+    /// The session that they are for.
+    kept_alive: Option<SessionId>,
     /// Whether new calls wait until the cluster has answered for the session.
     is_confirming: bool,
     /// When the session asked whether the replica is alive, if it has no answer yet.
@@ -119,7 +123,8 @@ impl Connection {
             has_asked_window: false,
             connected_at: now,
             opening_since: None,
-            keep_alive_sent_at: None,
+            keep_alives: VecDeque::new(),
+            kept_alive: None,
             is_confirming: false,
             probed_at: None,
             probe_delay: PROBE_DELAY,
@@ -146,9 +151,14 @@ impl Connection {
         self.opening_since.take()
     }
 
-    /// A keep-alive was answered. Returns when it was sent.
-    pub(super) const fn take_keep_alive(&mut self) -> Option<Duration> {
-        self.keep_alive_sent_at.take()
+    /// A keep-alive was answered. Returns the earliest time at which it can have been sent.
+    pub(super) fn take_keep_alive(&mut self) -> Option<Duration> {
+        self.keep_alives.pop_front()
+    }
+
+    /// Returns when the first keep-alive of a session was sent that has no answer.
+    fn first_keep_alive(&self, session: Option<SessionId>) -> Option<Duration> {
+        self.keep_alives.front().copied().filter(|_| self.kept_alive == session)
     }
 
     /// Bytes were read or written, so the replica is alive. Restarts its timeouts.
@@ -409,7 +419,10 @@ impl Session {
         let (Some(id), Link::Up(connection)) = (self.id, &mut self.link) else { return };
         connection.last_sent_at = now;
         connection.expect_answer(now);
-        connection.keep_alive_sent_at.get_or_insert(now);
+        if connection.kept_alive.replace(id) != Some(id) {
+            connection.keep_alives.clear();
+        }
+        connection.keep_alives.push_back(now);
         connection.has_asked_window = false;
         self.acknowledge();
         write_frame(&Request::KeepAlive(id), &mut self.output);
@@ -442,7 +455,8 @@ impl Session {
     /// keep-alive.
     pub(super) fn not_confirmed(&mut self, now: Duration) {
         if let Link::Up(connection) = &mut self.link {
-            connection.last_sent_at = connection.keep_alive_sent_at.unwrap_or(self.confirmed_at);
+            connection.last_sent_at =
+                connection.first_keep_alive(self.id).unwrap_or(self.confirmed_at);
         }
         self.flush(now);
     }
@@ -466,7 +480,7 @@ impl Session {
         // call that waits for the answer to a keep-alive can still go into a new session.
         if now > self.confirmed_at + self.timeout / 2 {
             connection.is_confirming = true;
-            if connection.keep_alive_sent_at.is_none() {
+            if connection.first_keep_alive(self.id).is_none() {
                 self.probe(now);
             }
             return;

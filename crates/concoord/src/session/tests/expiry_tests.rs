@@ -76,6 +76,22 @@ fn idle_session_sends_keep_alives() {
 }
 
 #[test]
+fn late_answer_confirms_only_the_time_of_its_own_keep_alive() {
+    let mut harness = Harness::open(&[1]);
+    let send = |harness: &mut Harness| {
+        harness.now += Duration::from_millis(50);
+        harness.session.keep_alive(harness.now);
+        harness.now
+    };
+    send(&mut harness);
+    let second = send(&mut harness);
+    harness.send(&Answer::Alive(SESSION));
+    send(&mut harness);
+    harness.send(&Answer::Alive(SESSION));
+    assert_eq!(harness.session.confirmed_at, second);
+}
+
+#[test]
 fn idle_client_stops_reconnecting_once_its_session_has_expired() {
     let mut harness = Harness::open(&[1]);
     harness.disconnect();
