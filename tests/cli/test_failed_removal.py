@@ -24,7 +24,7 @@ def test_caller_and_history_learn_of_a_failed_hook():
 
         brittle = concoord.proxy_for(Brittle)(session=session, name="a")
         brittle.touch()
-        with pytest.warns(ConcoordWarning, match="__concoord_removing__ has raised KeyError"):
+        with pytest.warns(ConcoordWarning, match="__concoord_removing__ .*KeyError"):
             assert concoord.remove(brittle)
         history = run("history", "Brittle", "a").stdout.splitlines()
         assert any("__concoord_removing__" in line and "KeyError" in line for line in history)

@@ -238,8 +238,8 @@ class Host:
     def warn_of_removal(self, class_name: str, error: BaseException) -> None:
         """Tell the caller of a removal that the hook has failed."""
         caller_warnings.add(
-            f"the object of {class_name} is removed, but __concoord_removing__ has raised "
-            f"{type(error).__name__}, so its work is not done. The history has the error"
+            f"the object of {class_name} is removed, but __concoord_removing__ has not done its "
+            f"work ({type(error).__name__}). See the log of the replica"
         )
 
     def warn(self, text: str) -> None:

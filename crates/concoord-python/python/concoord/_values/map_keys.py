@@ -66,9 +66,10 @@ def _listed(key: Any, depth: int = 0) -> Any:
 
 
 def _has_fixed_default(key: Any, name: str) -> bool:
-    """A factory of the user must not run: it may hand out ids."""
+    """Compare a field with its default, but run no factory of the user: it may hand out ids."""
     cls: Any = type(key)
-    declared = getattr(cls, "model_fields", None) or getattr(cls, "__dataclass_fields__", {})
+    names = "__pydantic_fields__", "model_fields", "__dataclass_fields__"
+    declared: Any = next((getattr(cls, it) for it in names if hasattr(cls, it)), {})
     factory = getattr(declared.get(name), "default_factory", None)
     for attribute in getattr(cls, "__attrs_attrs__", ()):
         if attribute.name == name:
