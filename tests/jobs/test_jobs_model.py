@@ -5,15 +5,17 @@ from __future__ import annotations
 import collections
 import dataclasses
 import random
+from unittest.mock import Mock
 
 import pytest
 from support.frames import CallInfo, WorkerProcess
 
 import concoord
 from concoord import Caller, decode, encode
-from concoord._host import waits
-from concoord._host.runtime import functions
+from concoord._host import rules, waits
+from concoord._host.runtime import functions, origins
 from concoord._host.waits import Client, Command
+from concoord._jobs import start
 from concoord.exception import (
     AccessDeniedError,
     BlockingReturn,
@@ -432,6 +434,33 @@ def test_job_that_is_started_by_name_has_the_limit_of_its_task(given, of_task, l
             queue.finish(job["id"], job["token"], b"")
             order.append(job["id"])
     assert "".join(order) == "abcdefghijkl"
+
+
+@pytest.mark.parametrize(
+    ("version", "given", "passed"),
+    [
+        (rules.VERSION_3, {}, {"per_key": 1}),
+        (rules.VERSION_3, {"per_key": None}, {"per_key": None}),
+        (rules.LATEST, {"per_key": None}, {}),
+    ],
+)
+def test_logged_start_passes_the_limit_as_its_release_did(monkeypatch, version, given, passed):
+    queue = Mock()
+    monkeypatch.setattr(start, "get", lambda *_: queue)
+    monkeypatch.setattr(start, "hosted_class", Mock())
+    monkeypatch.setattr(rules, "current", version)
+    concoord.start_job("", "task", key="key", **given)
+    options = queue.start.call_args.kwargs
+    assert {name: it for name, it in options.items() if name == "per_key"} == passed
+
+
+def test_timer_that_fires_again_with_other_arguments_starts_another_job(monkeypatch):
+    def origin(cls, arguments):
+        monkeypatch.setattr(origins, "timer", origins.Timer(cls, "bob", 7))
+        return origins.of_job("q", "pay", "pay-bob", arguments)
+
+    assert origin("Fees", b"10") == origin("Fees", b"10")
+    assert len({origin("Fees", b"10"), origin("Fees", b"20"), origin("Rents", b"10")}) == 3
 
 
 def test_job_with_a_smaller_limit_is_not_overtaken_and_blocks_none_once_cancelled(objects):

@@ -185,7 +185,7 @@ class Host:
         """Begin the random numbers and the budget of a timer."""
         _forget_last_call()
         draws.step = "timer", (class_name, name), number
-        origins.timer = origins.Timer(name, number)
+        origins.timer = origins.Timer(class_name, name, number)
 
     def seed_lost_hook(self, class_name: str, name: str, session: int) -> None:
         """Begin the random numbers and the budget of `__concoord_lost__`."""

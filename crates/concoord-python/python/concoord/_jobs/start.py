@@ -13,6 +13,9 @@ from concoord._jobs.values import encode_for_job
 
 JOBS = "concoord.object.jobs.Jobs"
 
+_NOT_GIVEN: Any = object()
+"""Below cluster version 4, this differs from None, which the queue gets to see."""
+
 
 def start_job(
     queue: str,
@@ -23,7 +26,7 @@ def start_job(
     delay: Duration = 0,
     priority: int = 0,
     key: str | None = None,
-    per_key: int | None = None,
+    per_key: int | None = _NOT_GIVEN,
     **kwargs: Any,
 ) -> str:
     """Start a job as part of the running atomic method, and return its id.
@@ -39,12 +42,11 @@ def start_job(
         encoded = encode((args, kwargs))
     delay = to_seconds("delay", delay)
     options: dict[str, Any] = {"id": id, "delay": delay, "priority": priority, "key": key}
-    options["per_key"] = per_key
-    if per_key is None and key is not None and rules.current.leaves_per_key_to_task:
-        del options["per_key"]
-    elif per_key is None:
-        options["per_key"] = 1
-    if origin := origins.of_job(queue, task, encoded if id is None else id):
+    if not rules.current.leaves_per_key_to_task:
+        options["per_key"] = 1 if per_key is _NOT_GIVEN else per_key
+    elif per_key is not _NOT_GIVEN and per_key is not None:
+        options["per_key"] = per_key
+    if origin := origins.of_job(queue, task, id, encoded):
         options["kwargs"] = {"origin": origin}
     started: str = jobs.start(task, **options, encoded=encoded)
     return started

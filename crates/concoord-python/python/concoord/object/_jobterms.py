@@ -48,8 +48,11 @@ COUNT_MAX = 1000
 """Limit for the jobs of one worker, for those of one key, and for a page of jobs."""
 
 OF_TASK = 1.0
-"""The `per_key` of a job that has the limit of its task. It is the only one that is no int. The
-class of release 2.2 would read it as its default."""
+"""The `per_key` of a job that has the limit of its task. It is the only one that is no int.
+
+An upgrade with release 2.2 brings back a class that compares this field with a count. That reads
+1.0 as its default. None, 0 or a further field of `Place` would block the key for good.
+"""
 
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""

@@ -31,6 +31,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import datetime
+import hashlib
 import math
 import time
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -486,7 +487,9 @@ class Schedule:
             due_ms = _timetable.latest(timetable, due_ms, min(_now_ms(), span.until_ms))
         # After a restore, this due time may come again. Its job then has the same step keys.
         job = job_id(name, due_ms)
-        queue.start(**options, kwargs={"origin": f"schedule {self.first_task_ms} {job}"}, id=job)
+        work = hashlib.sha256(repr((options["task"], options["encoded"])).encode()).hexdigest()
+        origin = f"schedule {self.first_task_ms} {job} {work}"
+        queue.start(**options, kwargs={"origin": origin}, id=job)
         self.started_ms.append(due_ms)
         self.last_assigned_ms, self.error = due_ms, None
         self._advance(_timetable.after(timetable, due_ms if span.rule["catch_up"] else _now_ms()))

@@ -17,6 +17,7 @@ from concoord._host.runtime.determinism import entry_index
 class Timer:
     """A call of `call_later`, `call_at` or `call_when_lost`."""
 
+    class_name: str
     name: str
     number: int
     entry: int = dataclasses.field(default_factory=entry_index)
@@ -28,13 +29,14 @@ timer: Timer | None = None
 """The one that is running."""
 
 
-def of_job(queue: str, task: str, mark: bytes | str) -> str | None:
-    """Return the origin of a job, if a timer starts it. `mark` is its id, or its arguments.
+def of_job(queue: str, task: str, job_id: str | None, arguments: bytes) -> str | None:
+    """Return the origin of a job, if a timer starts it.
 
     The order of the jobs does not count, since the restored objects may lack later changes.
     """
     if timer is None or timer.entry != entry_index() or not rules.current.repeats_jobs_of_timers:
         return None
-    job = hashlib.sha256(repr((timer.name, timer.number, queue, task, mark)).encode()).hexdigest()
+    facts = timer.class_name, timer.name, timer.number, queue, task, job_id, arguments
+    job = hashlib.sha256(repr(facts).encode()).hexdigest()
     timer.started[job] += 1
     return f"timer {job} {timer.started[job]}"

@@ -367,6 +367,9 @@ def _checked(items: StoredItems | _Memory, key: object) -> bytes:
     checked = sort_key(key)
     if isinstance(items, _Memory) or not rules.current.warns_callers:
         return checked
+    # Ready-made classes mix kinds on purpose, also in the stored source of earlier releases.
+    if scope.current.class_name.startswith("concoord.object."):
+        return checked
     if clash := items.clash(checked):
         key_kinds.warn(f"a key for a SortedDict of {scope.current.class_name}", clash)
     return checked
