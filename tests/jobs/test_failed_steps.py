@@ -7,6 +7,7 @@ import contextlib
 import email.message
 import io
 import urllib.error
+from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
 import pydantic
@@ -403,6 +404,90 @@ def test_retries_inside_a_step_keep_the_job_on_its_worker(jobs):
         strict_steps=True,
     )
     assert task.start().result() == "paid"
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+@pytest.mark.parametrize("form", ["timeout", "step", "step in a timeout"])
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_each_try_replays_inner_results_and_repeats_what_has_failed(
+    jobs, local, either, backoff, form, is_strict
+):
+    login = Mock(return_value=None)
+    fetch = flaky(*(OSError() for _ in range(4)))
+    forms = {
+        "timeout": lambda job: job.timeout("limit", 60, fetch),
+        "step": lambda job: job.step("fetch", fetch),
+        "step in a timeout": lambda job: job.timeout("limit", 60, job.step, "fetch", fetch),
+    }
+
+    async def get(job):
+        await done(job.step("login", login))
+        return await done(forms[form](job))
+
+    async def task(job):
+        return await done(job.step_with(backoff=backoff)("get", either(get), job)), job.attempt
+
+    handle = deploy(jobs, either(task), strict_steps=is_strict).start()
+    for _ in range(4):
+        local.advance(2)
+    assert (handle.result(), login.call_count) == (("paid", 2), 1)
+    assert not jobs.show(handle.id)["warnings"]
+
+
+def test_inner_steps_of_a_step_with_retries_may_run_in_a_pool(jobs):
+    parts = {"a": flaky(), "b": flaky(OSError())}
+
+    def get(job):
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(job.step, parts, parts.values()))
+
+    task = deploy(jobs, lambda job: job.step_with(backoff=0)("get", get, job), max_attempts=1)
+    assert task.start().result() == ["paid", "paid"]
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+def test_next_try_keeps_a_final_inner_failure(jobs, local, either, backoff):
+    effects = []
+
+    async def task(job):
+        await done(job.step_with(backoff=backoff)("order", either(order(effects, "raise")), job))
+
+    handle = deploy(jobs, either(task), strict_steps=True).start()
+    for _ in range(4):
+        local.advance(2)
+    with pytest.raises(JobFailedError, match="is final"):
+        handle.result()
+    assert effects == ["charge", "refund"]
+
+
+@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+def test_job_with_failures_and_results_gives_no_warning_about_its_keys(jobs):
+    def task(job):
+        with contextlib.suppress(OSError):
+            job.step("card", flaky(OSError()))
+        return job.step("debit", int)
+
+    assert deploy(jobs, task, max_attempts=1).start().result() == 0
+
+
+def test_child_that_uses_an_id_again_has_the_same_keys_only_if_it_is_the_same_job(jobs, local):
+    keys = []
+    for name in "pay", "refund":
+        jobs.task(name=name)(lambda job, _: job.step("send", lambda: keys.append(job.step_key)))
+
+    def start(job):
+        name, amount = [("pay", 10), ("pay", 20), ("refund", 10), ("pay", 10)][job.attempt - 1]
+        jobs.start(name, [amount], id="bob")
+        raise OSError
+
+    deploy(
+        jobs, lambda job: job.step("start", start, job), backoff=1, max_backoff=1, max_attempts=4
+    ).start()
+    for _ in range(4):
+        local.run()
+        assert jobs.handle("bob").delete()
+        local.objects.advance(1)
+    assert (len(set(keys)), keys[0]) == (3, keys[3])
 
 
 @pytest.mark.parametrize("options", [{"attempts": 0}, {"attempts": 2.5}, {"backoff": -1}])

@@ -93,6 +93,43 @@ def test_threads_of_a_step_end_with_the_grace(jobs, where):
     handle.cancel()
 
 
+def test_pool_keeps_its_size_after_a_stop(jobs):
+    def block():
+        threads.append(threading.current_thread())
+        is_free.wait()
+
+    threads = []
+    is_free = threading.Event()
+    handle = jobs.task(lambda job: job.step("a", lambda: pool.submit(block).result())).start()
+    with ThreadPoolExecutor(1, "shared") as pool:
+        try:
+            with jobs.worker(grace=0):
+                until(lambda: threads)
+            later = pool.submit(threading.current_thread)
+        finally:
+            is_free.set()
+        assert later.result(30) is threads[0]
+        assert [it for it in threading.enumerate() if it.name.startswith("shared")] == threads
+    assert not threads[0].is_alive()
+    handle.cancel()
+
+
+def test_time_limit_ends_the_wait_for_a_loser(jobs):
+    def task(job):
+        try:
+            job.timeout("booking", 0.3, job.step, "book", is_free.wait)
+        finally:
+            job.step("cancel", effects.append, "cancel")
+
+    effects = []
+    is_free = threading.Event()
+    handle = jobs.task(time_limit=1, max_attempts=1)(task).start()
+    with jobs.worker():
+        until(lambda: handle.status() == "dead")
+    is_free.set()
+    assert not effects
+
+
 def test_work_that_a_finished_job_has_left_in_a_pool_outlives_the_worker(jobs):
     has_stopped = threading.Event()
     left = []
@@ -107,7 +144,7 @@ def test_work_that_a_finished_job_has_left_in_a_pool_outlives_the_worker(jobs):
 
 
 BLOCKED = """
-import asyncio, atexit, sys, threading
+import asyncio, atexit, contextlib, sys, threading
 from concurrent.futures import ThreadPoolExecutor
 from concoord.proxy.jobs import Jobs
 
@@ -132,6 +169,16 @@ def shared_pool(job):
 async def to_thread(job):
     await job.step("a", asyncio.to_thread, block)
 
+@jobs.task
+async def abandons(job):
+    with contextlib.suppress(TimeoutError):
+        await job.timeout("a", 0.3, asyncio.to_thread, block)
+
+@jobs.task
+def abandons_pool(job):
+    with contextlib.suppress(TimeoutError):
+        job.timeout("a", 0.3, lambda: shared.submit(block).result())
+
 atexit.register(print, "at exit")
 jobs.run_forever(grace=0)
 own.submit(lambda: threading.Event().wait(0.2) or print("own work"))
@@ -139,19 +186,24 @@ sys.exit(3)
 """
 
 
-@pytest.mark.parametrize("task", ["new_pool", "shared_pool", "to_thread"])
+@pytest.mark.parametrize(
+    "task", ["new_pool", "shared_pool", "to_thread", "abandons", "abandons_pool"]
+)
 def test_blocked_thread_of_a_pool_does_not_keep_the_process_alive(cluster, jobs, task):
     handle = jobs.start(task)
+    state = "done" if task.startswith("abandons") else "ready"
     command = [sys.executable, "-c", BLOCKED, cluster.address, handle.queue]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(command, **pipes, text=True) as worker:
         try:
             assert worker.stdout.readline() == "blocked\n"
+            if state == "done":
+                handle.result(30)
             worker.terminate()
             assert worker.communicate(timeout=30)[0] == "own work\nat exit\n"
         finally:
             worker.kill()
-    assert (worker.returncode, handle.status()) == (3, "ready")
+    assert (worker.returncode, handle.status()) == (3, state)
     handle.cancel()
 
 

@@ -213,7 +213,8 @@ class World:
 
     async def nest(self, job, name, seen):
         inner = f"{name} inner"
-        return await done(job.step(name, job.step, inner, self.effect, inner, dict(seen)))
+        step = job.step_with(attempts=2, backoff=len(name) % 2 * 5) if len(name) % 3 else job.step
+        return await done(step(name, job.step, inner, self.effect, inner, dict(seen)))
 
     async def children(self, job, name):
         handles = [self.jobs.start("child", id=name + it, delay=len(it)) for it in ("", "+")]

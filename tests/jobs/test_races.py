@@ -5,12 +5,15 @@
 import asyncio
 import contextlib
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
+from concoord._jobs.losers import Losers
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import AsyncJob
 
@@ -110,6 +113,75 @@ def test_winner_is_stored_and_the_loser_begins_no_further_step(jobs, either):
     assert (handle.result(), calls) == (("b", 7), ["slow", "fast"])
     kinds = {it["name"]: it["kind"] for it in jobs.show(handle.id)["steps"]}
     assert kinds == {"r/b/get": "step", "r": "step", "r/a/get": "cancellation", "nap": "sleep"}
+
+
+@pytest.fixture
+def linger(monkeypatch):
+    """Return a step that has its effect when the job waits for it, and a race that it loses."""
+
+    def are_working(losers):
+        if answer := ask(losers):
+            is_awaited.set()
+        return answer
+
+    def work(effects):
+        has_begun.set()
+        assert is_awaited.wait(30)
+        is_awaited.clear()
+        effects.append("book")
+
+    def step(job, effects):
+        if isinstance(job, AsyncJob):
+            return job.step("book", asyncio.to_thread, work, effects)
+        return job.step("book", work, effects)
+
+    def give_up():
+        assert has_begun.wait(30)
+        raise TimeoutError
+
+    def lose(job, branch):
+        late = (lambda: asyncio.to_thread(give_up)) if isinstance(job, AsyncJob) else give_up
+        return job.race("booking", book=branch, late=late)
+
+    has_begun = threading.Event()
+    is_awaited = threading.Event()
+    ask = Losers.are_working.fget
+    monkeypatch.setattr(Losers, "are_working", property(are_working))
+    return SimpleNamespace(step=step, lose=lose)
+
+
+@pytest.mark.parametrize("then", ["step", "sleep", "return", "raise"])
+def test_job_goes_on_only_after_the_running_step_of_a_loser(jobs, either, linger, then):
+    effects = []
+
+    async def task(job):
+        if job.attempt == 1:
+            with contextlib.suppress(*[TimeoutError][then == "raise" :]):
+                await done(linger.lose(job, lambda: linger.step(job, effects)))
+        if then == "sleep":
+            await done(job.sleep("nap"))
+        if then != "return":
+            await done(job.step("cancel", effects.append, "cancel"))
+
+    deploy(jobs, either(task), strict_steps=True).start().result()
+    assert effects == ["book", "cancel"][: 1 if then == "return" else 2]
+
+
+def test_steps_that_a_loser_has_given_to_a_pool_belong_to_it(jobs, linger):
+    effects = []
+
+    def book(job):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(linger.step, job, effects)
+            pool.submit(job.step, "mail", effects.append, "mail")
+
+    def task(job):
+        with contextlib.suppress(TimeoutError):
+            linger.lose(job, lambda: book(job))
+        job.step("cancel", effects.append, "cancel")
+
+    deploy(jobs, task, strict_steps=True).start().result()
+    assert effects == ["book", "cancel"]
 
 
 @pytest.mark.parametrize("first", ["yes", "no"])

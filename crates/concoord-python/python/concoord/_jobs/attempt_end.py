@@ -1,8 +1,8 @@
 """Decides what the exception that ends an attempt means for the failures of its steps.
 
-The failures that have caused it are forgotten, so their steps run again. But if another step has
-begun after the task saw a failure, the job has taken the way of that failure. With `strict_steps`,
-the failure is then *final*. Otherwise the job gets a warning.
+The failures that have caused it are forgotten, so their steps run again. But if code that may have
+seen a failure has begun another step, the job has taken the way of that failure. With
+`strict_steps`, the failure is then *final*. Otherwise the job gets a warning.
 """
 
 from __future__ import annotations
@@ -61,6 +61,18 @@ def judge(ledger: Ledger, error: BaseException) -> AttemptEnd:
     return AttemptEnd(keys, is_fatal, advice, warning)
 
 
+def repeated_inside(ledger: Ledger, step: Try, error: BaseException) -> list[Try]:
+    """Return the inner failures that run again in the next try of a step that has raised this."""
+    inner = [it for it in ledger.failed if it.is_inside(step)]
+    if not inner:
+        return []
+    is_strict = ledger.strictness is Strictness.STRICT
+    retried = _candidates(ledger, failures.causes(error, is_strict=is_strict))
+    if is_strict:
+        retried = _without(retried, set(_reactions(ledger, retried)))
+    return [it for it in inner if it in retried]
+
+
 def partial_copy(ledger: Ledger, error: BaseException) -> Step | None:
     """Return a stored failure, if the task has raised this for want of a part of its exception."""
     of_steps = {id(it.error) for it in ledger.failed}
@@ -92,7 +104,7 @@ def _candidates(ledger: Ledger, causes: set[int]) -> set[Try]:
 
 
 def _reactions(ledger: Ledger, candidates: set[Try]) -> dict[Try, str]:
-    """Return each failure after which the task has begun a step, with the name of that step."""
+    """Return each failure to which a step may be the reaction, with the name of that step."""
     begun = [it for it in ledger.tries if it.has_begun and it.role is not Role.IMPLIED]
     asked = {it.outcome.key for it in ledger.tries if it.outcome}
     skipped = [it for it in ledger.stored if it.key not in asked]
@@ -101,14 +113,18 @@ def _reactions(ledger: Ledger, candidates: set[Try]) -> dict[Try, str]:
         outcome = failure.outcome
         if failure not in candidates or failure.is_hidden or not outcome:
             continue
-        # A task may ask for its next step before a cancellation has reached the last one.
-        is_cancelled = outcome.kind == CANCELLATION
-        later = (it for it in begun if (it.began if is_cancelled else it.asked) > failure.ended)
+        later = (it for it in begun if _may_react(it, failure))
         names = (it.name for it in later if it.name != failure.name or it not in candidates)
         stored = (it.name for it in skipped if it.number > outcome.number)
         if name := next(names, None) or next(stored, None):
             found[failure] = name
     return found
+
+
+def _may_react(step: Try, failure: Try) -> bool:
+    # A task may ask for its next step before a cancellation has reached the last one.
+    is_cancelled = failure.outcome is not None and failure.outcome.kind == CANCELLATION
+    return failure in step.seen or (is_cancelled and step.asked < failure.ended < step.began)
 
 
 def _without(candidates: set[Try], final: set[Try]) -> set[Try]:

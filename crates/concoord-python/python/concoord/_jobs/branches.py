@@ -61,6 +61,11 @@ class Branch:
         """The branch itself, and those that enclose it."""
         return [self, *self.outer.lineage] if self.outer else [self]
 
+    @property
+    def has_lost(self) -> bool:
+        """Whether its race is over, or one that encloses it."""
+        return any(it.race.is_over for it in self.lineage)
+
 
 current: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("branch", default=None)
 
@@ -68,7 +73,7 @@ current: contextvars.ContextVar[Branch | None] = contextvars.ContextVar("branch"
 def has_lost() -> bool:
     """Return whether the caller belongs to a race that is over."""
     branch = current.get()
-    return branch is not None and any(it.race.is_over for it in branch.lineage)
+    return branch is not None and branch.has_lost
 
 
 def full_name(name: str) -> str:

@@ -20,6 +20,7 @@ from concoord._jobs.lease import Phase, log
 from concoord._jobs.ledger import RUNS_AGAIN, Strictness
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
+from concoord._jobs.thread_sight import Strand
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -45,7 +46,7 @@ def in_thread(
     result = None
     try:
         with _around(task, run, job) as call:
-            with step_threads.stoppable():
+            with step_threads.stoppable(), run.thread_sight.following(Strand()):
                 result = call()
             if inspect.isawaitable(result):
                 # A plain decorator has hidden an `async def`, which has not used its job yet.
@@ -140,6 +141,7 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
 
 async def _report(run: Run, outcome: Outcome) -> None:
     is_complete = run.end()
+    await run.let_losers_end()
     unsent = run.ledger.unsent
     # The task has not gone on after these. But the next attempt begins its races anew.
     unsent[:] = [it for it in unsent if it.is_given_up and is_complete and not run.objection]

@@ -48,7 +48,7 @@ def lacks_part(failure: Step, copy: BaseException, error: BaseException, others:
     `copy` is what `load` has returned. `others` are the ids of the exceptions of steps, for which
     only proof counts.
     """
-    for each in _chain(error):
+    for each in chain(error):
         if isinstance(each, MissingPartError):
             if each.failure == failure:
                 return True
@@ -135,7 +135,7 @@ def _origin(error: BaseException) -> types.TracebackType | None:
     return last
 
 
-def _chain(error: BaseException) -> list[BaseException]:
+def chain(error: BaseException) -> list[BaseException]:
     """Return an exception and all that have led to it."""
     found: dict[int, BaseException] = {}
     left: list[BaseException | None] = [error]

@@ -183,7 +183,7 @@ class Job(BaseJob):
         """Run functions at once. Return the keyword and the result of the first to end, or raise.
 
         They may have steps and waits. The outcome is stored, so later runs call none of them. Each
-        gets a thread, and a loser ends when its running step does.
+        gets a thread, and a loser ends when its running step does. The next step waits for that.
         """
         return tuple(_unpack(finish(races.race(self._run, name, branches))))
 

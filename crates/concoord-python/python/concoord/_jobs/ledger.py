@@ -68,6 +68,10 @@ class Try:
     began: int
     ended: int = 0
     """These three count the beginnings and ends of all tries."""
+    within: Try | None = None
+    """The step whose function has asked for it."""
+    seen: set[Try] = dataclasses.field(default_factory=set)
+    """The failures that may have reached the code that has asked for it."""
     nth: int = 0
     """How many tries with this name have failed before."""
     repeats: Try | None = None
@@ -90,6 +94,10 @@ class Try:
     def names(self) -> tuple[str, ...]:
         """The names under which it may be stored."""
         return (self.name,) if self.former_name is None else (self.name, self.former_name)
+
+    def is_inside(self, step: Try) -> bool:
+        """Return whether it is an inner step of that one, at any depth."""
+        return self.within is not None and (self.within is step or self.within.is_inside(step))
 
 
 class Ledger:
@@ -211,10 +219,22 @@ class Ledger:
         del self._outcomes[step.key]
 
     def give_up(self, name: str, nth: int) -> None:
-        """Note that the end of a race has left a try behind. The queue then drops its wait."""
+        """Let later runs ignore a try, such as a race's loser. The queue then drops its wait."""
         number = next(self.numbers)
         step = Step(name, CANCELLATION, b"0", number, is_optional=True, failed_try=nth)
         self.unsent.append(step._replace(note=RACE_OVER))
+
+    def hide(self, step: Try, repeated: Iterable[Try]) -> None:
+        """Prepare the next try of a step. Its inner steps are replayed, except for `repeated`."""
+        step.is_hidden = True
+        for each in repeated:
+            self._outcomes.pop((each.name, each.nth), None)
+            self.give_up(each.name, each.nth)
+        for name, each in list(self._latest.items()):
+            if each.is_inside(step):
+                del self._latest[name]
+        for each in [it for it in self.failed if it.is_inside(step)]:
+            self.failed.remove(each)
 
     def end(self, of: Try, error: BaseException | None) -> None:
         """Note that the task now sees the end of a try. After an error, its name is free again."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._client import aio
 from concoord._duration import Duration
 from concoord._host.local_objects import LocalObjects
-from concoord._jobs import execution
+from concoord._jobs import execution, step_threads
 from concoord._jobs.lease import JobLease
 from concoord.object._jobterms import FINISHED
 from concoord.object.jobs import Jobs
@@ -42,6 +42,7 @@ class LocalJobs:
         self.objects = objects or LocalObjects(Jobs)
         self._jobs: Any = jobs
         self._client = _Client(self.objects, jobs._client.name)
+        step_threads.watch_pools()
 
     def __enter__(self) -> Self:
         """Redirect the calls of the proxy, its tasks and its handles."""

@@ -32,6 +32,8 @@ from concoord.object._jobterms import SLEEP, STEP, Wait
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
+    from concoord._jobs.thread_sight import Strand
+
 BRANCHES_MAX = 100
 
 BODY, DEADLINE = "", "deadline"
@@ -59,6 +61,7 @@ class _Contest:
         """The name of the sleep."""
         self._left: list[Try] = []
         """The tries that were open when the race ended."""
+        self._threads = {key: run.threads.new_part() for key in (*entries, DEADLINE)}
 
     async def perform(self, name: str) -> Ending:
         try:
@@ -128,8 +131,9 @@ class _Contest:
         async def follow(branch: Branch, key: str) -> None:
             branches.current.set(branch)
             try:
-                result = entries[key]() if callable(entries[key]) else entries[key]
-                ending = Ending(await result if inspect.isawaitable(result) else result)
+                with self._threads[key].owning():
+                    result = entries[key]() if callable(entries[key]) else entries[key]
+                    ending = Ending(await result if inspect.isawaitable(result) else result)
             except BaseException as error:
                 ending = Ending(error=error)
             own.end(Win(key, ending))
@@ -144,10 +148,10 @@ class _Contest:
         await asyncio.wait(tasks)
 
     async def _in_threads(self, own: Race, entries: dict[str, Any]) -> None:
-        def follow(branch: Branch, key: str) -> None:
+        def follow(branch: Branch, key: str, strand: Strand) -> None:
             branches.current.set(branch)
             try:
-                with step_threads.stoppable():
+                with self._threads[key].owning(), step_threads.stoppable(), sight.following(strand):
                     ending = Ending(entries[key]())
             except BaseException as error:
                 ending = Ending(error=error)
@@ -155,11 +159,14 @@ class _Contest:
             has_ended.set()
             django_connections.close_all()
 
+        sight = self._run.thread_sight
+        within = sight.enclosing_step
         has_ended = threading.Event()
         until = time.monotonic() + (math.inf if self._seconds is None else self._seconds)
         try:
             for branch, key in zip(own.branches, entries, strict=True):
-                work = functools.partial(contextvars.copy_context().run, follow, branch, key)
+                context = contextvars.copy_context()
+                work = functools.partial(context.run, follow, branch, key, sight.new_strand(within))
                 threading.Thread(target=work, name="concoord-branch", daemon=True).start()
             while not has_ended.wait(GLANCE_SECONDS) and time.monotonic() < until:
                 await self._run.check()
@@ -170,6 +177,8 @@ class _Contest:
         """End the race. If no branch has ended, its time is over."""
         own.end(Win(DEADLINE, Ending()))
         self._left = self._run.leave_behind(own)
+        winner = own.wins[0].key
+        self._run.losers.threads += [it for key, it in self._threads.items() if key != winner]
 
     def _ending(self, step: Try, own: Race) -> bytes | BaseException:
         key, (value, error) = own.wins[0]

@@ -1,4 +1,8 @@
-"""A step with retries of its own. Each failure is stored, and each pause is a sleep of the job."""
+"""A step with retries of its own. Each failure is stored, and each pause is a sleep of the job.
+
+For its inner steps, each try is like an attempt: results are replayed, and what has failed it runs
+again.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ import dataclasses
 import random
 from typing import TYPE_CHECKING, Any
 
+from concoord._jobs import attempt_end
 from concoord._jobs.ledger import Role
 from concoord.exception import FatalJobError
 from concoord.object._jobterms import FAILURE, SLEEP, STEP, STEPS_MAX, Wait, check_number
@@ -48,7 +53,7 @@ class Retries:
                 return ending
             if isinstance(ending.error, FatalJobError) or not isinstance(ending.error, Exception):
                 return ending
-            step.is_hidden = True
+            run.ledger.hide(step, attempt_end.repeated_inside(run.ledger, step, ending.error))
             role = Role.IMPLIED
             if (paused := await self._pause(run, failure, used)) and paused.error:
                 return paused

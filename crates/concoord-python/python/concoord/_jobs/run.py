@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import functools
 import hashlib
 import inspect
 import math
@@ -24,7 +25,10 @@ from concoord._jobs import branches, failures, step_threads
 from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
 from concoord._jobs.ledger import Ledger, Role, Strictness, Try
+from concoord._jobs.loop_sight import LoopSight
+from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
+from concoord._jobs.thread_sight import ThreadSight
 from concoord._jobs.values import encoded_result, read_stored, value_of
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -46,6 +50,7 @@ from concoord.object._jobterms import (
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
+    from concurrent.futures import Future
 
 GLANCE_SECONDS = 0.02
 """How often a branch looks whether the other ones have come to rest."""
@@ -82,7 +87,10 @@ class Run:
         """Begin with the stored outcomes."""
         self.lease = lease
         self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
-        self.threads = step_threads.StepThreads()
+        self.threads = step_threads.StepThreads(self._hand_over)
+        self.losers = Losers()
+        self.thread_sight = ThreadSight()
+        self._loop_sight = LoopSight()
         self.objection: Objection | None = None
         self.races: dict[Try, Race] = {}
         self._lead_seconds_max = min(LEAD_SECONDS_MAX, (time_limit or math.inf) / 2)
@@ -184,6 +192,12 @@ class Run:
         while self.is_working:
             await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
+    async def let_losers_end(self) -> None:
+        """Wait for the steps that races have left behind. The time limit ends that, too."""
+        while self.losers.are_working and self.lease.phase is not Phase.LEFT:
+            self._leave_lost_race()
+            await self.lease.scheduler.sleep(GLANCE_SECONDS)
+
     @property
     def is_working(self) -> bool:
         """Whether a step is running that can still be stored."""
@@ -222,7 +236,40 @@ class Run:
         is_first = self.is_strict and self.is_in_loop and self.ledger.is_at_rest()
         step = self.ledger.begin(name, kind, former_name, role)
         step.is_required = is_first
+        step.within = self._enclosing_step()
+        step.seen = self._seen_failures()
         return step
+
+    def _enclosing_step(self) -> Try | None:
+        return _running.get() or self.thread_sight.enclosing_step
+
+    def _seen_failures(self) -> set[Try]:
+        if isinstance(scheduler := self.lease.scheduler, LoopScheduler):
+            return self._loop_sight.seen(scheduler.main)
+        return self.thread_sight.seen()
+
+    def _note_failure(self, step: Try) -> None:
+        if isinstance(scheduler := self.lease.scheduler, LoopScheduler):
+            self._loop_sight.note(step, scheduler.main)
+        else:
+            self.thread_sight.note(step)
+
+    def _hand_over(self, submit: step_threads.Submit, work: step_threads.Work) -> Future[Any]:
+        """Submit work for a pool. It stays a part of its branch."""
+
+        def follow() -> Any:
+            with self.thread_sight.following(strand):
+                return work()
+
+        step = self._enclosing_step()
+        strand = self.thread_sight.new_strand(step)
+        branch = branches.current.get()
+        context = contextvars.copy_context()
+        future = submit(functools.partial(context.run, follow) if branch else follow)
+        self.thread_sight.watch(future, strand)
+        if step and step.branch:
+            self.losers.add_future(future, step)
+        return future
 
     async def perform(
         self, step: Try, produce: Callable[[Try], Awaitable[BaseException | None]]
@@ -243,6 +290,8 @@ class Run:
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
+        if step.error is not None and step.outcome:
+            self._note_failure(step)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return Ending(value, error)
@@ -290,14 +339,17 @@ class Run:
 
     async def work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
         """Produce the outcome of a step by calling its function."""
-        await self.admit(step)
-        self._working.add(step)
+        # Before the admission, since its race may end right after that.
+        self.losers.steps.add(step)
         try:
+            await self.admit(step)
+            self._working.add(step)
             ending = await self._call(step, function)
             self._leave_lost_race()
             return await self.conclude(step, ending, {})
         finally:
             self._working.discard(step)
+            self.losers.steps.discard(step)
 
     async def admit(self, step: Try) -> None:
         """Wait until a new step may have an effect, or end the task."""
@@ -409,6 +461,8 @@ class Run:
     def _may_suspend(self) -> bool:
         scheduler = self.lease.scheduler
         races = dict(self.races)
+        if self.losers.are_working:
+            return False
         if self.is_in_step or not (races or self.is_in_loop):
             return True
         waiting = set(self._waiting)
@@ -422,6 +476,7 @@ class Run:
 
     async def _prepare(self, step: Try) -> None:
         """Let all branches catch up with the earlier runs, and store what the task has seen."""
+        await self.let_losers_end()
         await self._let_others_catch_up(step)
         if self.ledger.unused and self.is_strict and self.is_in_loop:
             await self._give_up_lead()

@@ -18,7 +18,6 @@ import sys
 import threading
 import weakref
 from concurrent.futures import Future, ThreadPoolExecutor
-from concurrent.futures import thread as pools
 from typing import TYPE_CHECKING, Any
 
 from concoord.exception import JobInterrupted
@@ -26,19 +25,32 @@ from concoord.exception import JobInterrupted
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    Work = Callable[[], Any]
+    Submit = Callable[[Work], Future[Any]]
+
 _current: contextvars.ContextVar[StepThreads | None] = contextvars.ContextVar("of", default=None)
 _left_behind: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 
 
 class StepThreads:
-    """The threads of one run."""
+    """The threads of one run, or of a branch of it."""
 
-    def __init__(self) -> None:
-        """Begin with none."""
+    def __init__(self, hand_over: Callable[[Submit, Work], Future[Any]]) -> None:
+        """Begin with none. `hand_over` submits work for a pool, and so can follow it."""
+        self._hand_over = hand_over
+        self._parts: weakref.WeakSet[StepThreads] = weakref.WeakSet()
         self._lock = threading.RLock()
         self._busy: dict[threading.Thread, ThreadPoolExecutor | None] = {}
         self._submitted: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
         self._is_ended = False
+
+    def new_part(self) -> StepThreads:
+        """Return threads that end with these, but can also end alone."""
+        part = StepThreads(self._hand_over)
+        with self._lock:
+            part._is_ended = self._is_ended
+            self._parts.add(part)
+        return part
 
     @contextlib.contextmanager
     def owning(self) -> Iterator[None]:
@@ -59,7 +71,10 @@ class StepThreads:
             for thread, pool in self._busy.items():
                 _raise_in(thread, JobInterrupted)
                 if pool is not None:
-                    _leave_behind(thread, pool)
+                    _leave_behind(thread)
+            parts = list(self._parts)
+        for part in parts:
+            part.end()
         for future in waiting:
             future.cancel()
 
@@ -81,8 +96,7 @@ class StepThreads:
                 if self._is_ended:
                     # The thread may go on to work that is not of this job.
                     _raise_in(thread, None)
-                    if pool is not None:
-                        _waited_for()[thread] = pool._work_queue
+                    _take_back(thread)
 
     def _submit(self, pool: ThreadPoolExecutor, submit: Any, work: Callable[[], Any]) -> Any:
         def owned() -> Any:
@@ -92,7 +106,7 @@ class StepThreads:
         # Libraries still submit while they clean up after a cancellation.
         if self._is_ended:
             return submit(pool, work)
-        future = submit(pool, owned)
+        future = self._hand_over(functools.partial(submit, pool), owned)
         with self._lock:
             self._submitted.add(future)
         return future
@@ -132,16 +146,15 @@ def _raise_in(thread: threading.Thread, error: type[BaseException] | None) -> No
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), pending)
 
 
-def _waited_for() -> Any:
-    """Return the threads of pools that the exit of the process waits for."""
-    return pools._threads_queues
-
-
-def _leave_behind(thread: threading.Thread, pool: Any) -> None:
+def _leave_behind(thread: threading.Thread) -> None:
+    """Let nobody wait for a thread. It keeps its place, so its pool starts no other one."""
     _left_behind.add(thread)
-    _waited_for().pop(thread, None)
-    # Another thread may be iterating over the old set.
-    pool._threads = pool._threads - {thread}
+    vars(thread)["join"] = lambda timeout=None: None
+
+
+def _take_back(thread: threading.Thread) -> None:
+    _left_behind.discard(thread)
+    vars(thread).pop("join", None)
 
 
 class _StopWaiting(BaseException):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
+import hashlib
 import inspect
 import uuid
 import weakref
@@ -205,7 +206,7 @@ class Registry:
 
 
 def start_arguments(
-    args: Any, kwargs: dict[str, Any] | None, per_key: int | None, options: StartOptions
+    task: str, args: Any, kwargs: dict[str, Any] | None, per_key: int | None, options: StartOptions
 ) -> dict[str, Any]:
     """Return the keyword arguments of the call `start`. The id is known before its reply."""
     if not isinstance(args, list | tuple):
@@ -220,7 +221,9 @@ def start_arguments(
         arguments["per_key"] = per_key
     facts = {"trace": tracing.context()}
     if given is not None and (run := current.get()) and run.is_in_step:
-        facts["origin"] = f"step {run.step_key()} {given}"
+        # An id may be used again for another job.
+        job = hashlib.sha256(repr((given, task, encoded)).encode()).hexdigest()
+        facts["origin"] = f"step {run.step_key()} {job}"
     if any(facts.values()):
         # The classes of earlier releases ignore what they don't know here, unlike a new argument.
         arguments["kwargs"] = {name: it for name, it in facts.items() if it}

@@ -78,7 +78,7 @@ class Worker:
         self._stopped: futures.Future[BaseException | None] = futures.Future()
         self._ends_processes = False
         self._overdue: weakref.WeakSet[step_threads.StepThreads] = weakref.WeakSet()
-        """The threads of the runs that were cut off."""
+        """The threads of the runs that were cut off, and of the losers of races."""
         step_threads.watch_pools()
 
     def stop(self, error: BaseException | None = None) -> None:
@@ -273,6 +273,7 @@ class Worker:
     def _end(self, work: asyncio.Future[None]) -> None:
         if run := self._running.pop(work, None):
             run.lease.enter(Phase.LEFT)
+            self._overdue.update(run.losers.threads)
             if limit := self._limits.pop(run, None):
                 limit.cancel()
             self._has_room.set()

@@ -156,7 +156,7 @@ class Jobs(
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
         """Start a job by the name of its task. The options are those of `Task.start`."""
-        arguments = tasks.start_arguments(args, kwargs, per_key, options)
+        arguments = tasks.start_arguments(task, args, kwargs, per_key, options)
         await self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
 

@@ -179,7 +179,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
         """Start a job by the name of its task. The options are those of `Task.start`."""
-        arguments = tasks.start_arguments(args, kwargs, per_key, options)
+        arguments = tasks.start_arguments(task, args, kwargs, per_key, options)
         self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
 
