@@ -48,7 +48,7 @@ def original_class(error: BaseException) -> type[BaseException]:
     return cls.__bases__[0] if vars(cls).get("__reduce__") is _reduce else cls
 
 
-def _create(cls: type[Exception], args: tuple[Any, ...]) -> Exception:
+def _create(cls: Any, args: tuple[Any, ...]) -> Exception:
     subclass = _subclass(cls)
     return subclass.__new__(subclass, *args)
 
