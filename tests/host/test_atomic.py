@@ -20,7 +20,7 @@ from test_stored_objects import WAKE, continued
 import concoord
 from concoord._host.runtime.copies import detached
 from concoord._interface import callables_of
-from concoord.exception import QuotaError, TooLargeError, UnblockingReturn
+from concoord.exception import ConcoordWarning, QuotaError, TooLargeError, UnblockingReturn
 from concoord.testing import Cluster, LocalObjects
 
 ACCOUNT = "teller.Account"
@@ -542,7 +542,7 @@ def test_hook_that_fails_does_not_keep_its_object() -> None:
     objects = LocalObjects(Broken)
     assert not objects.remove(Broken)
     objects.get(Broken).touch()
-    with pytest.raises(LookupError):
+    with pytest.warns(ConcoordWarning), pytest.raises(LookupError):
         objects.remove(Broken)
     assert objects.names(Broken) == objects.emitted(Broken) == []
 
@@ -550,7 +550,7 @@ def test_hook_that_fails_does_not_keep_its_object() -> None:
 def test_hook_that_fails_does_not_undo_a_transaction() -> None:
     objects = LocalObjects(Broken)
     objects.get(Broken).touch()
-    with objects.transaction():
+    with pytest.warns(ConcoordWarning), objects.transaction():  # noqa: PT031 - it ends with the block
         objects.get(Broken, "other").touch()
         objects.remove(Broken)
     assert objects.names(Broken) == ["other"]
@@ -607,7 +607,7 @@ class Talkative(Broken):
 def test_hook_that_exceeds_a_limit_does_not_keep_its_object() -> None:
     objects = LocalObjects(Talkative)
     objects.get(Talkative).touch()
-    with pytest.raises(TooLargeError):
+    with pytest.warns(ConcoordWarning), pytest.raises(TooLargeError):
         objects.remove(Talkative)
     assert objects.names(Talkative) == []
 

@@ -12,7 +12,7 @@ from support.frames import CallInfo, Raised, Refused, WorkerProcess
 from support.paths import CLASSES
 
 from concoord._concoord import IS_PORTABLE
-from concoord.exception import NonDeterministicError, RemoteError
+from concoord.exception import NonDeterministicError, PartlyRunError, RemoteError
 
 
 def test_worker_returns_the_interface_of_the_class(worker: WorkerProcess) -> None:
@@ -141,7 +141,7 @@ def test_exception_argument_without_encoding_is_sent_as_text(worker: WorkerProce
 
 def test_result_without_encoding_is_an_error_of_its_call(worker: WorkerProcess) -> None:
     outcomes = worker.apply(("unencodable",), ("huge",), ("increment",))
-    assert type(outcomes[0].error) is TypeError
+    assert type(outcomes[0].error).__bases__ == (TypeError, PartlyRunError)
     assert str(outcomes[0].error) == "the result, value of 'job', item 1: cannot encode object"
     assert "4194304 is the most" in str(outcomes[1].error)
     assert outcomes[2] == 10
@@ -210,7 +210,8 @@ def test_random_numbers_depend_only_on_the_entry_and_the_call(worker: WorkerProc
 
 @pytest.mark.parametrize("how", ["file", "remove", "socket", "process", "fork", "thread", "sleep"])
 def test_non_deterministic_operations_are_refused(worker: WorkerProcess, how: str) -> None:
-    assert type(worker.call("reach_out", how).error) is NonDeterministicError
+    error = worker.call("reach_out", how).error
+    assert type(error).__bases__ == (NonDeterministicError, PartlyRunError)
     assert worker.call("increment") == 10
 
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from concoord._values import instances
 from concoord._values.adapter import DEFAULTS
 from concoord._values.kinds import fields_of, has_default_value
-from concoord.standin import Origin, Record
+from concoord.standin import Origin, Record, Unreadable
 
 DEPTH_MAX = 16
 """Deeper parts stay as they are. The encoder refuses a key that contains itself."""
@@ -45,7 +45,7 @@ def _items(items: Any) -> Any:
 def _listed(key: Any, depth: int = 0) -> Any:
     """Return the key, or what has its encoding with those lists."""
     cls: Any = type(key)
-    if depth == DEPTH_MAX or cls.__hash__ is None:
+    if depth == DEPTH_MAX or cls.__hash__ is None or cls is Unreadable:
         return key
     try:
         if cls in {tuple, frozenset}:
