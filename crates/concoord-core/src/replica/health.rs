@@ -392,8 +392,12 @@ impl Health {
         // Disks that are all slow exceed their limit at different moments.
         let is_common =
             matches!(problem, Problem::SlowDisk(taken) if are_all_disks_slow(taken, facts));
+        // If each commit needs this disk anyway, a handover would only pause the calls again.
+        let is_needed = matches!(problem, Problem::Unfit(HostFault::SlowDisk(_)))
+            && !facts.view().has_quorum(|id| id != facts.id() && facts.pulses.of(id).is_some());
         // `Copies` decides whether a diverged leader stays one.
         if leads
+            && !is_needed
             && kind != HealthProblem::NeedsRepair
             && !is_common
             && has_healthier_voter(kind, &self.reported, facts)

@@ -325,6 +325,21 @@ fn leader_whose_disk_is_filled_hands_over_at_once() {
 }
 
 #[test]
+fn leader_keeps_its_role_while_each_commit_needs_its_slow_disk() {
+    let mut world = three_hosts(0);
+    let leader = world.leader();
+    let dead = world.follower();
+    world.crash(dead, End::Killed);
+    Fault::Disk.cause(&mut world, leader);
+    world.add_client(1_000_000);
+    world.run_for(10 * SECOND);
+    assert!(world.leads(leader));
+    assert!(names(&world, leader).contains(&"slow_disk"));
+    world.start(dead, vec![]);
+    world.wait_for(10 * SECOND, |world| !world.leads(leader));
+}
+
+#[test]
 fn nearly_full_disk_is_named_but_moves_no_role() {
     let mut world = three_hosts(0);
     let leader = world.leader();
