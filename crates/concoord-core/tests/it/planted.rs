@@ -416,6 +416,6 @@ fn difference_that_is_not_repaired_is_found() {
 
 #[test]
 fn repair_that_applies_later_entries_is_found() {
-    let by = ["a snapshot is not older than the state"];
+    let by = ["a snapshot is not older than the state", "the code fits the state"];
     is_found("repair-not-paused", &by, differences_under_faults);
 }

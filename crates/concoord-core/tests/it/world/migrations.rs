@@ -302,6 +302,10 @@ impl World {
     pub(super) fn check_version(&self, node: usize) {
         let slot = &self.nodes[node];
         let migrated = slot.list.lock().unwrap().iter().copied().rfind(|item| *item >= VERSIONS);
-        assert_eq!(slot.worker.versions.current, migrated.unwrap_or(0), "node {node}");
+        assert_eq!(
+            slot.worker.versions.current,
+            migrated.unwrap_or(0),
+            "the code fits the state: node {node}"
+        );
     }
 }
