@@ -57,6 +57,7 @@ const DOUBLINGS_MAX: u32 = 2;
 pub(super) const RETURN_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
+#[expect(clippy::large_enum_variant, reason = "a session has one, which is usually up")]
 pub(super) enum Link {
     #[default]
     Down,
