@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import doctest
 import json
 import re
@@ -33,7 +34,13 @@ DASHBOARD = ROOT / "deploy/monitoring/grafana.json"
 
 
 def processes_in(folder: Path) -> list[Path]:
-    return [cwd for cwd in Path("/proc").glob("[0-9]*/cwd") if cwd.resolve() == folder]
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        # It may end meanwhile.
+        with contextlib.suppress(OSError):
+            if (process / "cwd").readlink() == folder:
+                found.append(process)
+    return found
 
 
 def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
