@@ -90,6 +90,8 @@ pub(super) struct Connection {
     opening_since: Option<Duration>,
     /// When each keep-alive without an answer was sent, the oldest first.
     keep_alives: VecDeque<Duration>,
+    /// Whether some of them may never be answered, since the replica was not ready.
+    pub(super) may_lack_answers: bool,
     /// The session that they are for.
     kept_alive: Option<SessionId>,
     /// Whether new calls wait until the cluster has answered for the session.
@@ -125,6 +127,7 @@ impl Connection {
             connected_at: now,
             opening_since: None,
             keep_alives: VecDeque::new(),
+            may_lack_answers: false,
             kept_alive: None,
             is_confirming: false,
             probed_at: None,
@@ -154,7 +157,12 @@ impl Connection {
 
     /// A keep-alive was answered. Returns the earliest time at which it can have been sent.
     pub(super) fn take_keep_alive(&mut self) -> Option<Duration> {
-        self.keep_alives.pop_front()
+        let sent_at = self.keep_alives.pop_front();
+        // Otherwise each later answer would get too early a time, and the session would seem lost.
+        if std::mem::take(&mut self.may_lack_answers) {
+            self.keep_alives.clear();
+        }
+        sent_at
     }
 
     /// Returns when the first keep-alive of a session was sent that has no answer.

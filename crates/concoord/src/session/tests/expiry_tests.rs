@@ -92,6 +92,19 @@ fn late_answer_confirms_only_the_time_of_its_own_keep_alive() {
 }
 
 #[test]
+fn keep_alive_that_a_waiting_replica_has_dropped_delays_no_later_one() {
+    let mut harness = Harness::open(&[1]);
+    for answer in
+        [Answer::Waiting("it catches up".into()), Answer::Alive(SESSION), Answer::Alive(SESSION)]
+    {
+        harness.now += Duration::from_millis(50);
+        harness.session.keep_alive(harness.now);
+        harness.send(&answer);
+    }
+    assert_eq!(harness.session.confirmed_at, harness.now);
+}
+
+#[test]
 fn idle_client_stops_reconnecting_once_its_session_has_expired() {
     let mut harness = Harness::open(&[1]);
     harness.disconnect();
