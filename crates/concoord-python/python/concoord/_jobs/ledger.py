@@ -46,7 +46,7 @@ class Strictness(enum.Enum):
 
 
 class Role(enum.Enum):
-    """Who has asked for a try."""
+    """The origin of a try of a step."""
 
     PLAIN = enum.auto()
     DURABLE = enum.auto()

@@ -103,7 +103,7 @@ class ThreadSight:
                 strand.starter.seen.update(caught)
 
     def watch(self, future: Future[Any], strand: Strand) -> None:
-        """Let those who read a future see what its strand has seen."""
+        """Pass the failures that a strand has seen to each reader of its future."""
 
         def read(method: Callable[..., Any], timeout: float | None = None) -> Any:
             try:
