@@ -601,10 +601,7 @@ impl Session {
                 self.answer_queries(Query::Activity, &it.map(Reply::Activity).map_err(Error::Refusal));
             }
             Answer::Events(number, outcome) => self.poll_answered(now, Ticket(number), outcome),
-            Answer::Waiting(why) => {
-                connection.may_lack_answers = true;
-                self.replica_waits(now, why);
-            }
+            Answer::Waiting(why) => self.replica_waits(now, why),
             Answer::Members(members) => self.route.set_members(members),
             Answer::Leader(leader) => {
                 connection.leader = None;

@@ -104,6 +104,27 @@ fn leader_that_is_cut_off_confirms_no_session() {
     assert!(said.iter().all(|answer| matches!(answer, Answer::Waiting(_))), "{said:?}");
 }
 
+/// A client tells by their number which keep-alive is answered.
+#[test]
+fn replica_that_was_not_ready_answers_each_keep_alive_later() {
+    let (mut world, leader, session) = three(3, true);
+    let follower = (leader + 1) % 3;
+    for other in (0..3).filter(|other| *other != follower) {
+        world.partition(follower, other);
+    }
+    world.run_for(3 * SECOND);
+    let connection = world.connection();
+    for _ in 0..2 {
+        world.request(follower, connection, Request::KeepAlive(session));
+    }
+    world.run_for(SECOND / 10);
+    assert!(matches!(world.answers(connection).next(), Some(Answer::Waiting(_))));
+    world.heal();
+    world.run_for(5 * SECOND);
+    let said = Vec::from_iter(world.answers(connection));
+    assert_eq!(said.iter().filter(|it| ***it == Answer::Alive(session)).count(), 2, "{said:?}");
+}
+
 /// The expiry is in the log but not committed, because the disks of the followers are slow.
 #[test]
 fn session_with_an_uncommitted_expiry_is_not_confirmed() {

@@ -228,7 +228,8 @@ fn large_call_on_a_slow_link_takes_the_time_of_its_transfer() {
 fn read_is_answered_although_each_round_trip_outlasts_its_retry() {
     let mut world = three_hosts(0);
     let reference = || object("concoord.object.atomicreference.AtomicReference", "large");
-    let (writer, reader) = (world.client(), world.client());
+    let writer = world.client();
+    let reader = world.client();
     world.call(reader, reference(), "get", vec![]).unwrap();
     world.links = (0..3).map(|node| (node, Link::Slow { bytes_per_second: 180_000 })).collect();
     world.submit(writer, reference(), "set", vec![Value::Bytes(vec![0; 3_500_000])]);

@@ -25,7 +25,7 @@ pub enum Request {
     Open,
     /// Call a method in an open session. [`Answer::Reply`] follows.
     Call(Call),
-    /// Keep this session open. [`Answer::Alive`] follows.
+    /// Keep this session open. [`Answer::Alive`] follows, once for each request.
     KeepAlive(SessionId),
     /// Delete the replies of all calls below `acked`, and of the parked calls in `received`: the
     /// client has received them. Calls acknowledge replies as well. An idle client sends this with

@@ -81,7 +81,7 @@ pub(super) struct Connection {
     pub(super) replica: Address,
     /// The leader that the replica reported, if that is another replica.
     pub(super) leader: Option<Address>,
-    version: Version,
+    pub(super) version: Version,
     /// Whether the session has asked for the window since its last keep-alive.
     has_asked_window: bool,
     /// When the replica accepted the client.
@@ -90,8 +90,8 @@ pub(super) struct Connection {
     opening_since: Option<Duration>,
     /// When each keep-alive without an answer was sent, the oldest first.
     keep_alives: VecDeque<Duration>,
-    /// Whether some of them may never be answered, since the replica was not ready.
-    pub(super) may_lack_answers: bool,
+    /// Whether some of them may never be answered. A replica of release 2.2 drops them while it is not ready.
+    may_lack_answers: bool,
     /// The session that they are for.
     kept_alive: Option<SessionId>,
     /// Whether new calls wait until the cluster has answered for the session.
@@ -167,7 +167,10 @@ impl Connection {
 
     /// Returns when the first keep-alive of a session was sent that has no answer.
     fn first_keep_alive(&self, session: Option<SessionId>) -> Option<Duration> {
-        self.keep_alives.front().copied().filter(|_| self.kept_alive == session)
+        if self.kept_alive != session {
+            return None;
+        }
+        self.keep_alives.front().copied()
     }
 
     /// Bytes were read or written, so the replica is alive. Restarts its timeouts.
@@ -308,6 +311,7 @@ impl Session {
     /// The replica reports that calls wait, and why.
     pub(super) fn replica_waits(&mut self, now: Duration, why: String) {
         let Link::Up(connection) = &mut self.link else { return };
+        connection.may_lack_answers = connection.version < Version::V4;
         if connection.stuck_since.is_none() {
             connection.stuck_since = Some(now);
             // Ask the replica once more before the session leaves it.
