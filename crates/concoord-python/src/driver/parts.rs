@@ -211,6 +211,31 @@ impl Parts {
         long.values().sum()
     }
 
+    /// Whether `to_root` references lead to the only root, and no others from outside to a part that is
+    /// mutable, or has one.
+    #[expect(deprecated, reason = "the replacement of `get_refcnt` needs unsafe code")]
+    pub(crate) fn has_only_references(&self, py: Python<'_>, to_root: usize) -> bool {
+        // Each node refers to its value. For each use as a part, so do the container and `all`.
+        let mut known = vec![1; self.nodes.len()];
+        for part in self.all.iter().skip(1) {
+            let position = self.nodes.get_index_of(&part.as_ptr().addr());
+            if let Some(count) = position.and_then(|it| known.get_mut(it)) {
+                *count += 2;
+            }
+        }
+        if let Some(count) = known.first_mut() {
+            *count += 1 + to_root;
+        }
+        self.nodes().zip(known).all(|(node, known)| {
+            usize::try_from(node.value.get_refcnt(py)) == Ok(known) || self.is_constant(node)
+        })
+    }
+
+    fn is_constant(&self, node: &Node) -> bool {
+        let is_leaf = |part: &Node| !part.layout.is_mutable && part.parts.is_empty();
+        !node.layout.is_mutable && self.of(node).iter().all(|it| self.node(it).is_none_or(is_leaf))
+    }
+
     fn has_data_only_keys(&self) -> bool {
         self.nodes().flat_map(|node| self.keys(node)).all(|key| self.is_data_only_key(key, 0))
     }

@@ -342,6 +342,8 @@ pub(crate) struct Rules {
     pub(crate) warns_callers: bool,
     pub(crate) contains_load_failures: bool,
     pub(crate) marks_partly_run: bool,
+    pub(crate) puts_items_away: bool,
+    pub(crate) restores_in_parts: bool,
 }
 
 impl Rules {

@@ -84,6 +84,10 @@ class Rules:
     """An object that can't be loaded raises the reason, and can be removed."""
     marks_partly_run: bool = True
     """An error of ConCoord that leaves changes of its call in place is a `PartlyRunError`."""
+    puts_items_away: bool = True
+    """Before an atomic method, the open items that no code refers to are written back."""
+    restores_in_parts: bool = True
+    """An operator can restore an object in several calls, and several objects in a transaction."""
     repeats_jobs_of_timers: bool = True
     """A timer that fires again starts its jobs with the same step keys."""
     leaves_per_key_to_task: bool = True
@@ -105,6 +109,8 @@ VERSION_3 = dataclasses.replace(
     limits_blas=False,
     contains_load_failures=False,
     marks_partly_run=False,
+    puts_items_away=False,
+    restores_in_parts=False,
     repeats_jobs_of_timers=False,
     leaves_per_key_to_task=False,
 )

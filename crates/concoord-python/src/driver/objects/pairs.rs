@@ -32,6 +32,11 @@ impl<'a, 'py> Pair<'a, 'py> {
         self.parts.as_ref().is_none_or(|parts| parts.nodes().any(|node| node.layout.is_mutable))
     }
 
+    /// Whether so many references lead to the pair, and no other one to a part that could change it.
+    pub(crate) fn has_only_references(&self, count: usize) -> bool {
+        self.parts.as_ref().is_some_and(|parts| parts.has_only_references(self.value.py(), count))
+    }
+
     /// Returns a record that can be loaded.
     pub(crate) fn dump(&self, owner: &Key) -> PyResult<Bytes> {
         let Self { objects, value, parts } = self;

@@ -1,0 +1,114 @@
+"""Atomic methods that are called while items of a `SortedDict` are open."""
+
+import contextlib
+import dataclasses
+import random
+import sys
+import weakref
+
+import pytest
+
+import concoord
+from concoord.testing import LocalObjects
+
+scripts = []
+
+
+@dataclasses.dataclass
+class Row:
+    numbers: list
+    tags: set
+
+
+class Sheet:
+    by_title = concoord.Index("title")
+
+    def __init__(self):
+        self.title = ""
+        self.rows = concoord.SortedDict()
+
+    def run(self):
+        return scripts[-1](self)
+
+    @concoord.atomic
+    def attempt(self, change):
+        change()
+
+
+def run(objects, script):
+    scripts[:] = [script]
+    return objects.get(Sheet).run()
+
+
+def filled(count):
+    objects = LocalObjects(Sheet)
+    run(objects, lambda it: it.rows.update({n: Row([], {n}) for n in range(count)}))
+    return objects
+
+
+def test_undo_copies_only_the_items_in_use():
+    def count_copied(sheet):
+        rows = []
+        for n in range(300):
+            sheet.attempt(lambda n=n: rows.append(weakref.ref(sheet.rows[n])))
+        # The copy for an undo refers to each item that it has.
+        before = [sys.getrefcount(row()) for row in rows]
+        during = []
+        sheet.attempt(lambda: during.extend(sys.getrefcount(row()) for row in rows))
+        return sum(now > then for then, now in zip(before, during, strict=True))
+
+    assert run(filled(300), count_copied) <= 8
+
+
+def test_item_counts_once_towards_the_limit_of_a_call():
+    def script(sheet):
+        for _ in range(1100):
+            sheet.attempt(lambda: [sheet.rows[n].numbers for n in range(100)])
+
+    run(filled(100), script)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_changes_through_fetches_and_old_references_stay_unless_they_are_undone(seed):
+    rng = random.Random(seed)
+    model = {n: [] for n in range(40)}
+
+    def change(sheet, held, depth):
+        n = rng.randrange(40)
+        choice = rng.random()
+        if choice < 0.1 and depth == 0:
+            held[n] = sheet.rows[n].numbers
+        elif choice < 0.15 and depth == 0:
+            held.pop(n, None)
+        elif choice < 0.2 and n not in held:
+            sheet.rows[n] = Row([], set())
+            model[n] = []
+        elif choice < 0.8 or depth == 3:
+            numbers = held[n] if n in held else sheet.rows[n].numbers
+            assert numbers == model[n]
+            numbers.append(choice)
+            model[n] = [*model[n], choice]
+        else:
+            attempt(sheet, held, depth + 1)
+
+    def attempt(sheet, held, depth):
+        before = dict(model)
+
+        def changes():
+            for _ in range(rng.randrange(8)):
+                change(sheet, held, depth)
+            if rng.random() < 0.4:
+                model.update(before)
+                raise LookupError
+
+        with contextlib.suppress(LookupError):
+            sheet.attempt(changes)
+
+    def script(sheet):
+        held = {}
+        for _ in range(200):
+            change(sheet, held, 0)
+
+    objects = filled(40)
+    run(objects, script)
+    assert run(objects, lambda it: {n: row.numbers for n, row in it.rows.items()}) == model
