@@ -30,6 +30,10 @@ class Account:
         self.balance += amount
         self.entries[len(self.entries)] = Entry(amount, note)
 
+    def keep(self, data):
+        self.kept = getattr(self, "kept", b"") + data
+        return len(self.kept)
+
     def book_later(self, seconds, amount):
         concoord.call_later(seconds, "book", amount)
 

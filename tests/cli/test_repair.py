@@ -68,20 +68,78 @@ def test_each_object_is_restored_whole_or_not_at_all(bank):
     for name in "abc":
         bank[name].set_email(name)
         bank[name].book(1)
-    for _ in range(5):
-        bank["large"].book(1, "x" * 900_000)
     at = bank.archived()
     for name, email in ("a", "x"), ("b", "a"), ("c", "y"), ("other", "c"):
         bank[name].set_email(email)
         bank[name].book(2)
-    done = bank.repair("Account", *"abc", "large", "--at", at, "--json")
+    done = bank.repair("Account", *"abc", "--at", at, "--json")
     outcomes = {it["name"]: it["outcome"] for it in json.loads(done.stdout)}
     assert outcomes["a"] == outcomes["b"] == "is restored"
     assert "DuplicateError" in outcomes["c"]
-    assert "more than 4.0 MiB" in outcomes["large"]
+    assert '(taken by ["other"])' in outcomes["c"]
     assert done.returncode != 0
     assert bank["c"].summary() == (103, [1, 2])
     assert found(bank, "by_email") == ["a", "b", "other", "c"]
+
+
+def test_objects_that_have_exchanged_unique_keys_come_back_together(tmp_path):
+    with Bank(tmp_path / "bank", size=3) as bank:
+        bank.open()
+        for name in "abcdef":
+            bank[name].set_email(name)
+            bank[name].book(1)
+        at = bank.archived()
+        for name in "abcdef":
+            bank[name].set_email(None)
+            bank[name].wreck()
+        for name, email in zip("abcde", "badec", strict=True):
+            bank[name].set_email(email)
+        done = bank.repair("Account", *"abcdef", "--at", at)
+        assert done.returncode == 0, done
+        assert done.stdout.count("is restored") == 6
+        bank.compare()
+        bank.restart()
+        assert [found(bank, "by_email", name) for name in "abcdef"] == [[it] for it in "abcdef"]
+        assert [bank[name].summary() for name in "abcdef"] == [(101, [1])] * 6
+
+
+@pytest.mark.parametrize("damage", [concoord.remove, lambda account: account.wreck()])
+def test_large_object_comes_back_in_parts(bank, damage):
+    for amount in range(6):
+        bank["a"].book(amount, "x" * 900_000)
+        bank["a"].keep(bytes([amount]) * 900_000)
+    at = bank.archived()
+    damage(bank["a"])
+    assert "would fail" not in bank.repair("Account", "a", "--at", at, "--dry-run").stdout
+    done = bank.repair("Account", "a", "--at", at)
+    assert done.returncode == 0, done
+    bank["a"].book(6)
+    bank.archived()
+    bank.restart()
+    assert bank["a"].summary() == (121, list(range(7)))
+    assert bank["a"].keep(b"") == 6 * 900_000
+
+
+def test_parts_of_a_restore_that_has_failed_stay_hidden_and_go_with_an_erasure(bank):
+    marker = "only in the backup"
+    bank["a"].set_email("a")
+    for _ in range(2):
+        bank["a"].book(1, marker * 50_000)
+    bank.ask("snapshot", "save", "backup")
+    bank["a"].set_email(None)
+    bank["a"].wreck()
+    bank["b"].set_email("a")
+    words = "objects", "restore", "Account", "a", "--backup=backup", "-b", bank.bootstrap
+    assert "DuplicateError" in bank.run(*words).stdout
+    assert bank["a"].summary() == (0, [])
+
+    def is_stored():
+        bank.ask("snapshot", "save", "now")
+        return bool(bank.files_with(marker, "now"))
+
+    assert is_stored()
+    bank.ask("objects", "remove", "Account", "a", "--erase")
+    bank.until(lambda: not is_stored())
 
 
 def test_restored_object_has_no_holders_and_no_waiters(bank):
@@ -102,6 +160,9 @@ def test_no_token_may_send_a_record(bank):
         client, _ = proxy_parts(account)
         with pytest.raises(AccessDeniedError):
             client.call("__concoordrestore__", 0, b"", [])
+        inner = [ACCOUNT, "a", "__concoordrestore__", b"", None]
+        with pytest.raises(AccessDeniedError):
+            client.call("__concoordtransaction__", inner)
 
 
 def test_records_for_other_code_are_refused(bank):

@@ -41,4 +41,10 @@ impl<'a> ItemKey<'a> {
             key.split_at_checked(ITEM_KEY.len() + name.len() + 1 + size_of::<u64>())?;
         Some(Self { name: str::from_utf8(name).ok()?, head, sort_key })
     }
+
+    /// Returns the id of its mapping.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.head.last_chunk().copied().map_or(0, u64::from_be_bytes)
+    }
 }

@@ -25,6 +25,7 @@ pub mod operation;
 pub mod package_rule;
 pub mod platform;
 pub mod quota;
+pub mod restore;
 pub mod retention;
 pub mod search;
 pub mod state_part;

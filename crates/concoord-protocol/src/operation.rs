@@ -78,7 +78,7 @@ pub enum Operation {
     Erase,
     /// Replaces the state of a hosted object. The arguments are the [digest](crate::code::Code::digest) of
     /// the cluster's code, the record of the object, and a list with the key and the record of each item.
-    /// It returns whether the object existed.
+    /// It returns whether the object existed. See also its [phases](crate::restore::Phase).
     Restore,
     /// Sets the time of the cluster back to the argument, in milliseconds since 1970. It returns by how many.
     /// It needs version 4.

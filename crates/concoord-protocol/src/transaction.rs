@@ -110,7 +110,10 @@ pub fn calls(transaction: &Call) -> Result<Vec<Call>, Refusal> {
     let mut calls = Vec::new();
     for _ in 0..count.ok_or_else(|| malformed(&Flaw::TooManyCalls))? {
         let call = read_call(&mut from, transaction).map_err(|error| malformed(&error))?;
-        check_method(&call.method).map_err(|flaw| malformed(&flaw))?;
+        // Only operators may make that call, and the state machine checks it.
+        if call.method != Operation::Restore.method() {
+            check_method(&call.method).map_err(|flaw| malformed(&flaw))?;
+        }
         calls.push(call);
     }
     if from.map().ok() != Some(Some(0)) || from.position() != transaction.arguments.len() {
@@ -276,10 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn only_creation_and_removal_are_operations_of_a_transaction() {
+    fn only_creation_removal_and_restore_are_operations_of_a_transaction() {
         let allowed = |method: &str| calls(&transaction(vec![of_method(method)])).is_ok();
         let operations = Operation::ALL.into_iter().filter(|it| allowed(it.method()));
-        assert_eq!(operations.collect::<Vec<_>>(), [Operation::Create, Operation::Remove]);
+        assert_eq!(
+            operations.collect::<Vec<_>>(),
+            [Operation::Create, Operation::Remove, Operation::Restore]
+        );
+        assert!(check_call(0, "", Operation::Restore.method()).is_err());
         assert!(!["_private", "__class__", "__concoordlost__", ""].into_iter().any(allowed));
     }
 

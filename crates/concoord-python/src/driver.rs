@@ -134,7 +134,7 @@ impl Driver {
             return Ok(());
         }
         self.objects().begin_entry(entry.index);
-        mappings::free_due(self.objects(), self.clock_ms());
+        objects::freeing::free_due(self.objects(), self.clock_ms());
         let is_skipped = first.is_some_and(|call| call.step.is_skipped());
         if !runner.rules().contains_failures {
             return self.version2.begin_entry(py, &self.timers, &self.session_ends, is_skipped);

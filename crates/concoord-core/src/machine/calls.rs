@@ -10,6 +10,7 @@ use concoord_protocol::events;
 use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::restore::Phase;
 use concoord_protocol::search::Search;
 use concoord_protocol::state_part::StatePart;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
@@ -147,11 +148,15 @@ fn run_transaction(
     call: &Call,
 ) {
     let plan = with_key(at.state, catalog, call, call.idempotency_key, |state| {
-        transactions::plan(objects, call, |inner| {
+        transactions::plan(state, objects, call, |inner| {
             match check(state, objects, inner, target(state, catalog, objects, inner))? {
                 // During the pause of an upgrade, the worker checks the method.
                 Target::Method(class) if !(class.is_hosted() && state.is_paused()) => {
                     check_method(class, &inner.method).map(|()| class).map_err(Outcome::Refused)
+                }
+                Target::Operation(Operation::Restore, Some(class)) => {
+                    let arguments = Arguments::decode(&inner.arguments).unwrap_or_default();
+                    check_restore(state, Some(class), &arguments).map(|()| class).map_err(raised)
                 }
                 Target::Method(class) | Target::Operation(_, Some(class)) => Ok(class),
                 Target::Operation(other, None) => unreachable!("{other:?} is in no transaction"),
@@ -526,7 +531,10 @@ fn check_restore(
             "only objects of Python classes can be restored",
         ));
     }
+    // A migration in the background would miss items that were staged before it.
+    let is_in_parts = state.view.version >= Version::V4 && Phase::of(arguments) != Phase::Whole;
     if state.is_paused()
+        || (is_in_parts && state.upgrade.is_some())
         || arguments.positional.first() != Some(&state.catalog.code.digest().into())
     {
         return Err(Exception::builtin(

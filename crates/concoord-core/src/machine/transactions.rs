@@ -10,12 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use concoord_protocol::call::{Call, CallId, Outcome};
+use concoord_protocol::call::{Call, CallId, Outcome, Refusal};
 use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{HostedStep, MethodCall};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction::{self, Flaw};
 use concoord_protocol::value::Exception;
+use concoord_protocol::version::Version;
 
 use super::applying::{Applying, raised};
 use super::catalog::FoundClass;
@@ -32,12 +33,21 @@ pub(super) struct Plan<'a>(Vec<(FoundClass<'a>, Call)>);
 /// # Errors
 /// The outcome of a transaction that must not run.
 pub(super) fn plan<'a>(
+    state: &State,
     objects: &Objects,
     call: &Call,
     check: impl Fn(&Call) -> Result<FoundClass<'a>, Outcome>,
 ) -> Result<Plan<'a>, Outcome> {
+    let calls = transaction::calls(call).map_err(Outcome::Refused)?;
+    let restore = Operation::Restore.method();
+    // A replica of release 2.2 refuses such a transaction here, and has not checked the rights for it.
+    let may_restore = state.view.version >= Version::V4 && state.client_name(call).is_empty();
+    if !may_restore && calls.iter().any(|call| call.method == restore) {
+        let flaw = Flaw::Reserved(restore.into());
+        return Err(Outcome::Refused(Refusal::Malformed(flaw.to_string())));
+    }
     let mut plan: Vec<(FoundClass<'a>, Call)> = Vec::new();
-    for mut call in transaction::calls(call).map_err(Outcome::Refused)? {
+    for mut call in calls {
         let class = check(&call).and_then(|class| {
             let flaw = if !class.is_hosted() && !objects.can_undo(class.name()) {
                 Flaw::NoUndo(class.name().into())

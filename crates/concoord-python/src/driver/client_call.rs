@@ -12,6 +12,7 @@ use concoord_protocol::interface::INIT;
 use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedStep, MethodCall};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::restore::Phase;
 use concoord_protocol::value::may_have_instances;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -21,6 +22,7 @@ use super::codec::{Codec, Failure};
 use super::errors::{Signal, removed};
 use super::frames::{Frame, Mode};
 use super::object::Object;
+use super::objects::staging;
 use super::python::{Any, Arguments, Atomicity, JsonArguments};
 use super::runner::Runner;
 use super::runner::duties::Kind;
@@ -107,6 +109,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             return Ok(Reply::Ended(outcome.unwrap_or_else(|| (**refusal).clone())));
         }
         let returned = if matches!(step, HostedStep::Delete(_)) {
+            staging::drop_all(self.runner.objects(), &frame.key);
             let existed = methods::remove(self.py, self.runner, frame);
             let result = existed.and_then(|existed| existed.into_bound_py_any(self.py));
             Returned { result, wants_json: false }
@@ -133,11 +136,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             Some(Operation::DeleteTimers) if has_repairs => {
                 return self.end_failed_timers(object, None);
             }
-            Some(Operation::Restore) if has_repairs => {
-                return self.change(frame, Atomicity::Plain, |given| {
-                    repair::restore(runner, object, &given.args)?.into_bound_py_any(py)
-                });
-            }
+            Some(Operation::Restore) if has_repairs => return self.restore(frame, object),
             _ => {}
         }
         if call.method == INIT {
@@ -164,6 +163,26 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             methods::create(self.runner, frame, given)?;
             result.into_bound_py_any(self.py)
         })
+    }
+
+    fn restore(&self, frame: &Frame, object: &Arc<Object>) -> Result<Returned<'py>, Failure> {
+        let Self { py, runner, call, .. } = *self;
+        match repair::phase(runner, &call.arguments) {
+            Phase::Whole => self.change(frame, Atomicity::Plain, |given| {
+                repair::restore_whole(runner, object, &given.args)?.into_bound_py_any(py)
+            }),
+            Phase::Stage { restore, part } => self.with_arguments(|given| {
+                repair::stage(runner, object, &given.args, restore, part)?;
+                Ok(py.None().into_bound(py))
+            }),
+            Phase::Unlist => self.with_arguments(|_| {
+                repair::unlist(runner, object)?;
+                Ok(py.None().into_bound(py))
+            }),
+            Phase::Finish { restore } => self.change(frame, Atomicity::Plain, |_| {
+                repair::restore_staged(py, runner, object, restore)?.into_bound_py_any(py)
+            }),
+        }
     }
 
     /// Deletes the failed timers that the arguments name, or makes them due at a log time.

@@ -93,6 +93,11 @@ impl Mapping {
         Self { id, length: 1, head: Some(String::new()), ..Self::default() }
     }
 
+    /// Returns one that has items but no head, to drop it.
+    pub(crate) fn without_head(id: u64, length: u64) -> Self {
+        Self { id, length, ..Self::default() }
+    }
+
     pub(crate) const fn id(&self) -> u64 {
         self.id
     }

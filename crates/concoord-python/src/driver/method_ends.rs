@@ -10,7 +10,7 @@ use std::cell::Cell;
 use pyo3::prelude::*;
 
 use super::classes::Index;
-use super::errors::{DuplicateError, RefusedError, Signal};
+use super::errors::{RefusedError, Signal};
 use super::frames::Frame;
 use super::items::write_back;
 use super::object::Object;
@@ -48,7 +48,7 @@ pub(super) fn run<T>(
         if runner.removals().contains(&frame.key) {
             return result;
         }
-        let refuse = |index: &Index, _| refuse_duplicate(py, index);
+        let refuse = |index: &Index, _| Err(index_entries::duplicate(py, index)?);
         let Err(error) = index_entries::update(py, runner.objects(), object, refuse) else {
             return result;
         };
@@ -107,13 +107,6 @@ fn save_items<T>(
         runner.host().unblock(py, signal.value(py))?;
     }
     Err(in_place_of(py, result, error))
-}
-
-fn refuse_duplicate(py: Python<'_>, index: &Index) -> PyResult<()> {
-    let error =
-        DuplicateError::new_err(format!("another object has this key in {}", index.python.0));
-    error.value(py).setattr("index", &index.name)?;
-    Err(error)
 }
 
 /// Returns the exception of a method whose end has failed. A hook's refusal of a removal must stay one.

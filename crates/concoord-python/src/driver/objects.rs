@@ -7,6 +7,7 @@
 
 mod backlog;
 mod changed;
+pub(crate) mod freeing;
 pub(crate) mod headers;
 pub(crate) mod index_entries;
 mod instance_cache;
@@ -19,6 +20,7 @@ mod record_cache;
 pub(crate) mod records;
 pub(crate) mod saver;
 pub(crate) mod set_aside;
+pub(crate) mod staging;
 pub(crate) mod sweep;
 pub(crate) mod table;
 mod type_list;

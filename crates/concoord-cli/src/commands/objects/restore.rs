@@ -1,25 +1,27 @@
 //! `concoord objects restore`: puts objects of a backup back into a running cluster.
 //!
-//! The command copies their records, migrates them to the cluster's code on this host, and sends one call
-//! for each object.
+//! The command copies their records, migrates them to the cluster's code on this host, and sends
+//! them. Each object changes at once, however many calls that takes.
 
 mod difference;
+mod order;
 mod selected;
+mod sender;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use concoord::{Client, ObjectName, Value};
+use concoord::Client;
 use concoord_protocol::classes::Prefer;
 use concoord_protocol::code::Direction;
-use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use self::selected::Selected;
+use self::sender::{Done, NotDone, Sender};
 use crate::backup::source::{AtOption, Source};
 use crate::cluster_calls;
 use crate::cluster_classes;
@@ -133,7 +135,7 @@ pub(crate) fn run(
     let done =
         if options.dry_run { compare(target, &selected) } else { restore(target, &selected) };
     note(
-        "Existing objects keep their timers. Removed ones get their old timers, and come back even if they were erased.",
+        "Existing objects keep their timers. Removed ones get their old timers, and come back even if they were erased. Restored leases are valid again.",
     );
     done?;
     match missing.len() {
@@ -159,14 +161,15 @@ fn read_names() -> Result<BTreeSet<String>, Failure> {
 fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
     let present = Saved::of(Source::fetch(target.cluster, target.timeout, &std::env::temp_dir())?)?;
     let now = present.states(&selected.class, &|name| selected.names.contains(name))?;
+    let sender = Sender::new(target.client, target.timeout, selected)?;
     let mut results = Vec::new();
     for (name, then) in selected.states(&present)? {
         let changes = difference::between(now.get(&name).unwrap_or(&json!({})), &then);
-        let outcome = match selected.arguments(&name) {
+        let outcome = match sender.check(&name) {
             Err(failure) => format!("would fail: {}", failure.message),
-            Ok(_) if !now.contains_key(&name) => "would be created again".into(),
-            Ok(_) if changes.is_empty() => "is unchanged".into(),
-            Ok(_) => "would change".into(),
+            Ok(()) if !now.contains_key(&name) => "would be created again".into(),
+            Ok(()) if changes.is_empty() => "is unchanged".into(),
+            Ok(()) => "would change".into(),
         };
         if !target.as_json {
             say(format!("{name:?} {outcome}{}", difference::to_text(&changes)));
@@ -181,16 +184,7 @@ fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
 }
 
 fn restore(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
-    let send = |name: &str| {
-        let object = ObjectName { class: selected.class.clone(), name: name.into() };
-        cluster_calls::call(
-            target.client,
-            object,
-            Operation::Restore.method(),
-            selected.arguments(name)?,
-            target.timeout,
-        )
-    };
+    let mut sender = Sender::new(target.client, target.timeout, selected)?;
     let mut results = Vec::new();
     let mut report = |name: &str, outcome: &str| {
         if target.as_json {
@@ -199,29 +193,18 @@ fn restore(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
             say(format!("{name:?} {}", escape::line(outcome)));
         }
     };
-    // An object may need a unique key that a later one gives up.
-    let mut left = Vec::from_iter(&selected.names);
-    let failed = loop {
-        let mut failed = Vec::new();
-        for &name in &left {
-            match send(name) {
-                Ok(Value::Bool(false)) => report(name, "is created again"),
-                Ok(_) => report(name, "is restored"),
-                Err(Failure { exit: Exit::Raised, message }) => failed.push((name, message)),
-                Err(failure) => return Err(failure),
-            }
-        }
-        if failed.len() == left.len() {
-            break failed;
-        }
-        left = failed.into_iter().rev().map(|(name, _)| name).collect();
-    };
-    for (name, message) in &failed {
-        report(name, &format!("has failed: {message}"));
+    let failed = order::restore_all(&mut sender, &selected.names, &mut |name, done| match done {
+        Done::Restored => report(name, "is restored"),
+        Done::CreatedAgain => report(name, "is created again"),
+    })?;
+    for (name, NotDone { failure, owners }) in &failed {
+        let taken =
+            if owners.is_empty() { String::new() } else { format!(" (taken by {owners:?})") };
+        report(name, &format!("has failed: {}{taken}", failure.message));
     }
-    if failed.iter().any(|(_, message)| message.contains("DuplicateError")) {
+    if failed.values().any(|it| it.failure.message.contains("DuplicateError")) {
         note(
-            "--dry-run shows the key that is taken, and `concoord objects find` its owner. Change that, or remove it and restore both.",
+            "--dry-run shows the key that is taken. Change or remove its owner, or restore that, too.",
         );
     }
     if target.as_json {

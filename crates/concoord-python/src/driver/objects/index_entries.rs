@@ -12,7 +12,7 @@ use super::pairs::{self, Pair};
 use super::table::Objects;
 use super::{key_kinds, keys};
 use crate::driver::classes::{Class, Index, Key};
-use crate::driver::errors::{exception, exit_if_out_of_memory};
+use crate::driver::errors::{DuplicateError, exception, exit_if_out_of_memory};
 use crate::driver::object::Object;
 use crate::driver::python::Any;
 use crate::sort_key;
@@ -84,6 +84,37 @@ pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) ->
         }
     }
     Ok(())
+}
+
+/// Fails if other objects have keys of unique indexes that this instance would need in the place of the
+/// object's. The error lists their names as `owners`.
+pub(crate) fn check_free(objects: &Objects, object: &Object, instance: &Any<'_>) -> PyResult<()> {
+    let py = instance.py();
+    let class = &object.key.class;
+    let mut first_taken = None;
+    let mut owners = Vec::new();
+    for index in &class.indexes {
+        let Some(new) = Entry::of(index, instance)? else { continue };
+        if !is_listed(object, index, Some(&new))
+            && let Some(common) = taken_key(objects, class, index, &new)
+            && !has_only_moved(objects, object, index, &new)
+        {
+            first_taken.get_or_insert(index);
+            owners.extend(names(objects, class, &common, 1));
+        }
+    }
+    let Some(index) = first_taken else { return Ok(()) };
+    let error = duplicate(py, index)?;
+    error.value(py).setattr("owners", owners)?;
+    Err(error)
+}
+
+/// Returns the error for a key that another object has.
+pub(crate) fn duplicate(py: Python<'_>, index: &Index) -> PyResult<PyErr> {
+    let error =
+        DuplicateError::new_err(format!("another object has this key in {}", index.python.0));
+    error.value(py).setattr("index", &index.name)?;
+    Ok(error)
 }
 
 /// Deletes all entries of an object.

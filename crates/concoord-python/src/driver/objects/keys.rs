@@ -12,6 +12,7 @@
 //! | `m` name 255 id | the [head](concoord_protocol::item_key) of a `SortedDict`: its attribute |
 //! | head, sort key | an item: its key and its value |
 //! | `g` head | that mapping was dropped, and has items from this key on |
+//! | `r` `m` name 255 number | the restore with this number has [staged](super::staging) items for that object |
 //! | `h` | the header of the class |
 //! | `t` | the types in the records of its objects |
 //!
@@ -26,6 +27,7 @@ pub(crate) const LOCKED: &[u8] = b"l";
 pub(crate) const LOST_CALL: &[u8] = b"c";
 pub(crate) const FAILED: &[u8] = b"f";
 pub(crate) const DROPPED: &[u8] = b"g";
+pub(crate) const STAGING: &[u8] = b"r";
 pub(crate) const INDEX_ENTRY: &[u8] = b"i";
 pub(crate) const HEADER: &[u8] = b"h";
 pub(crate) const TYPES: &[u8] = concoord_protocol::message::TYPES_KEY;

@@ -3,30 +3,21 @@
 //! 1. A mapping belongs to the object in whose method it is created. The value in Python is only a number.
 //! 2. Whenever the object is saved, each mapping with items gets its [head](item_key). One that is no
 //!    longer part of the state is *dropped*. So is one that is cleared, or whose object is removed.
-//! 3. Dropping replaces the head by a tombstone. Later log entries delete the items, a part at a time.
-
-use std::sync::Arc;
+//! 3. Dropping replaces the head by a tombstone. Later log entries [free](super::freeing) the items.
 
 use concoord_protocol::item_key;
 use pyo3::prelude::*;
 
-use super::keys::{self, DROPPED};
+use super::keys::DROPPED;
 use super::pairs::Pair;
 use super::table::Objects;
-use crate::driver::classes::{Class, Key};
+use crate::driver::classes::Key;
 use crate::driver::extra_records::Mapping;
 use crate::driver::object::Object;
 use crate::driver::python::{Any, Item};
 
 /// Only a migration gives a mapping a number with this bit.
 pub(crate) const MIGRATED_BIT: u64 = 1 << 63;
-
-/// A log entry frees at most this many items of a class, in at most this many mappings.
-const FREED_ITEMS_MAX: usize = 1000;
-const FREED_MAPPINGS_MAX: usize = 100;
-
-/// The next part follows after this log time, so that the store keeps up.
-const PAUSE_MS: u64 = 20;
 
 /// Gives an object the mappings that were created for it in memory. They get numbers from `first` on.
 pub(crate) fn adopt(
@@ -88,39 +79,4 @@ pub(crate) fn drop_one(objects: &Objects, Key { class, name }: &Key, mapping: &M
     if mapping.head().is_some() {
         objects.delete_record(class, head.into());
     }
-}
-
-/// Frees the next items of dropped mappings, if it is time for that.
-pub(crate) fn free_due(objects: &Objects, clock_ms: u64) {
-    for class in &objects.classes().by_name {
-        if objects.headers().frees_at_ms(class).is_some_and(|due| due <= clock_ms) {
-            let has_more = free_next(objects, class);
-            let next = if has_more { Some(clock_ms + PAUSE_MS) } else { None };
-            objects.headers().set_frees_at_ms(class, next);
-        }
-    }
-}
-
-/// Returns whether more may be left. The value of a tombstone is the key at which to continue.
-fn free_next(objects: &Objects, class: &Arc<Class>) -> bool {
-    let records = objects.records();
-    let tombstones = records.keys(&class.name, DROPPED, b"", FREED_MAPPINGS_MAX);
-    let mut left = FREED_ITEMS_MAX;
-    for tombstone in &tombstones {
-        let start = records.get(class, tombstone.clone()).expect("it was just listed").value;
-        let head = tombstone.slice(DROPPED.len()..);
-        let items = records.keys(&class.name, &head, &start, left);
-        left -= items.len();
-        for item in &items {
-            objects.delete_record(class, item.clone());
-        }
-        if left == 0
-            && let Some(last) = items.last()
-        {
-            objects.replace_record(class, tombstone.clone(), 0, keys::after(last).into());
-            return true;
-        }
-        objects.delete_record(class, tombstone.clone());
-    }
-    tombstones.len() == FREED_MAPPINGS_MAX
 }

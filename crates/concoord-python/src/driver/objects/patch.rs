@@ -12,7 +12,7 @@ use concoord_store::{Changes, NamedChanges, Versioned};
 use pyo3::prelude::*;
 
 use super::keys::{
-    self, DROPPED, DUE, FAILED, INDEX_ENTRY, LOCKED, LOST_CALL, OBJECT, SESSION, TYPES,
+    self, DROPPED, DUE, FAILED, INDEX_ENTRY, LOCKED, LOST_CALL, OBJECT, SESSION, STAGING, TYPES,
 };
 use super::pairs;
 use super::saver::is_placeholder;
@@ -68,7 +68,7 @@ fn owner(
         OBJECT | LOCKED | LOST_CALL | FAILED => Some(keys::name(key)),
         DUE => Some(keys::split::<1>(key).name),
         SESSION => Some(keys::split::<2>(key).name),
-        DROPPED => key.strip_prefix(DROPPED).and_then(ItemKey::parse).map(|head| head.name),
+        DROPPED | STAGING => key.get(1..).and_then(ItemKey::parse).map(|head| head.name),
         INDEX_ENTRY => {
             // Only the value tells where the name begins.
             let record = new.cloned().or_else(|| objects.records().get(class, key.clone()));

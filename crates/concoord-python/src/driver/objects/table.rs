@@ -157,6 +157,11 @@ impl Objects {
         self.headers.next_number(class, of_entry.max(last))
     }
 
+    /// Notes that the records of a class may have any types.
+    pub(crate) fn forget_types(&self, class: &Arc<Class>) {
+        self.types().add_unknown(class);
+    }
+
     pub(crate) fn is_set_aside(&self, key: &Key) -> bool {
         self.headers.sweep(&key.class, |sweep| sweep.set_aside().failed_load(&key.name).is_some())
     }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use concoord::Value;
+use concoord::{Arguments, Value};
 use concoord_protocol::classes::{ClassChanges, Interfaces, Prefer};
 use concoord_protocol::code::{Code, Direction, Migration, UpgradeId, UpgradeOptions};
 use concoord_protocol::item_key::{self, ITEM_KEY, ItemKey};
 use concoord_protocol::limits::ARGUMENT_BYTES_MAX;
 use concoord_protocol::message::OBJECT_KEY;
 use concoord_protocol::quota::Size;
+use concoord_protocol::restore::Phase;
 use concoord_server::hosting::local_code::migrate_drafts;
 use concoord_server::node::config::WorkerSpec;
 use concoord_store::{NamedChanges, Store, Table, Tables};
@@ -105,32 +106,60 @@ impl Selected {
         present.states_in(&self.class, &self.scratch.store.reader().map_err(no_room)?, &self.table)
     }
 
-    /// Returns the arguments of the call that restores an object.
-    pub(super) fn arguments(&self, name: &str) -> Result<Vec<Value>, Failure> {
+    /// Passes the contents of an object to `send`, in parts of about `bytes_max`. Only an item can be larger.
+    pub(super) fn each_part<E: From<Failure>>(
+        &self,
+        name: &str,
+        bytes_max: usize,
+        mut send: impl FnMut(Part) -> Result<(), E>,
+    ) -> Result<(), E> {
         let reader = self.scratch.store.reader().map_err(no_room)?;
         let record =
             reader.get(&self.table, &[OBJECT_KEY, name.as_bytes()].concat()).map_err(no_room)?;
         let record =
             record.ok_or_else(|| Failure::new(Exit::Raised, "the migration has removed it"))?.value;
-        let mut bytes = 0;
-        let mut count = |more: usize| {
-            bytes += RECORD_BYTES + more;
-            let too_large = || {
-                Failure::new(
-                    Exit::Raised,
-                    format!("it has more than {}", Size(ARGUMENT_BYTES_MAX as u64)),
-                )
-            };
-            if bytes > ARGUMENT_BYTES_MAX { Err(too_large()) } else { Ok(()) }
-        };
-        count(record.len())?;
-        let mut items = Vec::new();
+        let mut pieces = record.chunks(bytes_max - RECORD_BYTES);
+        let mut part = Part::with_record(pieces.next().unwrap_or_default());
+        for piece in pieces {
+            send(std::mem::replace(&mut part, Part::with_record(piece)))?;
+        }
         for item in reader.values(&self.table, &item_key::prefix(name)) {
             let (key, value) = item.map_err(no_room)?;
-            count(key.len() + value.len())?;
-            items.push(Value::Tuple(vec![Value::Bytes(key.into()), Value::Bytes(value.into())]));
+            let bytes = RECORD_BYTES + key.len() + value.len();
+            if bytes > ARGUMENT_BYTES_MAX {
+                let text = format!("an item has more than {}", Size(ARGUMENT_BYTES_MAX as u64));
+                return Err(Failure::new(Exit::Raised, text).into());
+            }
+            if part.bytes + bytes > bytes_max {
+                send(std::mem::take(&mut part))?;
+            }
+            part.bytes += bytes;
+            part.items
+                .push(Value::Tuple(vec![Value::Bytes(key.into()), Value::Bytes(value.into())]));
         }
-        Ok(vec![self.code_digest.into(), Value::Bytes(record.into()), Value::List(items)])
+        send(part)
+    }
+
+    /// Returns the arguments of a call of a restore.
+    pub(super) fn arguments(&self, phase: Phase, part: Part) -> Arguments {
+        let positional =
+            vec![self.code_digest.into(), Value::Bytes(part.record), Value::List(part.items)];
+        Arguments { positional, keyword: phase.to_keywords() }
+    }
+}
+
+/// What one call sends of an object.
+#[derive(Default)]
+pub(super) struct Part {
+    /// The record of the object, or a piece of it.
+    record: Vec<u8>,
+    items: Vec<Value>,
+    bytes: usize,
+}
+
+impl Part {
+    fn with_record(piece: &[u8]) -> Self {
+        Self { record: piece.into(), items: Vec::new(), bytes: RECORD_BYTES + piece.len() }
     }
 }
 

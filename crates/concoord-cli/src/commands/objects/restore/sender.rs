@@ -1,0 +1,175 @@
+//! Makes the calls that restore objects.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use concoord::{Arguments, CallOptions, Client, Error, ObjectName, TransactionError, Value};
+use concoord_protocol::limits::ARGUMENT_BYTES_MAX;
+use concoord_protocol::operation::Operation;
+use concoord_protocol::quota::Size;
+use concoord_protocol::restore::Phase;
+use concoord_protocol::transaction;
+use concoord_protocol::version::Version;
+
+use super::selected::{Part, Selected};
+use crate::exit::{Exit, Failure, unexpected_answer};
+
+/// Other calls wait while the worker checks a part.
+const PART_BYTES: usize = 1 << 20;
+
+/// What has become of an object.
+#[derive(Clone, Copy)]
+pub(super) enum Done {
+    Restored,
+    CreatedAgain,
+}
+
+/// Why an object was not restored.
+pub(super) struct NotDone {
+    pub(super) failure: Failure,
+    /// The objects that have its keys in unique indexes.
+    pub(super) owners: Vec<String>,
+}
+
+pub(super) struct Sender<'a> {
+    client: &'a Client,
+    timeout: Duration,
+    selected: &'a Selected,
+    /// Whether the cluster knows the phases of a restore.
+    has_phases: bool,
+    /// Tells this restore from others of the same objects.
+    number: u64,
+    /// The objects whose parts the cluster has.
+    staged: BTreeSet<String>,
+}
+
+impl<'a> Sender<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        timeout: Duration,
+        selected: &'a Selected,
+    ) -> Result<Self, Failure> {
+        let has_phases = client.status()?.view.is_some_and(|view| view.version >= Version::V4);
+        let number = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+        Ok(Self { client, timeout, selected, has_phases, number, staged: BTreeSet::new() })
+    }
+
+    /// Fails if an object can't be sent.
+    pub(super) fn check(&self, name: &str) -> Result<(), Failure> {
+        self.whole(name).map(drop)
+    }
+
+    pub(super) fn restore(&mut self, name: &str) -> Result<Done, NotDone> {
+        let arguments = if let Some(part) = self.whole(name)? {
+            self.selected.arguments(Phase::Whole, part)
+        } else {
+            self.stage(name)?;
+            self.selected.arguments(Phase::Finish { restore: self.number }, Part::default())
+        };
+        Ok(Done::of(&self.call(name, &arguments)?))
+    }
+
+    /// Restores all of these objects, or none.
+    pub(super) fn restore_together(&mut self, names: &[&str]) -> Result<Vec<Done>, NotDone> {
+        for name in names {
+            self.stage(name)?;
+        }
+        let mut calls = Vec::new();
+        for phase in [Phase::Unlist, Phase::Finish { restore: self.number }] {
+            let arguments = self.selected.arguments(phase, Part::default());
+            let encoded = arguments.encode().expect("they are flat");
+            let method = Operation::Restore.method();
+            calls.extend(
+                names
+                    .iter()
+                    .map(|it| transaction::argument(&self.object(it), method, &encoded, None)),
+            );
+        }
+        let arguments = Arguments { positional: calls, keyword: Vec::new() };
+        let results = self.send(ObjectName::default(), Operation::Transaction, &arguments);
+        let results = results.map_err(|error| *TransactionError::from(error).error)?;
+        let Value::List(results) = results else { return Err(unexpected_answer().into()) };
+        Ok(results.iter().skip(names.len()).map(Done::of).collect())
+    }
+
+    /// Returns all of an object, or `None` if it takes several calls.
+    fn whole(&self, name: &str) -> Result<Option<Part>, Failure> {
+        let bytes_max = if self.has_phases { PART_BYTES } else { ARGUMENT_BYTES_MAX };
+        let mut count = 0;
+        let mut last = None;
+        self.selected.each_part::<Failure>(name, bytes_max, |part| {
+            count += 1;
+            last = Some(part);
+            Ok(())
+        })?;
+        if count == 1 {
+            return Ok(last);
+        }
+        if self.has_phases {
+            return Ok(None);
+        }
+        let size = Size(ARGUMENT_BYTES_MAX as u64);
+        let text = format!("it has more than {size}, which needs release 2.3 on all replicas");
+        Err(Failure::new(Exit::Raised, text))
+    }
+
+    fn stage(&mut self, name: &str) -> Result<(), NotDone> {
+        if self.staged.contains(name) {
+            return Ok(());
+        }
+        let mut sent = 0;
+        self.selected.each_part::<NotDone>(name, PART_BYTES, |part| {
+            let phase = Phase::Stage { restore: self.number, part: sent };
+            self.call(name, &self.selected.arguments(phase, part))?;
+            sent += 1;
+            Ok(())
+        })?;
+        self.staged.insert(name.into());
+        Ok(())
+    }
+
+    fn call(&self, name: &str, arguments: &Arguments) -> Result<Value, Error> {
+        self.send(self.object(name), Operation::Restore, arguments)
+    }
+
+    fn send(
+        &self,
+        object: ObjectName,
+        operation: Operation,
+        arguments: &Arguments,
+    ) -> Result<Value, Error> {
+        let options = CallOptions { object: Some(object), ..CallOptions::default() };
+        self.client.call_as(&options, operation.method(), arguments, self.timeout, &mut || false)
+    }
+
+    fn object(&self, name: &str) -> ObjectName {
+        ObjectName { class: self.selected.class.clone(), name: name.into() }
+    }
+}
+
+impl Done {
+    fn of(existed: &Value) -> Self {
+        if *existed == Value::Bool(false) { Self::CreatedAgain } else { Self::Restored }
+    }
+}
+
+impl From<Failure> for NotDone {
+    fn from(failure: Failure) -> Self {
+        Self { failure, owners: Vec::new() }
+    }
+}
+
+impl From<Error> for NotDone {
+    fn from(error: Error) -> Self {
+        Self { owners: owners_in(&error).unwrap_or_default(), failure: error.into() }
+    }
+}
+
+fn owners_in(error: &Error) -> Option<Vec<String>> {
+    let Error::Raised(exception) = error else { return None };
+    let attributes = &exception.details.as_ref()?.attributes;
+    let (_, Value::List(names)) = attributes.iter().find(|(name, _)| name == "owners")? else {
+        return None;
+    };
+    names.iter().map(Value::to).collect()
+}
