@@ -3,9 +3,13 @@
 import asyncio
 import contextlib
 import datetime as dt
+import json
+import subprocess
 
 import pytest
 from blog import Post
+from support.browser import gateway
+from support.dev import CONCOORD
 
 import concoord
 import concoord.aio
@@ -134,3 +138,23 @@ def test_search_is_true_if_it_finds_anything(session):
         return [it.name async for it in rows] if rows else None
 
     assert [asyncio.run(names(it)) for it in ("ada", "bob")] == [["a"], None]
+
+
+def test_warning_reaches_the_gateway_and_the_command(cluster, session):
+    post(session, "a").put("42")
+    post(session, "a").set("42")
+    text = "a number where stored keys have a str"
+
+    def reply(api, method, key):
+        with contextlib.closing(api.send("POST", f"call/Post/{method}?name=a", [key])) as sent:
+            return json.load(sent.getresponse())
+
+    with gateway(cluster.address) as api:
+        assert "warnings" not in reply(api, "count", "42")
+        assert text in reply(api, "count", 42)["warnings"][0]
+        assert text in reply(api, "item", 42)["warnings"][0]
+    words = "call", "-b", cluster.address, "--class=Post", "--name=a", "count", "[42]"
+    assert (
+        text
+        in subprocess.run([*CONCOORD, *words], capture_output=True, text=True, check=True).stderr
+    )

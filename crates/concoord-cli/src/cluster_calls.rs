@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Value};
 use concoord_protocol::version::Version;
+use concoord_server::observe::escape;
 
 use crate::exit::{Exit, Failure, unexpected_answer};
+use crate::output::note;
 
 /// Calls a method that the cluster itself provides. The default name stands for the whole cluster.
 pub(crate) fn call(
@@ -36,6 +38,13 @@ pub(crate) fn call_for_all(
             return Ok(all);
         }
         all.extend(page);
+    }
+}
+
+/// Prints the warnings of a call.
+pub(crate) fn note_warnings(warnings: &[String]) {
+    for warning in warnings {
+        note(format!("WARNING: {}.", escape::line(warning)));
     }
 }
 

@@ -4,7 +4,7 @@ mod transaction;
 
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value};
+use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value, WarnedResult};
 use concoord_json::convert_durations;
 use concoord_os::{Compat, parse_seconds};
 use concoord_protocol::builtin::{self, Declaration, SessionRule};
@@ -117,15 +117,18 @@ impl HttpCall {
         let form = self.form;
         let field =
             if self.method == Operation::Transaction.method() { "results" } else { "result" };
-        let result = match idempotency_key {
+        let WarnedResult { result, warnings } = match idempotency_key {
             // If the HTTP client disconnects, this cancels a call that waits at its object.
-            None => client.call_as(&self.options, &self.method, &self.arguments, limit).await,
+            None => {
+                client.call_warned(None, &self.options, &self.method, &self.arguments, limit).await
+            }
             // This call continues in a task of its own, so that a retry finds its result.
             Some(key) => tokio::spawn(async move {
                 let Self { options, method, arguments, .. } = &self;
-                let call = client.call_once(&key, options, method, arguments, limit);
-                let timed_out = concoord::Error::TimedOut { timeout: KEYED_WAIT_MAX, reason: None };
-                timeout(KEYED_WAIT_MAX, call).await.unwrap_or(Err(timed_out))
+                let call = client.call_warned(Some(&key), options, method, arguments, limit);
+                let error = concoord::Error::TimedOut { timeout: KEYED_WAIT_MAX, reason: None };
+                let timed_out = WarnedResult { result: Err(error), warnings: Vec::new() };
+                timeout(KEYED_WAIT_MAX, call).await.unwrap_or(timed_out)
             })
             .await
             .expect("the call does not panic"),
@@ -133,7 +136,15 @@ impl HttpCall {
         if let Some(session) = &session {
             session.check().await?;
         }
-        Ok(format!("{{\"{field}\":{}}}\n", form.write(&result?)))
+        let result = match result {
+            Ok(result) => form.write(&result),
+            Err(error) => return Err(Problem::from(error).with_warnings(warnings)),
+        };
+        if warnings.is_empty() {
+            return Ok(format!("{{\"{field}\":{result}}}\n"));
+        }
+        let warnings = serde_json::Value::from(warnings);
+        Ok(format!("{{\"{field}\":{result},\"warnings\":{warnings}}}\n"))
     }
 }
 

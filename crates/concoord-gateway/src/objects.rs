@@ -118,11 +118,13 @@ pub(crate) async fn remove(
     let options = CallOptions { object: Some(object), ..CallOptions::default() };
     let (client, method) = (&token_client.client, operation.method());
     let arguments = Arguments::default();
-    let existed = match header(head, "Idempotency-Key")? {
-        Some(key) => client.call_once(key, &options, method, &arguments, timeout).await?,
-        None => client.call_as(&options, method, &arguments, timeout).await?,
-    };
-    Ok(json!({ "removed": existed == Value::Bool(true) }))
+    let key = header(head, "Idempotency-Key")?;
+    let reply = client.call_warned(key, &options, method, &arguments, timeout).await;
+    let existed = reply.result? == Value::Bool(true);
+    if reply.warnings.is_empty() {
+        return Ok(json!({ "removed": existed }));
+    }
+    Ok(json!({ "removed": existed, "warnings": reply.warnings }))
 }
 
 async fn object(

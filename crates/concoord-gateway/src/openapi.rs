@@ -91,8 +91,9 @@ fn operation(class: &str, interface: &Interface, method: &Method, schemas: &Sche
     } else {
         schemas.result.clone()
     };
-    let reply =
-        json!({ "type": "object", "required": ["result"], "properties": { "result": result } });
+    let warnings = json!({ "type": "array", "items": { "type": "string" } });
+    let properties = json!({ "result": result, "warnings": warnings });
+    let reply = json!({ "type": "object", "required": ["result"], "properties": properties });
     let parameters = ["name", "guard", "plain", "ints", "idempotencyKey", session].map(parameter);
     json!({
         "operationId": format!("{}_{}", class.replace('.', "_"), method.name),

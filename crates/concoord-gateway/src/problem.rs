@@ -51,6 +51,8 @@ pub(crate) struct Problem {
     call: Option<usize>,
     /// The name and the value of a header of the reply.
     header: Option<(&'static str, String)>,
+    /// The warnings of the call that has raised the exception.
+    warnings: Box<[String]>,
 }
 
 /// A problem as the client gets it.
@@ -66,12 +68,21 @@ struct Details<'a> {
     exception: Option<AsJson<'a, Exception>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     errors: Option<AsJson<'a, Value>>,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    warnings: &'a [String],
 }
 
 impl ProblemKind {
     pub(crate) fn with(self, detail: impl Display) -> Problem {
         let detail = shortened(detail.to_string());
-        Problem { kind: self, detail, exception: None, call: None, header: None }
+        Problem {
+            kind: self,
+            detail,
+            exception: None,
+            call: None,
+            header: None,
+            warnings: Box::default(),
+        }
     }
 
     /// Returns the status, the last part of the type, and the title.
@@ -135,6 +146,10 @@ impl Problem {
         Self { header: Some((name, value.to_string())), ..self }
     }
 
+    pub(crate) fn with_warnings(self, warnings: Vec<String>) -> Self {
+        Self { warnings: warnings.into(), ..self }
+    }
+
     pub(crate) fn to_json(&self, integers: Integers) -> String {
         let (status, name, title) = self.kind.describe();
         let details = Details {
@@ -145,6 +160,7 @@ impl Problem {
             call: self.call,
             exception: self.exception.as_deref().map(AsJson),
             errors: self.exception.as_deref().and_then(field_errors).map(AsJson),
+            warnings: &self.warnings,
         };
         integers.apply(serde_json::to_string(&details).expect("all keys are texts"))
     }

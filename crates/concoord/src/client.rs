@@ -269,6 +269,18 @@ impl Client {
         self.call_releasable(call_options, method, arguments, timeout, interrupted).0
     }
 
+    /// Like [`Client::call_as`], and also returns the warnings of the call.
+    pub fn call_warned(
+        &self,
+        call_options: &CallOptions,
+        method: &str,
+        arguments: &Arguments,
+        timeout: Duration,
+    ) -> crate::WarnedResult {
+        let prepared = self.prepare(call_options.clone(), method, arguments, timeout);
+        crate::WarnedResult::of(prepared.and_then(|it| self.reply_to(it, &mut || false)))
+    }
+
     /// Like [`Client::call_as`], for a caller that may fail to deliver the result. It can then pass
     /// the second value to [`Client::release_undelivered`].
     pub fn call_releasable(

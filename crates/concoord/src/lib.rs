@@ -149,9 +149,9 @@ pub use finding::Objects;
 pub use indexes::{Find, Page, Row};
 #[doc(hidden)]
 pub use names::message as dns_message;
-pub use reply::ReleasableReply;
 #[doc(hidden)]
 pub use reply::WholeReply;
+pub use reply::{ReleasableReply, WarnedResult};
 pub use resource::{
     AcquireOptions, Acquisition, LedgerHandle, Lost, Resource, ResourceGuard, ResourceKind,
     acquires,

@@ -40,6 +40,27 @@ fn decode(reply: Reply) -> Result<Value, Error> {
     }
 }
 
+/// The result of a call, and what it warns of.
+#[derive(Debug, PartialEq)]
+pub struct WarnedResult {
+    /// What the call has returned or raised.
+    pub result: Result<Value, Error>,
+    /// Each says why the call has probably not run as it was meant.
+    pub warnings: Vec<String>,
+}
+
+impl WarnedResult {
+    pub(crate) fn of(mut reply: Result<Reply, Error>) -> Self {
+        let warnings = take_warnings(&mut reply);
+        Self { result: reply.and_then(value), warnings }
+    }
+}
+
+fn take_warnings(reply: &mut Result<Reply, Error>) -> Vec<String> {
+    let Ok(Reply::Outcome(outcome, _)) = reply else { return Vec::new() };
+    outcome.take_warnings()
+}
+
 /// The reply of a call that acquired or took something. If its result can't be delivered to the
 /// caller, pass this to [`Client::release_undelivered`](crate::Client::release_undelivered).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,10 +88,7 @@ pub(crate) fn releasable(
 
 pub(crate) fn whole(mut reply: Result<Reply, Error>) -> WholeReply {
     let releasable = take_releasable(&mut reply);
-    let mut warnings = Vec::new();
-    if let Ok(Reply::Outcome(outcome, _)) = &mut reply {
-        warnings = outcome.take_warnings();
-    }
+    let warnings = take_warnings(&mut reply);
     WholeReply { result: reply.and_then(decode), releasable, warnings }
 }
 

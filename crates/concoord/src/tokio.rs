@@ -31,7 +31,9 @@ use crate::names;
 use crate::resource::LedgerHandle;
 use crate::route::Route;
 use crate::session::{NewCall, Query, Reply, Session, SessionHealth, Ticket};
-use crate::{Arguments, CallOptions, Error, Interface, Options, Status, Value, reply};
+use crate::{
+    Arguments, CallOptions, Error, Interface, Options, Status, Value, WarnedResult, reply,
+};
 
 /// How often [`Client::call_once`] asks whether the first call with its key has ended.
 const OUTCOME_INTERVAL: Duration = Duration::from_millis(100);
@@ -133,9 +135,7 @@ impl Client {
         arguments: &Arguments,
         timeout: Duration,
     ) -> Result<Value, Error> {
-        // Objects see all tasks as one caller.
-        let new_call = self.options.new_call(call_options.clone(), 0, method, arguments)?;
-        self.send(new_call, timeout).await
+        self.call_warned(None, call_options, method, arguments, timeout).await.result
     }
 
     /// Calls a method at most once for each idempotency key.
@@ -154,29 +154,44 @@ impl Client {
         arguments: &Arguments,
         timeout: Duration,
     ) -> Result<Value, Error> {
+        self.call_warned(Some(key), call_options, method, arguments, timeout).await.result
+    }
+
+    /// Like [`Client::call_as`], or like [`Client::call_once`] with a `key`. It also returns the warnings
+    /// of the call.
+    pub async fn call_warned(
+        &self,
+        key: Option<&str>,
+        call_options: &CallOptions,
+        method: &str,
+        arguments: &Arguments,
+        timeout: Duration,
+    ) -> WarnedResult {
         const REPEATED: Result<Value, Error> = Err(Error::Refusal(Refusal::Repeated));
         let start = Instant::now();
-        let idempotency_key = Some(IdempotencyKey::new(key));
-        let new_call = self.options.new_call(call_options.clone(), 0, method, arguments)?;
-        let mut outcome = self.send(NewCall { idempotency_key, ..new_call }, timeout).await;
-        let read = NewCall {
-            idempotency_key,
-            method: Operation::GetOutcome.method().into(),
-            ..NewCall::default()
+        let idempotency_key = key.map(IdempotencyKey::new);
+        // Objects see all tasks as one caller.
+        let mut outcome = match self.options.new_call(call_options.clone(), 0, method, arguments) {
+            Ok(new_call) => self.send(NewCall { idempotency_key, ..new_call }, timeout).await,
+            Err(error) => return WarnedResult::of(Err(error)),
         };
-        while outcome == REPEATED && start.elapsed() < timeout {
-            outcome = self.send(read.clone(), timeout).await;
-            if outcome == REPEATED || outcome.as_ref().is_err_and(Error::is_overloaded) {
-                outcome = REPEATED;
+        while outcome.result == REPEATED && start.elapsed() < timeout {
+            let method = Operation::GetOutcome.method().into();
+            let read = NewCall { idempotency_key, method, ..NewCall::default() };
+            outcome = self.send(read, timeout).await;
+            if outcome.result == REPEATED
+                || outcome.result.as_ref().is_err_and(Error::is_overloaded)
+            {
+                outcome.result = REPEATED;
                 sleep(OUTCOME_INTERVAL).await;
             }
         }
         outcome
     }
 
-    async fn send(&self, new_call: NewCall, timeout: Duration) -> Result<Value, Error> {
+    async fn send(&self, new_call: NewCall, timeout: Duration) -> WarnedResult {
         let make = |ticket, reply_tx| Command::Call(ticket, new_call, reply_tx);
-        reply::value(self.wait_for(make, timeout).await?)
+        WarnedResult::of(self.wait_for(make, timeout).await)
     }
 
     /// Returns the methods of the object.

@@ -13,6 +13,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
 use serde_json::json;
 
+use crate::cluster_calls::note_warnings;
 use crate::cluster_classes::{dotted, interfaces};
 use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::ClusterOptions;
@@ -83,7 +84,9 @@ pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
     if let Some(Guard { object, .. }) = &mut how.guard {
         object.class = dotted(&object.class, || interfaces(&client))?;
     }
-    let outcome = client.call_as(&how, &options.method, &arguments, options.timeout, &mut || false);
+    let reply = client.call_warned(&how, &options.method, &arguments, options.timeout);
+    note_warnings(&reply.warnings);
+    let outcome = reply.result;
     if options.json {
         match &outcome {
             Ok(value) if options.plain => {

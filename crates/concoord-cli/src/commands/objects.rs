@@ -19,13 +19,14 @@ use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use crate::backup::source::{AtOption, Source};
+use crate::cluster_calls::note_warnings;
 use crate::cluster_calls::{call, require_version};
 use crate::cluster_classes::{self, dotted, interfaces};
 use crate::commands::export::saved::Saved;
 use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
-use crate::output::{IntegerOptions, note, say_result, table, text};
+use crate::output::{IntegerOptions, say_result, table, text};
 use crate::text::holders;
 use crate::text::state::{self, StatePath};
 
@@ -286,13 +287,14 @@ fn remove(
     }
     let operation = if erases { Operation::Erase } else { Operation::Remove };
     let call_options = CallOptions { object: Some(object.clone()), ..CallOptions::default() };
-    let call =
-        client.prepare(call_options, operation.method(), &Arguments::default(), options.timeout)?;
-    let reply = client.call_prepared(call, &mut || false);
+    let reply = client.call_warned(
+        &call_options,
+        operation.method(),
+        &Arguments::default(),
+        options.timeout,
+    );
     let existed = reply.result? == Value::Bool(true);
-    for warning in &reply.warnings {
-        note(format!("WARNING: {}.", escape::line(warning)));
-    }
+    note_warnings(&reply.warnings);
     if reply.warnings.iter().any(|warning| warning.contains("but __concoord_removing__")) {
         let json = json!({ "removed": existed, "warnings": reply.warnings });
         say_result(options.json, &json, &format!("{name} is removed, but its hook has failed"));
