@@ -9,7 +9,10 @@ import pydantic
 import pytest
 
 from concoord import standin
+from concoord.exception import ConcoordWarning
 from concoord.proxy import Map, PriorityQueue
+
+pytestmark = pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -56,6 +59,25 @@ def test_map_finds_a_key_whose_class_has_gained_fields(shared, cls, wrap):
         with pytest.raises(KeyError) as raised:
             seats[keys[0]]
         assert raised.value.args == (keys[0],)
+
+
+Wide = dataclasses.make_dataclass("Wide", [(it, int, 0) for it in "abcdef"], frozen=True)
+Wide.__module__ = __name__
+
+
+@pytest.mark.parametrize(
+    ("stored", "present"),
+    [(older(Seat, row=1, block=2), Seat(1)), (older(Wide, a=1), Wide(1))],
+    ids=["lost a field", "gained five"],
+)
+def test_map_warns_if_a_change_of_its_class_may_hide_a_key(shared, stored, present):
+    with Map(shared.bootstrap) as seats:
+        seats.put(stored, "first")
+        with pytest.warns(ConcoordWarning, match="stored before the class"):
+            assert seats.get(present) is None
+        with pytest.warns(ConcoordWarning, match="stored before the class"):
+            assert seats.put(key=present, value="second") is None
+        assert seats[present] == "second"
 
 
 def test_named_tuple_does_not_find_a_shorter_plain_one(shared):

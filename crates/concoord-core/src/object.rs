@@ -207,6 +207,18 @@ pub enum TransactionPhase {
     RollBack,
 }
 
+/// Why a call of a built-in object has probably not run as it was meant.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum Warning {
+    /// A key is missing, and the class with this name has changed.
+    #[error(
+        "this Map may miss keys that were stored before the class {0:.200} changed: read items(), \
+         call clear(), and store them again"
+    )]
+    ChangedKeyClass(String),
+}
+
 /// An object of which each replica has a copy.
 ///
 /// All replicas execute the same steps in the order of the log. The result and the effects of a
@@ -230,6 +242,12 @@ pub trait Object: Restore + Send {
     /// # Errors
     /// As for [`Object::call`].
     fn query(&self, call: &BoundCall<'_>) -> Result<Output, Exception>;
+
+    /// Returns a warning for the caller of a call that is about to run.
+    #[doc(hidden)] // Only for built-in objects.
+    fn warning(&self, _call: &concoord_protocol::call::Call) -> Option<Warning> {
+        None
+    }
 
     /// Runs any method.
     ///

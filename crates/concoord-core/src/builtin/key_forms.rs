@@ -57,6 +57,26 @@ impl KeyForms {
         })
     }
 
+    /// Returns a class of this key that has changed since another key was stored, so that none of the
+    /// forms would find such a key. It compares the first instance in each.
+    pub(super) fn class_changed_since(&self, stored: &StoredValue) -> Option<&str> {
+        let stored = stored.value();
+        let old = first_instance(&stored)?;
+        let new = first_instance(&self.value)?;
+        if old.name != new.name || new.kind == InstanceKind::NamedTuple {
+            return None;
+        }
+        let old_fields = BTreeSet::from_iter(old.fields.iter().map(|(name, _)| name));
+        let new_fields = BTreeSet::from_iter(new.fields.iter().map(|(name, _)| name));
+        let is_missed = |name: &String| {
+            !old_fields.contains(name) && self.defaulted.iter().all(|it| it.name != *name)
+        };
+        let has_changed = old.module != new.module
+            || !old_fields.is_subset(&new_fields)
+            || names_of_defaulted(new).iter().any(is_missed);
+        has_changed.then_some(&new.name)
+    }
+
     fn without(&self, omitted: &[&Field]) -> Key {
         let mut value = self.value.clone();
         each_instance(&mut value, &mut |instance| {
@@ -87,12 +107,25 @@ pub(super) fn have_same_fields(one: &StoredValue, other: &StoredValue) -> bool {
 }
 
 fn defaulted_in(instance: &Instance) -> Vec<Field> {
-    let listed = instance.uncompared.iter().find(|(name, _)| name == DEFAULTS);
-    let is_enum = matches!(instance.kind, InstanceKind::Enum | InstanceKind::ValueEnum);
-    let Some((_, Value::List(names))) = listed.filter(|_| !is_enum) else { return Vec::new() };
     let field =
         |name| Field { module: instance.module.clone(), class: instance.name.clone(), name };
-    names.iter().filter_map(Value::to::<String>).map(field).collect()
+    names_of_defaulted(instance).into_iter().map(field).collect()
+}
+
+fn names_of_defaulted(instance: &Instance) -> Vec<String> {
+    if matches!(instance.kind, InstanceKind::Enum | InstanceKind::ValueEnum) {
+        return Vec::new();
+    }
+    let listed = instance.uncompared.iter().find(|(name, _)| name == DEFAULTS);
+    let Some((_, Value::List(names))) = listed else { return Vec::new() };
+    names.iter().filter_map(Value::to::<String>).collect()
+}
+
+fn first_instance(value: &Value) -> Option<&Instance> {
+    if let Value::Tuple(items) = value {
+        return items.iter().find_map(first_instance);
+    }
+    if let Value::Instance(instance) = value { Some(instance) } else { None }
 }
 
 fn each_instance(value: &mut Value, visit: &mut dyn FnMut(&mut Instance)) {

@@ -5,20 +5,22 @@ mod key_filter;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use concoord_protocol::call::SessionId;
+use concoord_protocol::call::{Call, SessionId};
 use concoord_protocol::interface::{INIT, Interface};
-use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::value::{EncodedArguments, Exception, Value, may_have_instances};
+use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::key_filter::{KeyFilter, topics_of};
 use super::interface_of;
+use super::key_forms::KeyForms;
 use super::page;
 use super::repr;
 use super::stored_value::{Key, StoredValue, key_error};
 use super::table::{Before, Table, TableItem};
 use super::tracker;
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Container, Seconds};
+use crate::object::{BoundCall, Container, Seconds, Warning};
 use crate::object::{Context, ItemChange, Items, Object, Output, Reply, TransactionPhase, Undo};
 
 /// The name of the class.
@@ -243,6 +245,27 @@ impl Object for Map {
 
     fn container(&self) -> Option<&dyn Container> {
         Some(&self.entries)
+    }
+
+    /// Warns if a key is missing, and the oldest one has an earlier form of its class.
+    fn warning(&self, call: &Call) -> Option<Warning> {
+        let first_parameter = INTERFACE.method(&call.method)?.parameters.first()?;
+        if first_parameter.name != "key" {
+            return None;
+        }
+        let arguments = EncodedArguments::split(&call.arguments).ok()?;
+        let named = arguments.keyword.iter().find(|(name, _)| *name == "key");
+        let sent = arguments.positional.first().or(named.map(|(_, key)| key))?;
+        if !may_have_instances(sent) {
+            return None;
+        }
+        let key = Key::of(&Value::decode(sent).ok()?).ok()?;
+        let (oldest, _) = self.entries.iter().next()?;
+        let class = KeyForms::of(&key).class_changed_since(oldest)?.to_owned();
+        if self.entries.get(&self.entries.resolve(key, Version::V4)).is_some() {
+            return None;
+        }
+        Some(Warning::ChangedKeyClass(class))
     }
 
     fn sends_changes(&self) -> bool {

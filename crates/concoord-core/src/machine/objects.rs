@@ -17,7 +17,9 @@ use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::interface::INIT;
 use concoord_protocol::state_part::StatePart;
-use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value, zones};
+use concoord_protocol::value::{
+    Arguments, EncodedArguments, Exception, SizeLimit, Value, may_have_instances, zones,
+};
 use concoord_protocol::version::Version;
 
 use super::applying::{Applying, Effect, outcome_of, raised};
@@ -240,8 +242,9 @@ impl Objects {
                 return false;
             }
         };
+        let warnings = self.warnings(at.state, Some(object), call);
         let (ran, effects) = self.execute(at, (class, object), call, method);
-        let outcome = match ran {
+        let mut outcome = match ran {
             Ran::Ended(outcome) => outcome,
             Ran::Parked(until) => {
                 self.park(at, (class, object), (call, until), effects);
@@ -250,6 +253,7 @@ impl Objects {
         };
         let has_returned = matches!(outcome, Outcome::Returned(_));
         at.record_call(class, call, Some(&outcome));
+        outcome.add_warnings(&warnings);
         at.finish(id, outcome);
         if has_returned {
             at.state.publish(object, &effects);
@@ -391,10 +395,20 @@ impl Objects {
             let (interface, version) = (object.interface(), state.view.version);
             object.query(&BoundCall::encoded(interface, &call.method, &arguments, limit, version)?)
         };
-        outcome_of(match self.get(state.directory.find(class, &call.object.name)) {
+        let id = state.directory.find(class, &call.object.name);
+        let mut outcome = outcome_of(match self.get(id) {
             Some(object) => read(object),
             None => read(&*self.fresh(class).expect("a replica that lacks a class stops")),
-        })
+        });
+        outcome.add_warnings(&self.warnings(state, id, call));
+        outcome
+    }
+
+    fn warnings(&self, state: &State, object: Option<ObjectId>, call: &Call) -> Vec<String> {
+        if state.view.version < Version::V4 || !may_have_instances(&call.arguments) {
+            return Vec::new();
+        }
+        self.get(object).and_then(|it| it.warning(call)).iter().map(ToString::to_string).collect()
     }
 }
 
