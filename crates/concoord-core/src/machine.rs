@@ -116,6 +116,8 @@ pub(crate) struct Machine {
     recorder: Recorder,
     /// The term of the entry that is being applied.
     term: u64,
+    /// The last entry with commands, or that of the snapshot.
+    last_index: u64,
 }
 
 /// Where the state comes from.
@@ -134,6 +136,7 @@ impl Machine {
             steps,
             recorder: Recorder::default(),
             term: 0,
+            last_index: 0,
         }
     }
 
@@ -246,6 +249,7 @@ impl Machine {
         // The hosted objects may have timers. The worker reports them with its next answer.
         self.steps.reset(captured.state.clock_ms);
         self.state = captured.state;
+        self.last_index = snapshot.index;
         self.recorder.restart(&self.state, snapshot.index);
         Ok(())
     }
@@ -264,6 +268,7 @@ impl Machine {
     /// Begins an entry, after [`Machine::set_times`]. Timers that are due fire first.
     pub(crate) fn begin(&mut self, (index, term): (u64, u64), effects: &mut dyn FnMut(Effect)) {
         self.term = term;
+        self.last_index = index;
         if term >= self.state.view.fork.term && !version1::reuses_lost_steps(&self.state) {
             self.state.skip_steps_lost_by_force();
         }
@@ -291,7 +296,7 @@ impl Machine {
         command: Command,
         effects: &mut dyn FnMut(Effect),
     ) -> Result<(), MissingClass> {
-        let Self { state, objects, steps, recorder, term } = self;
+        let Self { state, objects, steps, recorder, term, .. } = self;
         let at = &mut Applying { index, state, recorder, effects };
         match command {
             Command::Open(replica, connection, origin) => {
@@ -419,6 +424,12 @@ impl Machine {
     /// Returns the position of the history that follows all records of an entry.
     pub(crate) fn history_after(&self, index: u64) -> Position {
         Position::after_entry(self.state.history_offset() + index)
+    }
+
+    /// Returns the position up to which no replica can ever have other records. One that continues alone
+    /// may put calls in the place of a later entry, which is the empty one of a new leader.
+    pub(crate) fn history_settled(&self) -> Position {
+        self.history_after(self.last_index)
     }
 
     /// Returns the time from which on the records of the history wait for the worker, if any do.
@@ -598,10 +609,23 @@ impl Machine {
             Some(operation) => operation.access(),
             None if call.method == INIT => Access::Reset,
             None => match self.interface_for_client(&call.object.class) {
-                Some(interface) if interface.is_read_only(&call.method) => Access::Read,
+                Some(it) if it.is_read_only(&call.method) && !self.will_write(it, call) => {
+                    Access::Read
+                }
                 _ => Access::Write,
             },
         }
+    }
+
+    /// Whether the pending upgrade lets a method change its object. The new code may run this call.
+    fn will_write(&self, interface: &Interface, call: &Call) -> bool {
+        let Some(Migration { code, changes, options, .. }) = self.pending_upgrade() else {
+            return false;
+        };
+        let class = changes.renamed.get(&interface.class).unwrap_or(&interface.class);
+        let new = code.interfaces.iter().find(|it| it.class == *class);
+        let method = new.and_then(|it| it.method(&call.method));
+        !options.is_rehearsal && method.is_some_and(|it| !it.read_only)
     }
 
     /// Like [`Machine::read`], for a call that has no session.

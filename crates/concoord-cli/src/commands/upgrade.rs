@@ -249,6 +249,7 @@ fn plan_from_files(
     let old = &cluster.code;
     let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
     let mut new = new_code::for_plan(&plan, old, python)?;
+    new_code::warn_of_new_writes(&plan, old, &new);
     new.fingerprint = new.fingerprint.with_rule(rule);
     if is_version_1 {
         new.fingerprint = new.fingerprint.without_unrecorded();

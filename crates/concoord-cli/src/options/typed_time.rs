@@ -62,8 +62,10 @@ fn with_time_of_day(text: &str, now: &ZonedDateTime) -> Option<DateTime> {
 /// Refuses all that follows the time. The parser of a `Time` would drop an offset.
 fn time_of_day(text: &str) -> Option<Time> {
     let (hour, rest) = text.trim().split_once(':')?;
-    let is_plain = rest.chars().all(|it| it.is_ascii_digit() || ":.,".contains(it));
-    format!("{hour:0>2}:{rest}").parse().ok().filter(|_| is_plain)
+    if !rest.chars().all(|it| it.is_ascii_digit() || ":.,".contains(it)) {
+        return None;
+    }
+    format!("{hour:0>2}:{rest}").parse().ok()
 }
 
 struct Zoned<'a> {

@@ -97,6 +97,12 @@ impl Replica {
         self.base.machine.history_after(index)
     }
 
+    /// Returns the position that no reader of the history may pass yet.
+    #[must_use]
+    pub fn history_settled(&self) -> Position {
+        self.base.machine.history_settled()
+    }
+
     /// Returns the time from which on the records of the history wait for the worker, if any do.
     #[must_use]
     pub fn history_held_since_ms(&self) -> Option<u64> {

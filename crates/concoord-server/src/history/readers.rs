@@ -19,7 +19,7 @@ use concoord_protocol::value::{Arguments, Value};
 use tokio::sync::Mutex;
 
 use super::handle::History;
-use super::scanner::Selection;
+use super::scanner::{Selection, stop_before};
 use crate::access::Authorizer;
 use crate::node::replica_handle::ReplicaHandle;
 
@@ -91,6 +91,7 @@ impl HistoryReaders {
         if let Some(after) = after.filter(|after| page.latest < *after && *after < end) {
             (page.next, page.latest, page.is_lost) = (Some(after), after, false);
         }
+        stop_before(self.replica.history_settled(), after, &mut page);
         let page = Page { complete_until_ms, replica: self.address.clone(), ..page };
         Ok(Outcome::Returned(page.to_value().encode().expect("it is flat")))
     }

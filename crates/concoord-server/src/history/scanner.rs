@@ -88,6 +88,18 @@ impl Selection {
     }
 }
 
+/// Keeps the positions of a page below `end`, unless its reader has passed that already. No record may
+/// follow `end`.
+pub(super) fn stop_before(end: Position, after: Option<Position>, page: &mut Page) {
+    // Otherwise the reader would get the same gap again.
+    if page.is_lost {
+        return;
+    }
+    let last = previous(end).max(after.unwrap_or_default());
+    page.latest = page.latest.min(last);
+    page.next = page.next.map(|next| next.min(last));
+}
+
 /// The work for one page.
 pub(super) struct Scan {
     pub(super) selection: Selection,

@@ -98,6 +98,10 @@ impl ReplicaHandle {
         replica.history_after(replica.applied())
     }
 
+    pub(crate) fn history_settled(&self) -> Position {
+        self.replica.borrow().history_settled()
+    }
+
     pub(crate) fn history_held_since_ms(&self) -> Option<u64> {
         self.replica.borrow().history_held_since_ms()
     }

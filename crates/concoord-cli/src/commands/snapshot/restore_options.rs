@@ -61,6 +61,7 @@ impl RestoreOptions {
             note(format!(
                 "This is the state of {}. All later changes are undone:\n\
                  - Tokens that were revoked since then work again, and erased objects are back.\n\
+                 - Leases that have ended since then are valid again, with their fencing tokens.\n\
                  - Timers that have fired since then fire again.",
                 utc(time_ms)
             ));

@@ -35,6 +35,23 @@ enum Missing {
     Class,
 }
 
+/// Names the methods that are no longer read-only.
+pub(super) fn warn_of_new_writes(plan: &Plan, old: &Code, new: &Code) {
+    for before in &old.interfaces {
+        let class = plan.changes.renamed.get(&before.class).unwrap_or(&before.class);
+        let Some(after) = new.interfaces.iter().find(|it| it.class == *class) else { continue };
+        for method in &after.methods {
+            if before.is_read_only(&method.name) && !method.read_only {
+                note(format!(
+                    "Warning: {class}.{} is no longer read-only. Tokens that may only read lose it when \
+                     the upgrade begins. Calls that are waiting then may still run the new code.",
+                    method.name
+                ));
+            }
+        }
+    }
+}
+
 /// Returns the code for the hosted classes of the plan. It needs Python only if they may change.
 pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, Failure> {
     let keeps_names = plan.renamed_values.is_empty() && plan.given_up.is_empty();

@@ -777,6 +777,24 @@ impl Harness {
 }
 
 #[test]
+fn method_that_the_pending_upgrade_lets_write_needs_the_right_to_call() {
+    let with_work = |read_only: bool| {
+        let mut code = Code::clone(hosting().code());
+        code.interfaces[0].methods.iter_mut().for_each(|method| method.read_only = read_only);
+        code
+    };
+    let mut harness = Harness::of(hosting);
+    harness.machine.adopt_code(with_work(true).into());
+    let work = Call { method: "work".into(), ..Call::default() };
+    assert_eq!(harness.machine.access(&work), Access::Read);
+    let fingerprint = Fingerprint::new([("a.py".into(), "new".into())].into()).unwrap();
+    let request = UpgradeRequest::of(Code { fingerprint, ..with_work(false) }, Duration::MAX);
+    let arguments = request.to_arguments().positional;
+    harness.call_with(2, 1, &ObjectName::default(), Operation::Upgrade.method(), arguments);
+    assert_eq!(harness.machine.access(&work), Access::Write);
+}
+
+#[test]
 fn upgrade_is_aborted_when_too_many_calls_wait_and_none_is_lost() {
     let mut harness = Harness::of(hosting);
     harness.begin_upgrade();

@@ -9,7 +9,7 @@ use concoord_protocol::history_query::{Page, Query};
 use concoord_protocol::retention::Erasure;
 
 use super::handle::History;
-use super::scanner::Selection;
+use super::scanner::{Selection, stop_before};
 
 const LIMIT: u64 = 1 << 20;
 
@@ -372,4 +372,19 @@ async fn erasure_covers_written_and_held_records_and_only_a_missed_one_deletes_o
 
     history.erase(Erasure { number: 2, until: position(3000), names: None });
     assert!(read(&history, after(0)).await.0.is_empty());
+}
+
+#[tokio::test]
+async fn reader_gets_the_records_that_another_replica_has_in_the_place_of_an_empty_entry() {
+    let elected = start(None);
+    append(&elected, 1..4);
+    elected.append(&Batch { from: position(4), until: position(5), ..Batch::default() });
+    let (_, mut page) = read(&elected, after(2)).await;
+    stop_before(position(4), Some(position(2)), &mut page);
+
+    let alone = start(None);
+    append(&alone, 1..6);
+    let (entries, page) = read(&alone, Query { after: page.next, ..Query::default() }).await;
+    assert_eq!(entries, [4, 5]);
+    assert!(!page.is_lost);
 }
