@@ -35,6 +35,7 @@ LOADS = {
     "objects": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --objects 100", "| Order |"),
     "reads": (BRIEF, "| report | 2 followers and 2 learners |"),
     "revisions": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --least 0", "calls/s before"),
+    "saving": ("--mib 10", "| many objects |"),
     "sleeping-jobs": (f"{JOBS} --sleepers 10 20", "| with sleeping jobs |"),
     "snapshots": ("--sizes '1 KB' --seconds 0.3 --backups 2", "| 1 KB | backups |"),
     "state": ("1k --runs 1", "| call, cached object, ms |"),
