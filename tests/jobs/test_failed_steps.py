@@ -65,8 +65,9 @@ def test_other_job_takes_both_ways_with_a_warning(jobs, either, ending):
     effects = []
     handle = deploy(jobs, either(order(effects, ending))).start()
     assert (handle.result(), effects) == (None, ["charge", "refund", "ship"])
-    (warning,) = jobs.show(handle.id)["warnings"]
-    assert "'ship' will run again, although 'refund' has begun" in warning
+    before, after = jobs.show(handle.id)["warnings"]
+    assert "'ship' will run again, although 'refund' has begun" in before
+    assert "ended without the stored step 'refund'" in after
 
 
 @pytest.mark.parametrize("proxy", [Jobs, aio.Jobs])
@@ -137,11 +138,18 @@ def test_time_out_of_asyncio_comes_again_although_the_run_skips_a_slow_step(jobs
     assert (deploy(jobs, task, strict_steps=True).start().result(), effects) == (None, ["cancel"])
 
 
-def test_task_that_ends_on_another_way_gets_a_warning(jobs):
-    def task(job):
+@pytest.mark.parametrize("is_beside", [False, True])
+def test_task_that_ends_on_another_way_gets_a_warning(jobs, is_beside):
+    async def task(job):
+        beside = [job.step("pack", asyncio.sleep, 0.05)] if is_beside else []
         if job.attempt == 1:
-            job.step("cancel", int)
+            await asyncio.gather(*beside, cancel(job))
             raise OSError
+        await asyncio.gather(*beside)
+
+    async def cancel(job):
+        await asyncio.sleep(0.01)
+        await job.step("cancel", int)
 
     handle = deploy(jobs, task, strict_steps=True).start()
     handle.result()

@@ -1,7 +1,8 @@
 """Random tasks, interrupted anywhere. No job takes two ways, and no stored step runs again.
 
 Each call of a step's function has another outcome. When one begins, all that its task has seen
-until then is *binding*: each later run must see the same.
+until then is *binding*: each later run must see the same. A *harmless* task has only
+siblings that ignore each other's failures, so its job must finish.
 """
 
 import asyncio
@@ -10,12 +11,14 @@ import inspect
 import itertools
 import os
 import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, branches, lease, ledger, races, run, scheduler
+from concoord._jobs import attempt_end, branches, lease, ledger, races, run, scheduler, trial
 from concoord._jobs.lease import JobLease, Phase
 from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError
 from concoord.proxy.jobs import Jobs
@@ -24,6 +27,7 @@ from concoord.testing import LocalJobs
 SEEDS = int(os.environ.get("JOB_SEEDS", "500"))
 RISKS = "step", "step", "retries", "job.race", "job.timeout"
 LEAVES = "step", "step", "retries", "sleep", "signal", "any"
+CREWS = "own steps", "shared list", "late tasks", "early raise"
 CAUGHT = ConnectionError, TimeoutError, asyncio.TimeoutError, JobFailedError
 
 
@@ -36,6 +40,12 @@ def program(rng, kinds, depth):
         leaves = rng.choices(RISKS if kind in ("finally", "undo") else LEAVES, k=2)
         statements.append((kind, blocks, leaves))
     return statements
+
+
+def crew(rng):
+    """Return a statement with chains of leaves, and with how many of them may run at once."""
+    chains = [rng.choices(["step", "step", "retries", "sleep"], k=2) for _ in range(3)]
+    return rng.choice(CREWS), chains, rng.randint(1, 3)
 
 
 async def done(value):
@@ -60,12 +70,15 @@ class Loop(asyncio.SelectorEventLoop):
 
 
 class World:
-    def __init__(self, seed, is_async):
+    def __init__(self, seed, is_async, is_harmless):
         self.rng, self.is_async, self.numbers = random.Random(seed), is_async, itertools.count(2)
         kinds = ["if", "if", "loop", "repeat", "finally", "nest", "children"]
-        kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout"]
+        kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout", "flag"]
         kinds += ["gather", "race", "race", "timeout", "timeout"] * is_async
         self.program = program(self.rng, kinds, 2)
+        self.is_harmless = is_harmless
+        if is_harmless:
+            self.program = [crew(self.rng) for _ in "ab"]
         self.binding, self.faults, self.signals, self.stored = {}, [], [], set()
         self.jobs = Jobs("127.0.0.1:1", strict_steps=True)
         task = self.jobs.task(name="main", max_attempts=10**6, backoff=0)
@@ -193,6 +206,10 @@ class World:
                 await self.observe(name, seen, self.nest(job, name, seen))
             case "children":
                 await self.observe(name, seen, self.children(job, name))
+            case "flag":
+                await self.flag(job, name, seen)
+            case _ if kind in CREWS:
+                await self.crew(job, kind, blocks, leaves, name)
             case "gather":
                 views = [dict(seen), dict(seen)]
                 await asyncio.gather(*map(self.block, [job] * 2, blocks, [name, f"{name}b"], views))
@@ -210,6 +227,80 @@ class World:
             await self.risk(name, seen, self.leaf(job, kind, name, seen, block))
         except TimeoutError as error:
             raise ConnectionError from error
+
+    @contextlib.contextmanager
+    def siblings(self, limit):
+        """Yield a function that starts one, and returns a coroutine function for its result."""
+
+        async def limited(function):
+            async with semaphore:
+                await function()
+
+        def start(function):
+            if self.is_async:
+                tasks.append(task := asyncio.create_task(limited(function)))
+                return lambda: task
+            future = pool.submit(lambda: finish(function()))
+            return lambda: done(future.result())
+
+        tasks = []
+        semaphore = asyncio.Semaphore(limit)
+        with ThreadPoolExecutor(limit) as pool:
+            try:
+                yield start
+            finally:
+                for each in tasks:
+                    each.cancel()
+
+    async def flag(self, job, name, seen):
+        async def risk():
+            try:
+                await self.risk(name, seen, self.leaf(job, "step", name, seen))
+            except ConnectionError as error:
+                errors.append(error)
+            finally:
+                has_ended.set()
+
+        async def undo():
+            await done(has_ended.wait())
+            if errors:
+                await self.observe(f"{name}!", seen, self.leaf(job, "step", f"{name}!", seen))
+
+        errors = []
+        has_ended = asyncio.Event() if self.is_async else threading.Event()
+        with self.siblings(2) as start:
+            for result in [start(risk), start(undo)]:
+                await result()
+        if errors:
+            raise errors[0]
+
+    async def crew(self, job, kind, chains, limit, name):
+        async def chain(at):
+            try:
+                for turn, leaf in enumerate(chains[at]):
+                    await self.leaf(job, leaf, f"{name} {at} {turn}", {})
+                    if self.is_async:
+                        await asyncio.sleep(0.05 * at)
+            except ConnectionError as error:
+                if kind != "shared list":
+                    raise
+                errors.append(error)
+
+        errors = []
+        with self.siblings(limit) as start:
+            results = [start(lambda at=at: chain(at)) for at in (0, 1)]
+            if kind == "own steps":
+                await chain(2)
+            else:
+                if kind == "late tasks" and self.is_async:
+                    await asyncio.sleep(0.1)
+                results.append(start(lambda: chain(2)))
+            if kind == "early raise" and self.is_async:
+                await asyncio.gather(*(it() for it in results))
+            for result in results:
+                await result()
+        if errors:
+            raise errors[0]
 
     async def nest(self, job, name, seen):
         inner = f"{name} inner"
@@ -257,7 +348,7 @@ class World:
 
     def check_death(self):
         error = self.jobs.show(self.handle.id)["error"]
-        if "is final" not in error:
+        if self.is_harmless or "is final" not in error:
             self.faults.append(error)
 
     def run(self, patch):
@@ -281,8 +372,13 @@ class World:
         patch.setattr(JobLease, "_call", disturbed)
         patch.setattr(self.local._client, "call", lossy)
         patch.setattr(lease, "RETRY_SECONDS", 0)
-        for module in () if self.is_async else (run, races):
+        for module in () if self.is_async else (run, races, trial):
             patch.setattr(module, "GLANCE_SECONDS", 0.002)
+        if self.is_harmless:
+            patch.setattr(trial, "PATIENCE_SECONDS", 30)
+        elif not self.is_async:
+            patch.setattr(trial, "PATIENCE_SECONDS", 0.05)
+            patch.setattr(trial, "LEAD_SECONDS_MAX", 0.05)
         deaths = 0
         with self.local, contextlib.closing(Loop()) as loop:
             self.handle = self.jobs.start("main")
@@ -304,10 +400,10 @@ class World:
         return ["the job never ends"]
 
 
-def first_fault(seeds, is_async):
+def first_fault(seeds, is_async, is_harmless=False):
     for seed in seeds:
         with pytest.MonkeyPatch.context() as patch:
-            if faults := World(seed, is_async).run(patch):
+            if faults := World(seed, is_async, is_harmless).run(patch):
                 return f"seed {seed}: {faults[0]}"
     return None
 
@@ -324,8 +420,9 @@ def quiet(caplog):
     "seeds",
     [range(12), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
 )
-def test_job_takes_one_way(seeds, is_async):
-    assert first_fault(seeds, is_async) is None
+@pytest.mark.parametrize("is_harmless", [False, True], ids=["any", "harmless"])
+def test_job_takes_one_way(seeds, is_async, is_harmless):
+    assert first_fault(seeds, is_async, is_harmless) is None
 
 
 @pytest.mark.long
@@ -345,6 +442,25 @@ def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
 def test_compensated_failure_that_is_retried_is_found(monkeypatch, is_async):
     monkeypatch.setattr(attempt_end, "_reactions", lambda *_: {})
     assert " was (False, " in first_fault(range(200), is_async)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_async", [False, True])
+def test_trial_that_holds_no_step_is_found(monkeypatch, is_async):
+    def blind(*args):
+        found = question(*args)
+        return found and found._replace(held=set())
+
+    question = attempt_end.question
+    monkeypatch.setattr(attempt_end, "question", blind)
+    assert " was (False, " in first_fault(range(200), is_async)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_async", [False, True])
+def test_harmless_job_that_dies_is_found(monkeypatch, is_async):
+    monkeypatch.setattr(attempt_end, "question", lambda *_: None)
+    assert "is final" in first_fault(range(200), is_async, is_harmless=True)
 
 
 @pytest.mark.long

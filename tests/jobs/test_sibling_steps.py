@@ -1,4 +1,4 @@
-"""A failure becomes final only by a step of a thread or task that it may have reached."""
+"""A failure becomes final only by a step that depends on it, in whichever thread or task."""
 
 # ruff: noqa: F811 - fixtures
 
@@ -8,29 +8,63 @@ import functools
 import threading
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock, patch
 
 import pytest
-from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
+from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
+from concoord import Caller
+from concoord._client.blocking import finish
+from concoord._jobs import trial
+from concoord._jobs.lease import Phase
 from concoord.exception import JobFailedError
+from concoord.proxy.jobs import AsyncJob
 
 
 def attempts_of(jobs, task):
     handle = deploy(jobs, task, strict_steps=True).start()
-    handle.result()
+    with patch.object(trial, "PATIENCE_SECONDS", 30):
+        handle.result()
     shown = jobs.show(handle.id)
     assert not shown["warnings"]
     return shown["attempt"]
 
 
 def check_final(jobs, task):
-    with pytest.raises(JobFailedError, match="'ship' is final, since 'refund'"):
+    with (
+        patch.object(trial, "PATIENCE_SECONDS", 0.2),
+        pytest.raises(JobFailedError, match=r"'(all/)?ship' is final, since '(all/)?refund'"),
+    ):
         deploy(jobs, task, strict_steps=True).start().result()
 
 
 def fail():
     raise ConnectionError
+
+
+def outlast_failure(job, name="slow"):
+    """Do a step that ends only when the task has got a failure."""
+
+    def may_end():
+        return job.attempt > 1 or bool(job._run.ledger.failed)
+
+    async def wait():
+        while not may_end():  # noqa: ASYNC110 - the ledger has no event
+            await asyncio.sleep(0)
+
+    if isinstance(job, AsyncJob):
+        return job.step(name, wait)
+    return job.step(name, until, may_end)
+
+
+async def together(job, *functions):
+    """Run each in a thread or an asyncio task of its own."""
+    if isinstance(job, AsyncJob):
+        return await asyncio.gather(*(it() for it in functions))
+    with ThreadPoolExecutor(len(functions)) as pool:
+        pending = [pool.submit(finish, it()) for it in functions]
+    return [it.result() for it in pending]
 
 
 @pytest.mark.parametrize("size", [1, 2])
@@ -40,57 +74,211 @@ def test_independent_steps_in_a_pool_are_retried(jobs, size, form):
 
     def task(job):
         def step(name, function):
+            if name != "s0":
+                outlast_failure(job, f"before {name}")
             if form == "timeout":
                 return job.timeout(name, 60, job.step, name, function)
             return job.step(name, function)
 
         with ThreadPoolExecutor(size) as pool:
-            pending = [pool.submit(step, "s0", first)]
-            until(pending[0].done)
-            pending += [pool.submit(step, f"s{it}", int) for it in range(1, 5)]
+            pending = [pool.submit(step, f"s{it}", int if it else first) for it in range(5)]
             return [it.result() for it in pending]
 
     assert attempts_of(jobs, task) == 2
 
 
-def test_steps_that_wait_in_a_pool_while_the_task_raises_are_no_reaction(jobs):
-    first = flaky(OSError())
-
-    def task(job):
-        has_seen = threading.Event()
-        with ThreadPoolExecutor(2) as pool:
-            pool.submit(lambda: has_seen.wait() and job.step("s1", int))
-            try:
-                pool.submit(job.step, "s0", first).result()
-            finally:
-                has_seen.set()
-
-    assert attempts_of(jobs, task) == 2
-
-
-def test_independent_steps_in_plain_threads_are_retried(jobs):
+@pytest.mark.parametrize("limit", ["none", "semaphore"])
+@pytest.mark.parametrize("place", ["task", "step"])
+def test_independent_steps_in_plain_threads_are_retried(jobs, limit, place):
     first = flaky(OSError())
 
     def task(job):
         def one():
+            with semaphore:
+                has_entered.set()
+                try:
+                    job.step("s0", first)
+                except OSError as error:
+                    errors.append(error)
+
+        def other():
+            has_entered.wait()
+            with semaphore:
+                outlast_failure(job)
+                job.step("s1", int)
+
+        errors = []
+        has_entered = threading.Event()
+        semaphore = threading.BoundedSemaphore(1 if limit == "semaphore" else 2)
+        threads = [threading.Thread(target=it) for it in (one, other)]
+        for each in threads:
+            each.start()
+        for each in threads:
+            each.join()
+        raise_first(errors)
+
+    if place == "task":
+        assert attempts_of(jobs, task) == 2
+    else:
+        handle = deploy(jobs, lambda job: job.step("all", task, job), strict_steps=True).start()
+        handle.result()
+        (warning,) = jobs.show(handle.id)["warnings"]
+        assert "move both out of the step 'all'" in warning
+
+
+def test_steps_of_the_task_beside_an_unseen_failure_are_no_reaction(jobs, either):
+    first = flaky(OSError())
+
+    async def in_loop(job):
+        background = asyncio.create_task(job.step("s0", first))
+        await outlast_failure(job)
+        await job.step("own", int)
+        await asyncio.gather(job.step("in a new task", int))
+        await background
+
+    def in_thread(job):
+        with ThreadPoolExecutor() as pool:
+            background = pool.submit(job.step, "s0", first)
+            outlast_failure(job)
+            job.step("own", int)
+            pool.submit(job.step, "in new work", int)
+        background.result()
+
+    assert attempts_of(jobs, in_loop if either(in_loop) is in_loop else in_thread) == 2
+
+
+def sharing_errors(first, later):
+    async def task(job):
+        async def one():
             try:
-                job.step("s0", first)
+                await done(job.step("s0", first))
             except OSError as error:
                 errors.append(error)
 
-        errors = []
-        threads = [threading.Thread(target=lambda: has_ended.wait() and job.step("s1", int))]
-        has_ended = threading.Event()
-        threads.append(threading.Thread(target=one))
-        for each in threads:
-            each.start()
-        threads[1].join()
-        has_ended.set()
-        threads[0].join()
-        if errors:
-            raise errors[0]
+        async def other():
+            await done(outlast_failure(job))
+            await later(job)
 
-    assert attempts_of(jobs, task) == 2
+        errors = []
+        await together(job, one, other)
+        raise_first(errors)
+
+    return task
+
+
+@pytest.mark.parametrize("place", ["task", "race"])
+def test_siblings_may_share_a_list_of_exceptions(jobs, either, place):
+    later = Mock(return_value=None)
+    task = either(sharing_errors(flaky(OSError()), lambda job: done(job.step("s1", later))))
+
+    async def racing(job):
+        await done(job.timeout("all", 60, task, job))
+
+    assert attempts_of(jobs, task if place == "task" else either(racing)) == 2
+    assert later.call_count == 1
+
+
+def test_hooks_see_a_failure_once(jobs, either):
+    @jobs.around
+    def note(job):
+        try:
+            yield
+        except Exception as error:
+            seen.append(type(error))
+
+    seen = []
+    task = sharing_errors(flaky(OSError()), lambda job: done(job.step("s1", int)))
+    assert (attempts_of(jobs, either(task)), seen) == (2, [OSError])
+
+
+def test_replay_may_raise_before_a_sibling_is_back_at_its_stored_steps(jobs):
+    first = flaky(OSError())
+    runs = []
+
+    async def chain(job):
+        await outlast_failure(job)
+        await asyncio.sleep(0.1)
+        await job.step("s1", int)
+        await job.sleep("nap")
+
+    async def task(job):
+        runs.append(job.attempt)
+        pending = [asyncio.create_task(it) for it in (job.step("s0", first), chain(job))]
+        # A worker may be slow in one run, and quick in the next.
+        await asyncio.wait(pending, timeout=60 if len(runs) == 1 else 0.01)
+        await asyncio.gather(*pending)
+
+    assert (attempts_of(jobs, task), runs) == (2, [1, 1, 1, 2])
+
+
+@pytest.mark.parametrize("limit", [asyncio.BoundedSemaphore, asyncio.Lock])
+def test_steps_that_queue_behind_failed_ones_are_no_reaction(jobs, limit):
+    fetch = {it: flaky(OSError()) for it in "abc"}
+
+    async def task(job):
+        async def get(name):
+            async with semaphore:
+                await asyncio.wait_for(job.step(name, fetch.get(name, int)), 60)
+
+        semaphore = limit()
+        raise_first(await asyncio.gather(*map(get, "abcd"), return_exceptions=True))
+
+    handle = deploy(jobs, task, strict_steps=True, max_attempts=4).start()
+    assert (handle.result(), jobs.show(handle.id)["warnings"]) == (None, [])
+
+
+@pytest.mark.parametrize("place", ["task", "race"])
+def test_compensation_that_follows_a_shared_flag_makes_the_failure_final(jobs, either, place):
+    async def order(job):
+        async def ship():
+            try:
+                await done(job.step("ship", fail))
+            except ConnectionError as error:
+                errors.append(error)
+                has_failed.set()
+
+        async def undo():
+            await done(has_failed.wait())
+            await done(job.step("refund", int))
+
+        errors = []
+        has_failed = asyncio.Event() if isinstance(job, AsyncJob) else threading.Event()
+        await together(job, ship, undo)
+        raise_first(errors)
+
+    async def racing(job):
+        await done(job.timeout("all", 60, either(order), job))
+
+    check_final(jobs, either(order if place == "task" else racing))
+
+
+def test_time_out_of_a_held_step_is_not_taken_for_its_failure(jobs):
+    async def task(job):
+        # Only the replay meets the time-out.
+        seconds = 0.01 if ship.called else 60
+        shipping = asyncio.wait_for(job.step("ship", ship), seconds)
+        results = await asyncio.gather(shipping, return_exceptions=True)
+        await job.step("refund", int)
+        raise_first(results)
+
+    ship = flaky(ConnectionError())
+    check_final(jobs, task)
+
+
+def test_failure_stays_stored_if_the_worker_loses_the_job_in_a_trial(jobs, local, either):
+    async def later(job):
+        if isinstance(job._run, trial.Trial) and not lost:
+            lost.append(job._run._real_lease.enter(Phase.LEFT))
+        await done(job.step("s1", int))
+
+    lost = []
+    first = flaky(OSError())
+    handle = deploy(jobs, either(sharing_errors(first, later)), strict_steps=True).start()
+    local.run()
+    assert (handle.status(), first.call_count) == ("running", 1)
+    local.objects.end_session()
+    local.objects.caller = Caller(session=2)
+    assert (handle.result(), jobs.show(handle.id)["attempt"]) == (None, 3)
 
 
 @pytest.mark.parametrize(

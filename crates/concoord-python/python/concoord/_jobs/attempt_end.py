@@ -1,24 +1,54 @@
 """Decides what the exception that ends an attempt means for the failures of its steps.
 
-The failures that have caused it are forgotten, so their steps run again. But if code that may have
-seen a failure has begun another step, the job has taken the way of that failure. With
-`strict_steps`, the failure is then *final*. Otherwise the job gets a warning.
+The failures that have caused it are forgotten, so their steps run again. But if a step has begun in
+reaction to a failure, the job has taken the way of that failure. With `strict_steps`, the failure
+is then *final*. Otherwise the job gets a warning.
+
+A step in the handler of a failure is a reaction. For any other later step, a `Trial` decides. That
+calls no step's function, so among inner steps only the strand tells.
 """
 
 from __future__ import annotations
 
 import asyncio
+import enum
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._jobs import failures
 from concoord._jobs.ledger import Ledger, Role, Strictness, Try
 from concoord.exception import FatalJobError
-from concoord.object._jobterms import CANCELLATION, FAILURE
+from concoord.object._jobterms import CANCELLATION, FAILURE, STEP
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
     from concoord.object._jobterms import Step, StepKey
 
 RETRY = "`retry` with failed_steps=True"
+
+
+class Ask(NamedTuple):
+    """A try of a step, in any run."""
+
+    name: str
+    nth: int
+
+
+class Question(NamedTuple):
+    """Whether the task asks for the `wanted` steps while the `held` ones don't end."""
+
+    held: set[StepKey]
+    wanted: set[Ask]
+    races: set[str]
+    """The races that have both kinds of steps."""
+    concerns_earlier_run: bool
+
+
+class TryEnd(NamedTuple):
+    """The inner failures that run again in the next try of a step."""
+
+    repeated: list[Try]
+    warning: str | None = None
 
 
 class AttemptEnd(NamedTuple):
@@ -30,12 +60,53 @@ class AttemptEnd(NamedTuple):
     warning: str | None = None
 
 
-def judge(ledger: Ledger, error: BaseException) -> AttemptEnd:
-    """Decide for a task that has raised this."""
+class _Link(enum.Enum):
+    """How plain it is that a later step reacts to a failure."""
+
+    CERTAIN = enum.auto()
+    LIKELY = enum.auto()
+    """The code that has asked for it has got the failure, or has started the failed work."""
+    POSSIBLE = enum.auto()
+    SKIPPED = enum.auto()
+    """It is from an earlier run, and this one has not reached it."""
+
+
+class _Sequel(NamedTuple):
+    """A step that has begun after a failure."""
+
+    failure: Try
+    step: Ask
+    kind: str
+    link: _Link
+    races: set[str]
+
+
+def question(ledger: Ledger, error: BaseException) -> Question | None:
+    """Return what a trial must show before `judge` can decide, if anything."""
+    if ledger.strictness is not Strictness.STRICT:
+        return None
+    causes = failures.causes(error, is_strict=True)
+    candidates = _candidates(ledger, causes)
+    sequels = list(_sequels(ledger, candidates))
+    final = {it.failure for it in sequels if it.link is _Link.CERTAIN}
+    doubts = [it for it in sequels if it.failure not in final and it.failure.within is None]
+    if not doubts or any(id(it.error) in causes for it in final):
+        return None
+    return Question(
+        held={it.outcome.key for it in _without(candidates, final) if it.outcome},
+        wanted={it.step for it in doubts},
+        races={race for it in doubts for race in it.races},
+        concerns_earlier_run=any(it.link is _Link.SKIPPED for it in doubts),
+    )
+
+
+def judge(ledger: Ledger, error: BaseException, reached: set[Ask]) -> AttemptEnd:
+    """Decide for a task that has raised this. `reached` is the answer of the trial."""
     is_strict = ledger.strictness is Strictness.STRICT
     causes = failures.causes(error, is_strict=is_strict)
     candidates = _candidates(ledger, causes)
-    reactions = _reactions(ledger, candidates)
+    sequels = list(_sequels(ledger, candidates))
+    reactions = _reactions(sequels, reached if is_strict else None)
     retried = _without(candidates, set(reactions)) if is_strict else candidates
     failed = [it for it in ledger.failed if it.outcome and it.outcome.failed_try is not None]
     keys = [it.outcome.key for it in failed if it in retried and it.outcome]
@@ -49,7 +120,8 @@ def judge(ledger: Ledger, error: BaseException) -> AttemptEnd:
             f"after it. Give the step retries with job.step_with, or use {RETRY}"
         )
         return AttemptEnd(keys, is_fatal=True, advice=reason)
-    advice = warning = None
+    advice = None
+    warning = _unproven(it for it in sequels if it.failure in retried) if is_strict else None
     if not is_fatal and not culprits:
         advice = _advice(ledger, [it for it in failed if it not in retried])
     if reactions and ledger.strictness is Strictness.WARNING:
@@ -61,16 +133,17 @@ def judge(ledger: Ledger, error: BaseException) -> AttemptEnd:
     return AttemptEnd(keys, is_fatal, advice, warning)
 
 
-def repeated_inside(ledger: Ledger, step: Try, error: BaseException) -> list[Try]:
-    """Return the inner failures that run again in the next try of a step that has raised this."""
+def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
+    """Decide for a step with retries that has raised this."""
     inner = [it for it in ledger.failed if it.is_inside(step)]
     if not inner:
-        return []
+        return TryEnd([])
     is_strict = ledger.strictness is Strictness.STRICT
-    retried = _candidates(ledger, failures.causes(error, is_strict=is_strict))
-    if is_strict:
-        retried = _without(retried, set(_reactions(ledger, retried)))
-    return [it for it in inner if it in retried]
+    candidates = _candidates(ledger, failures.causes(error, is_strict=is_strict))
+    sequels = list(_sequels(ledger, candidates)) if is_strict else []
+    retried = _without(candidates, set(_reactions(sequels, None)))
+    repeated = [it for it in inner if it in retried]
+    return TryEnd(repeated, _unproven(it for it in sequels if it.failure in repeated))
 
 
 def partial_copy(ledger: Ledger, error: BaseException) -> Step | None:
@@ -103,28 +176,69 @@ def _candidates(ledger: Ledger, causes: set[int]) -> set[Try]:
     return found
 
 
-def _reactions(ledger: Ledger, candidates: set[Try]) -> dict[Try, str]:
-    """Return each failure to which a step may be the reaction, with the name of that step."""
+def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
+    """Yield the steps that may be reactions to these failures."""
     begun = [it for it in ledger.tries if it.has_begun and it.role is not Role.IMPLIED]
-    asked = {it.outcome.key for it in ledger.tries if it.outcome}
-    skipped = [it for it in ledger.stored if it.key not in asked]
-    found = {}
-    for failure in ledger.failed:
+    skipped = ledger.skipped()
+    # A trial holds the first of the tries that would run again, so it reaches no later one.
+    first = {it.name: it.nth for it in sorted(candidates, key=lambda it: -it.nth)}
+    for failure in ledger.failed[:]:
         outcome = failure.outcome
         if failure not in candidates or failure.is_hidden or not outcome:
             continue
-        later = (it for it in begun if _may_react(it, failure))
-        names = (it.name for it in later if it.name != failure.name or it not in candidates)
-        stored = (it.name for it in skipped if it.number > outcome.number)
-        if name := next(names, None) or next(stored, None):
-            found[failure] = name
+        for step in begun:
+            is_repetition = step.name == failure.name and step in candidates
+            if not is_repetition and (link := _link(step, failure)):
+                ask = Ask(step.name, first[step.name] if step in candidates else step.nth)
+                yield _Sequel(failure, ask, step.kind, link, step.races)
+        for stored in skipped if failure.within is None else ():
+            if stored.number > outcome.number:
+                ask = Ask(stored.name, stored.failed_try or 0)
+                yield _Sequel(failure, ask, stored.kind, _Link.SKIPPED, set())
+
+
+def _link(step: Try, failure: Try) -> _Link | None:
+    # A task may ask for its next step before a cancellation has reached the last one.
+    is_cancelled = failure.outcome is not None and failure.outcome.kind == CANCELLATION
+    if failure in step.handles or (is_cancelled and step.asked < failure.ended < step.began):
+        return _Link.CERTAIN
+    if step.asked < failure.ended or not _is_in_view(step, failure):
+        return None
+    if step.asker == failure.asker:
+        return _Link.CERTAIN if step.asker.is_owner else _Link.LIKELY
+    return _Link.LIKELY if step.asker.is_owner else _Link.POSSIBLE
+
+
+def _is_in_view(step: Try, failure: Try) -> bool:
+    """Return whether a step counts by itself. Otherwise the step or race around either one does."""
+    if not step.races <= failure.races:
+        return False
+    return failure.is_inside(step.within) if step.within else failure.within is None
+
+
+def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, str]:
+    """Return each failure that has a reaction, with the name of that step."""
+    found: dict[Try, str] = {}
+    for each in sorted(sequels, key=lambda it: it.link.value):
+        if reached is None or each.failure.within:
+            is_reaction = each.link in (_Link.CERTAIN, _Link.LIKELY)
+        else:
+            is_reaction = each.link is _Link.CERTAIN or each.step not in reached
+        if is_reaction:
+            found.setdefault(each.failure, each.step.name)
     return found
 
 
-def _may_react(step: Try, failure: Try) -> bool:
-    # A task may ask for its next step before a cancellation has reached the last one.
-    is_cancelled = failure.outcome is not None and failure.outcome.kind == CANCELLATION
-    return failure in step.seen or (is_cancelled and step.asked < failure.ended < step.began)
+def _unproven(sequels: Iterable[_Sequel]) -> str | None:
+    """Return the warning for inner failures that run again without a trial."""
+    for each in sequels:
+        if (outer := each.failure.within) and each.kind == STEP:
+            return (
+                f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
+                "begun beside it after its failure. To let strict_steps check that this is no "
+                f"reaction, move both out of the step {outer.name!r}"
+            )
+    return None
 
 
 def _without(candidates: set[Try], final: set[Try]) -> set[Try]:

@@ -26,6 +26,7 @@ class Win(NamedTuple):
 class Race:
     """Branches of which the first to end counts."""
 
+    name: str
     catch_up_until: float
     """Until this monotonic time, a thread with new work waits for those that still replay."""
     branches: list[Branch] = dataclasses.field(default_factory=list)

@@ -7,29 +7,34 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import inspect
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
 from concoord._client import tracing
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, failures, step_threads
+from concoord._jobs import attempt_end, failures, step_threads, strands
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
 from concoord._jobs.ledger import RUNS_AGAIN, Strictness
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.thread_sight import Strand
+from concoord._jobs.trial import Trial
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import ERROR_CHARS_MAX, SLEEP, TRACEBACK_CHARS_MAX, Step, Wait
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterator
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 
+    from concoord._jobs.attempt_end import Ask
     from concoord._jobs.tasks import BaseTask
+
+    WaitFor = Callable[[Coroutine[Any, Any, Any]], Any]
+    CallTask = Callable[[Run], Awaitable["Outcome"]]
 
 ORPHAN_SECONDS = 8
 """How long the steps of branches may go on after their task, as after a failure in `gather`."""
@@ -38,15 +43,22 @@ Outcome = bytes | BaseException
 """How a task has ended: with an encoded result, or with an exception."""
 
 
-def in_thread(
-    task: BaseTask, run: Run, wait_for: Callable[[Coroutine[Any, Any, Any]], Any]
-) -> None:
+def in_thread(task: BaseTask, run: Run, wait_for: WaitFor) -> None:
     """Run a plain function. If it returns an awaitable, `wait_for` runs that in an event loop."""
+    finish(_execute(run, functools.partial(_call_in_thread, task, wait_for)))
+
+
+async def in_loop(task: BaseTask, run: Run) -> None:
+    """Run an `async def` task."""
+    await _execute(run, functools.partial(_call_in_loop, task))
+
+
+async def _call_in_thread(task: BaseTask, wait_for: WaitFor, run: Run) -> Outcome:
     job: BaseJob = Job(run.lease.client, run.lease.taken, run)
     result = None
     try:
         with _around(task, run, job) as call:
-            with step_threads.stoppable(), run.thread_sight.following(Strand()):
+            with step_threads.stoppable(), strands.owning(None):
                 result = call()
             if inspect.isawaitable(result):
                 # A plain decorator has hidden an `async def`, which has not used its job yet.
@@ -55,26 +67,23 @@ def in_thread(
                 run.lease.scheduler = scheduler
                 if error is not None:
                     raise error
-        outcome: Outcome = encoded_result("the result", result)
+        return encoded_result("the result", result)
     except BaseException as raised:
-        outcome = raised
-    finish(_report(run, outcome))
+        return raised
 
 
-async def in_loop(task: BaseTask, run: Run) -> None:
-    """Run an `async def` task."""
+async def _call_in_loop(task: BaseTask, run: Run) -> Outcome:
     run.lease.scheduler, result = LoopScheduler(), None
     try:
         with _around(task, run, AsyncJob(run.lease.client, run.lease.taken, run)) as call:
             result, error = await _await(run, call())
             if error is not None:
                 raise error
-        outcome: Outcome = encoded_result("the result", result)
+        return encoded_result("the result", result)
     except KeyboardInterrupt:
         raise
     except BaseException as raised:
-        outcome = raised
-    await _report(run, outcome)
+        return raised
 
 
 @contextlib.contextmanager
@@ -104,6 +113,8 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
         try:
             yield lambda: task.function(job, *args, **kwargs)
         except BaseException as error:
+            if isinstance(run, Trial):  # the hooks have seen the failure of this attempt
+                raise run.lease.interruption() from None
             raised = error
             if isinstance(error, TypeError) and not is_of_2_1:
                 check_binding(task, args, kwargs)
@@ -119,7 +130,8 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     async def main() -> tuple[Any, BaseException | None]:
         scheduler.main = asyncio.current_task()
         try:
-            return await awaitable, None
+            with strands.owning(None):
+                return await awaitable, None
         except BaseException as error:
             return None, error
         finally:
@@ -139,7 +151,8 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     return ending
 
 
-async def _report(run: Run, outcome: Outcome) -> None:
+async def _execute(run: Run, call_task: CallTask) -> None:
+    outcome = await call_task(run)
     is_complete = run.end()
     await run.let_losers_end()
     unsent = run.ledger.unsent
@@ -153,7 +166,18 @@ async def _report(run: Run, outcome: Outcome) -> None:
         elif isinstance(outcome, bytes):
             await _finish(run, outcome)
         else:
-            await _fail(run, outcome)
+            await _fail(run, outcome, await _hold_trial(run, outcome, call_task))
+
+
+async def _hold_trial(run: Run, error: BaseException, call_task: CallTask) -> set[Ask]:
+    """Return the later steps that don't depend on the failures which end the attempt."""
+    if (question := attempt_end.question(run.ledger, error)) is None:
+        return set()
+    trial = Trial(run, question)
+    await trial.conduct(call_task)
+    if run.lease.phase is Phase.LEFT:
+        raise run.lease.interruption()
+    return trial.reached
 
 
 async def _object(run: Run, outcome: Outcome) -> None:
@@ -174,8 +198,8 @@ async def _object(run: Run, outcome: Outcome) -> None:
 
 
 async def _finish(run: Run, result: bytes) -> None:
-    if skipped := next(iter(run.ledger.unused), None):
-        run.warn(f"the task has ended without the stored step {skipped!r}")
+    if skipped := run.ledger.skipped():
+        run.warn(f"the task has ended without the stored step {skipped[0].name!r}")
     await _flush(run)
     try:
         await run.lease.finish(result)
@@ -183,8 +207,8 @@ async def _finish(run: Run, result: bytes) -> None:
         await _fail(run, error)
 
 
-async def _fail(run: Run, error: BaseException) -> None:
-    end = attempt_end.judge(run.ledger, error)
+async def _fail(run: Run, error: BaseException, reached: Iterable[Ask] = ()) -> None:
+    end = attempt_end.judge(run.ledger, error, set(reached))
     advice = end.advice
     if failure := attempt_end.partial_copy(run.ledger, error):
         if not run.is_strict:

@@ -29,8 +29,13 @@ from concoord.object._jobterms import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from concoord._jobs.strands import Asker
+
 RUNS_AGAIN = "runs again after "
 """The note of a failure begins so if the task needs more of its exception than is stored."""
+
+OUTERMOST = "outermost"
+"""The note of a result from outside of any other step or race. Release 2.2 writes none."""
 
 FAILURES_BYTES_MAX = 2 << 20
 """Without `strict_steps`, further failures are not stored, so that results still have room."""
@@ -64,14 +69,13 @@ class Try:
     former_name: str | None
     role: Role
     branch: branches.Branch | None
+    asker: Asker
     asked: int
     began: int
     ended: int = 0
     """These three count the beginnings and ends of all tries."""
-    within: Try | None = None
-    """The step whose function has asked for it."""
-    seen: set[Try] = dataclasses.field(default_factory=set)
-    """The failures that may have reached the code that has asked for it."""
+    handles: set[Try] = dataclasses.field(default_factory=set)
+    """The failures in whose `except` or `finally` block it was asked for."""
     nth: int = 0
     """How many tries with this name have failed before."""
     repeats: Try | None = None
@@ -94,6 +98,21 @@ class Try:
     def names(self) -> tuple[str, ...]:
         """The names under which it may be stored."""
         return (self.name,) if self.former_name is None else (self.name, self.former_name)
+
+    @property
+    def within(self) -> Try | None:
+        """The step whose function has asked for it."""
+        return self.asker.strand.within
+
+    @property
+    def is_outermost(self) -> bool:
+        """Whether it is outside of any other step or race."""
+        return self.within is None and self.branch is None
+
+    @property
+    def races(self) -> set[str]:
+        """The names of the races that enclose it."""
+        return {it.race.name for it in self.branch.lineage} if self.branch else set()
 
     def is_inside(self, step: Try) -> bool:
         """Return whether it is an inner step of that one, at any depth."""
@@ -130,14 +149,16 @@ class Ledger:
             self.unused.clear()
         self.numbers = itertools.count(self.last_stored + 1)
 
-    def begin(self, name: str, kind: str, former_name: str | None, role: Role = Role.PLAIN) -> Try:
+    def begin(self, name: str, kind: str, former_name: str | None, role: Role, asker: Asker) -> Try:
         """Reserve the name of a step, and find its outcome if it has one."""
         for each in (name,) if former_name is None else (name, former_name):
             check_name("the name of a step", each)
         name = branches.full_name(name)
         former_name = former_name and branches.full_name(former_name)
         tick = self.last_beginning = next(self._ticks)
-        new = Try(name, kind, former_name, role, branches.current.get(), asked=tick, began=tick)
+        new = Try(
+            name, kind, former_name, role, branches.current.get(), asker, asked=tick, began=tick
+        )
         for each in new.names:
             check_name("the name of a step", each)
             if each in self._latest and self._latest[each].error is None:
@@ -175,7 +196,8 @@ class Ledger:
         overlaps = len(self.open) > 1 or any(it.ended > of.began for it in self.failed[-1:])
         facts = number, now - of.started, overlaps and not of.is_required, of.former_name
         if isinstance(ending, bytes):
-            step = Step(of.name, of.kind, ending, *facts)
+            mark = OUTERMOST if of.is_outermost else None
+            step = Step(of.name, of.kind, ending, *facts, note=mark)
         elif isinstance(ending, asyncio.CancelledError):
             step = Step(of.name, CANCELLATION, b"%f" % (now - self._started), *facts, of.nth)
         else:
@@ -208,6 +230,22 @@ class Ledger:
         """Return the stored outcomes that may belong inside of a step that has not ended."""
         later = (it for it in self.stored if it.number > self._last_asked)
         return [it for it in later if it.is_optional and it.kind != CANCELLATION]
+
+    def outcomes(self) -> list[Step]:
+        """Return those of earlier runs and of this one."""
+        new = (it.outcome for it in list(self.tries) if it.outcome)
+        return list({it.key: it for it in (*self.stored, *new)}.values())
+
+    def skipped(self) -> list[Step]:
+        """Return the outcomes of earlier runs that the task should have asked for by its end."""
+        asked = {it.outcome.key for it in list(self.tries) if it.outcome}
+        left = (it for it in self.stored if it.key not in asked)
+        return [it for it in left if it.name in self.unused or it.note == OUTERMOST]
+
+    @property
+    def seconds(self) -> float:
+        """How long this run has taken so far."""
+        return time.monotonic() - self._started
 
     def saved_seconds(self) -> float:
         """Return how far this run may be ahead of the earlier ones, since it skips their steps."""

@@ -21,7 +21,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.blocking import finish
-from concoord._jobs import branches, django_connections, step_threads
+from concoord._jobs import branches, django_connections, step_threads, strands
 from concoord._jobs.branches import Branch, Ending, Race, Win
 from concoord._jobs.ledger import Role, Try
 from concoord._jobs.run import GLANCE_SECONDS, POLL_SECONDS, Run
@@ -31,8 +31,6 @@ from concoord.object._jobterms import SLEEP, STEP, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
-
-    from concoord._jobs.thread_sight import Strand
 
 BRANCHES_MAX = 100
 
@@ -90,7 +88,7 @@ class _Contest:
         await run.admit(step)
         has_run_before = any(it.name.startswith(f"{step.name}/") for it in run.ledger.stored)
         patience = POLL_SECONDS if has_run_before else GLANCE_SECONDS
-        own = Race(catch_up_until=time.monotonic() + patience)
+        own = Race(step.name, catch_up_until=time.monotonic() + patience)
         entries = self._enter(step, own)
         run.races[step] = own
         try:
@@ -131,13 +129,14 @@ class _Contest:
         async def follow(branch: Branch, key: str) -> None:
             branches.current.set(branch)
             try:
-                with self._threads[key].owning():
+                with self._threads[key].owning(), strands.owning(within):
                     result = entries[key]() if callable(entries[key]) else entries[key]
                     ending = Ending(await result if inspect.isawaitable(result) else result)
             except BaseException as error:
                 ending = Ending(error=error)
             own.end(Win(key, ending))
 
+        within = self._run.strands.enclosing_step
         tasks = [asyncio.create_task(it) for it in map(follow, own.branches, entries)]
         try:
             await asyncio.wait(tasks, timeout=self._seconds, return_when=asyncio.FIRST_COMPLETED)
@@ -148,10 +147,10 @@ class _Contest:
         await asyncio.wait(tasks)
 
     async def _in_threads(self, own: Race, entries: dict[str, Any]) -> None:
-        def follow(branch: Branch, key: str, strand: Strand) -> None:
+        def follow(branch: Branch, key: str) -> None:
             branches.current.set(branch)
             try:
-                with self._threads[key].owning(), step_threads.stoppable(), sight.following(strand):
+                with self._threads[key].owning(), step_threads.stoppable(), strands.owning(within):
                     ending = Ending(entries[key]())
             except BaseException as error:
                 ending = Ending(error=error)
@@ -159,14 +158,13 @@ class _Contest:
             has_ended.set()
             django_connections.close_all()
 
-        sight = self._run.thread_sight
-        within = sight.enclosing_step
+        within = self._run.strands.enclosing_step
         has_ended = threading.Event()
         until = time.monotonic() + (math.inf if self._seconds is None else self._seconds)
         try:
             for branch, key in zip(own.branches, entries, strict=True):
                 context = contextvars.copy_context()
-                work = functools.partial(context.run, follow, branch, key, sight.new_strand(within))
+                work = functools.partial(context.run, follow, branch, key)
                 threading.Thread(target=work, name="concoord-branch", daemon=True).start()
             while not has_ended.wait(GLANCE_SECONDS) and time.monotonic() < until:
                 await self._run.check()

@@ -53,7 +53,10 @@ class Retries:
                 return ending
             if isinstance(ending.error, FatalJobError) or not isinstance(ending.error, Exception):
                 return ending
-            run.ledger.hide(step, attempt_end.repeated_inside(run.ledger, step, ending.error))
+            inner = attempt_end.judge_try(run.ledger, step, ending.error)
+            if inner.warning:
+                run.warn(inner.warning)
+            run.ledger.hide(step, inner.repeated)
             role = Role.IMPLIED
             if (paused := await self._pause(run, failure, used)) and paused.error:
                 return paused

@@ -17,18 +17,17 @@ import functools
 import hashlib
 import inspect
 import math
+import sys
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import branches, failures, step_threads
+from concoord._jobs import branches, failures, step_threads, strands
 from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
 from concoord._jobs.ledger import Ledger, Role, Strictness, Try
-from concoord._jobs.loop_sight import LoopSight
 from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.thread_sight import ThreadSight
 from concoord._jobs.values import encoded_result, read_stored, value_of
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -89,11 +88,10 @@ class Run:
         self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
         self.threads = step_threads.StepThreads(self._hand_over)
         self.losers = Losers()
-        self.thread_sight = ThreadSight()
-        self._loop_sight = LoopSight()
+        self.strands = strands.Strands()
+        self.time_limit = time_limit
         self.objection: Objection | None = None
         self.races: dict[Try, Race] = {}
-        self._lead_seconds_max = min(LEAD_SECONDS_MAX, (time_limit or math.inf) / 2)
         self._has_read_ahead = False
         self.blocked_by: list[str] = []
         """The jobs of this queue for which the task waits without giving up its worker."""
@@ -234,39 +232,26 @@ class Run:
         await self.check()
         # Each run asks for the steps of one `gather` together. Threads have no such order.
         is_first = self.is_strict and self.is_in_loop and self.ledger.is_at_rest()
-        step = self.ledger.begin(name, kind, former_name, role)
+        step = self.ledger.begin(name, kind, former_name, role, self.strands.asker())
         step.is_required = is_first
-        step.within = self._enclosing_step()
-        step.seen = self._seen_failures()
+        if (error := sys.exc_info()[1]) is not None:
+            chain = set(map(id, failures.chain(error)))
+            step.handles = {it for it in self.ledger.failed[:] if id(it.error) in chain}
         return step
 
-    def _enclosing_step(self) -> Try | None:
-        return _running.get() or self.thread_sight.enclosing_step
-
-    def _seen_failures(self) -> set[Try]:
-        if isinstance(scheduler := self.lease.scheduler, LoopScheduler):
-            return self._loop_sight.seen(scheduler.main)
-        return self.thread_sight.seen()
-
-    def _note_failure(self, step: Try) -> None:
-        if isinstance(scheduler := self.lease.scheduler, LoopScheduler):
-            self._loop_sight.note(step, scheduler.main)
-        else:
-            self.thread_sight.note(step)
-
-    def _hand_over(self, submit: step_threads.Submit, work: step_threads.Work) -> Future[Any]:
-        """Submit work for a pool. It stays a part of its branch."""
+    def _hand_over(
+        self, _pool: object, submit: step_threads.Submit, work: step_threads.Work
+    ) -> Future[Any]:
+        """Submit work for a pool. It stays a part of its step and its branch."""
 
         def follow() -> Any:
-            with self.thread_sight.following(strand):
+            with strands.following(strands.Strand(step)):
                 return work()
 
-        step = self._enclosing_step()
-        strand = self.thread_sight.new_strand(step)
+        step = self.strands.enclosing_step
         branch = branches.current.get()
         context = contextvars.copy_context()
         future = submit(functools.partial(context.run, follow) if branch else follow)
-        self.thread_sight.watch(future, strand)
         if step and step.branch:
             self.losers.add_future(future, step)
         return future
@@ -290,8 +275,6 @@ class Run:
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
-        if step.error is not None and step.outcome:
-            self._note_failure(step)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return Ending(value, error)
@@ -400,7 +383,7 @@ class Run:
         outer = _running.set(step)
         started = time.monotonic()
         try:
-            with tracing.span(f"step {step.name}", "INTERNAL"):
+            with tracing.span(f"step {step.name}", "INTERNAL"), self.strands.calling(step):
                 result = function()
                 if self.is_in_loop:
                     if time.monotonic() - started > BLOCKING_SECONDS:
@@ -507,7 +490,8 @@ class Run:
 
         Meanwhile another branch may reach a stored step, or a time-out may come as it did before.
         """
-        seconds = min(self.ledger.saved_seconds() * 1.1, self._lead_seconds_max)
+        most = min(LEAD_SECONDS_MAX, (self.time_limit or math.inf) / 2)
+        seconds = min(self.ledger.saved_seconds() * 1.1, most)
         for _ in range(math.ceil(seconds / GLANCE_SECONDS)):
             if self.ledger.unused and self.lease.phase is Phase.WORKING:
                 await self.lease.scheduler.sleep(GLANCE_SECONDS)

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     Work = Callable[[], Any]
     Submit = Callable[[Work], Future[Any]]
+    HandOver = Callable[[ThreadPoolExecutor, Submit, Work], Future[Any]]
 
 _current: contextvars.ContextVar[StepThreads | None] = contextvars.ContextVar("of", default=None)
 _left_behind: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
@@ -35,7 +36,7 @@ _left_behind: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 class StepThreads:
     """The threads of one run, or of a branch of it."""
 
-    def __init__(self, hand_over: Callable[[Submit, Work], Future[Any]]) -> None:
+    def __init__(self, hand_over: HandOver) -> None:
         """Begin with none. `hand_over` submits work for a pool, and so can follow it."""
         self._hand_over = hand_over
         self._parts: weakref.WeakSet[StepThreads] = weakref.WeakSet()
@@ -44,9 +45,9 @@ class StepThreads:
         self._submitted: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
         self._is_ended = False
 
-    def new_part(self) -> StepThreads:
+    def new_part(self, hand_over: HandOver | None = None) -> StepThreads:
         """Return threads that end with these, but can also end alone."""
-        part = StepThreads(self._hand_over)
+        part = StepThreads(hand_over or self._hand_over)
         with self._lock:
             part._is_ended = self._is_ended
             self._parts.add(part)
@@ -106,7 +107,7 @@ class StepThreads:
         # Libraries still submit while they clean up after a cancellation.
         if self._is_ended:
             return submit(pool, work)
-        future = self._hand_over(functools.partial(submit, pool), owned)
+        future = self._hand_over(pool, functools.partial(submit, pool), owned)
         with self._lock:
             self._submitted.add(future)
         return future

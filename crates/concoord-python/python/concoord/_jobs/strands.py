@@ -1,0 +1,104 @@
+"""Which part of a task asks for a step.
+
+A *strand* is a call of the task, of a step's function, of a branch of a race, or of a function in a
+`ThreadPoolExecutor`. The asyncio tasks that it creates belong to it, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import dataclasses
+import threading
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from concoord._jobs.ledger import Try
+
+
+@dataclasses.dataclass(eq=False)
+class Strand:
+    """One such call."""
+
+    within: Try | None
+    """The step in whose function it is."""
+    owner: object = None
+    """The thread or asyncio task that makes the call, unless that is one of a pool."""
+
+
+class Asker(NamedTuple):
+    """A thread or an asyncio task, while it works for a strand."""
+
+    strand: Strand
+    runner: object
+
+    @property
+    def is_owner(self) -> bool:
+        """Whether it is the function of the task, step or branch itself."""
+        return self.runner is self.strand.owner
+
+
+_current: contextvars.ContextVar[Strand | None] = contextvars.ContextVar("strand", default=None)
+
+
+class Strands:
+    """Those of one run."""
+
+    def __init__(self) -> None:
+        """Begin outside of any step."""
+        self._outside = Strand(None)
+        self._inside = self._outside
+        self._older: set[threading.Thread] = set()
+
+    def asker(self) -> Asker:
+        """Return the caller."""
+        # A plain thread inherits no context.
+        is_older = threading.current_thread() in self._older
+        return Asker(_current.get() or (self._outside if is_older else self._inside), _runner())
+
+    @property
+    def enclosing_step(self) -> Try | None:
+        """The step in whose function the caller is."""
+        return self.asker().strand.within
+
+    @contextlib.contextmanager
+    def calling(self, step: Try) -> Iterator[None]:
+        """Let a block be the function of a step.
+
+        While the thread of the task is in there, new plain threads count as a part of the step.
+        """
+        is_alone = step.asker.is_owner and isinstance(step.asker.runner, threading.Thread)
+        adopts_threads = is_alone and step.is_outermost
+        if adopts_threads:
+            self._older = set(threading.enumerate())
+            self._inside = Strand(step)
+        try:
+            with owning(step):
+                yield
+        finally:
+            if adopts_threads:
+                self._inside = self._outside
+
+
+def owning(within: Try | None) -> contextlib.AbstractContextManager[None]:
+    """Let a block be a new strand, of which the caller is the owner."""
+    return following(Strand(within, _runner()))
+
+
+@contextlib.contextmanager
+def following(strand: Strand) -> Iterator[None]:
+    """Let a block belong to a strand."""
+    outer = _current.set(strand)
+    try:
+        yield
+    finally:
+        _current.reset(outer)
+
+
+def _runner() -> object:
+    with contextlib.suppress(RuntimeError):  # this thread has no event loop
+        return asyncio.current_task()
+    return threading.current_thread()

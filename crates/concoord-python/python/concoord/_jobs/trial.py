@@ -1,0 +1,147 @@
+"""A replay that shows whether later steps depend on failed ones.
+
+It calls no step's function, and tells the queue nothing. The failed steps are *held*: they neither
+return nor raise, and neither does a step without an outcome. Whatever the task asks for meanwhile
+is no reaction to these failures, however its threads or asyncio tasks share their news.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import math
+from typing import TYPE_CHECKING, Any
+
+from concoord._jobs import places
+from concoord._jobs.attempt_end import Ask, Question
+from concoord._jobs.lease import JobLease, Phase
+from concoord._jobs.ledger import Role, Strictness, Try
+from concoord._jobs.run import GLANCE_SECONDS, LEAD_SECONDS_MAX, Run
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+    from concurrent.futures import Future
+
+    from concoord._jobs.branches import Ending
+    from concoord._jobs.step_threads import Submit, Work
+
+PATIENCE_SECONDS = 2
+"""A trial ends if the task asks for nothing in this time, and in that which its run has taken."""
+
+PATIENCE_SECONDS_MAX = 60
+
+
+class Trial(Run):
+    """Follows a run whose task has raised."""
+
+    def __init__(self, of: Run, question: Question) -> None:
+        """Take the outcomes of that run, whether they are stored or not."""
+        taken = {**of.lease.taken, "outcomes": of.ledger.outcomes()}
+        super().__init__(JobLease(of.lease.client, taken), Strictness.STRICT)
+        self.threads = of.threads.new_part(self._hand_over)
+        self.reached: set[Ask] = set()
+        """What the task has asked for before it got a held failure."""
+        self._real_lease = of.lease
+        self._question = question
+        self._missing = set(question.wanted)
+        self._backlogs: dict[object, places.Backlog] = collections.defaultdict(places.Backlog)
+        self._holds_steps = False
+        self._is_closed = False
+        self._idle_seconds = 0.0
+        least = LEAD_SECONDS_MAX if question.concerns_earlier_run else PATIENCE_SECONDS
+        most = min(PATIENCE_SECONDS_MAX, (of.time_limit or math.inf) / 2)
+        self._patience_seconds = min(least + of.ledger.seconds, most)
+
+    async def conduct(self, call_task: Callable[[Run], Awaitable[object]]) -> None:
+        """Run the task, and fill `reached`."""
+        with places.watched():
+            try:
+                await call_task(self)
+                await self.let_steps_end()
+                if self.lease.phase is Phase.LEFT:  # the loop ends, so the answer is incomplete
+                    self._real_lease.enter(Phase.LEFT)
+            finally:
+                self._is_closed = True
+                self.lease.enter(Phase.LEFT)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the held steps are released."""
+        has_left = self._real_lease.phase is Phase.LEFT or self.lease.phase is not Phase.WORKING
+        return self._is_closed or has_left or not self._missing
+
+    @property
+    def is_working(self) -> bool:
+        """Whether siblings may still reach steps, even if the task itself has ended."""
+        return self._holds_steps and not self.is_over
+
+    def end(self) -> bool:
+        """Let the siblings go on."""
+        return False
+
+    def warn(self, text: str) -> None:
+        """Do nothing, since the real run has warned."""
+
+    async def begin(
+        self, name: str, kind: str, former_name: str | None, role: Role = Role.PLAIN
+    ) -> Try:
+        """Note that the task has reached a step."""
+        step = await super().begin(name, kind, former_name, role)
+        if not self.is_over:
+            asks = {Ask(it, step.nth) for it in step.names}
+            self.reached.update(asks)
+            self._missing.difference_update(asks)
+            self._idle_seconds = 0
+        return step
+
+    async def perform(
+        self, step: Try, produce: Callable[[Try], Awaitable[BaseException | None]]
+    ) -> Ending:
+        """Replay a step, or hold it. A race is entered if the question is about its branches."""
+        if step.outcome and step.outcome.key not in self._question.held:
+            return await super().perform(step, produce)
+        if step.name in self._question.races:
+            await produce(step)
+        await self._hold()
+        if self.is_in_loop:
+            self.lease.enter(Phase.INTERRUPTED)
+            await self._interrupt()
+        if step.outcome is None:
+            raise self.lease.interruption()
+        # Threads can't be cancelled, and one may be waiting for the news of this failure.
+        return await super().perform(step, produce)
+
+    async def admit(self, step: Try) -> None:
+        """Let a race begin."""
+
+    async def conclude(
+        self, step: Try, ending: bytes | BaseException, given_up: Mapping[str, int]
+    ) -> None:
+        """Keep the end of a race from the task."""
+
+    async def _hold(self) -> None:
+        self._holds_steps = True
+        if not self.is_over:
+            places.lend()
+        while not self.is_over:
+            try:
+                # One held step watches for all.
+                async with self.lease.scheduler.lock:
+                    await self._watch()
+            except asyncio.CancelledError:
+                # The task might treat a time-out like the failure.
+                continue
+
+    async def _watch(self) -> None:
+        while not self.is_over:
+            await self.lease.scheduler.sleep(GLANCE_SECONDS)
+            for each in list(self._backlogs.values()):
+                each.unblock()
+            # Unlike a clock, this stands still while the process does.
+            self._idle_seconds += GLANCE_SECONDS
+            if self._idle_seconds > self._patience_seconds:
+                self._is_closed = True
+
+    def _hand_over(self, pool: object, submit: Submit, work: Work) -> Future[Any]:
+        backlog = self._backlogs[pool]
+        return super()._hand_over(pool, lambda it: backlog.submit(submit, it), work)
