@@ -115,13 +115,18 @@ def test_pool_keeps_its_size_after_a_stop(jobs):
 
 
 def test_time_limit_ends_the_wait_for_a_loser(jobs):
+    def book():
+        has_begun.set()
+        is_free.wait()
+
     def task(job):
         try:
-            job.timeout("booking", 0.3, job.step, "book", is_free.wait)
+            job.race("booking", book=lambda: job.step("book", book), late=has_begun.wait)
         finally:
             job.step("cancel", effects.append, "cancel")
 
     effects = []
+    has_begun = threading.Event()
     is_free = threading.Event()
     handle = jobs.task(time_limit=1, max_attempts=1)(task).start()
     with jobs.worker():
@@ -144,16 +149,18 @@ def test_work_that_a_finished_job_has_left_in_a_pool_outlives_the_worker(jobs):
 
 
 BLOCKED = """
-import asyncio, atexit, contextlib, sys, threading
+import asyncio, atexit, sys, threading
 from concurrent.futures import ThreadPoolExecutor
 from concoord.proxy.jobs import Jobs
 
 jobs = Jobs(sys.argv[1], name=sys.argv[2])
 shared, own = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
 shared.submit(int).result()
+is_blocked = threading.Event()
 
 def block():
     print("blocked", flush=True)
+    is_blocked.set()
     threading.Event().wait()
 
 @jobs.task
@@ -171,13 +178,11 @@ async def to_thread(job):
 
 @jobs.task
 async def abandons(job):
-    with contextlib.suppress(TimeoutError):
-        await job.timeout("a", 0.3, asyncio.to_thread, block)
+    await job.race("a", slow=asyncio.to_thread(block), late=asyncio.to_thread(is_blocked.wait))
 
 @jobs.task
 def abandons_pool(job):
-    with contextlib.suppress(TimeoutError):
-        job.timeout("a", 0.3, lambda: shared.submit(block).result())
+    job.race("a", slow=lambda: shared.submit(block).result(), late=is_blocked.wait)
 
 atexit.register(print, "at exit")
 jobs.run_forever(grace=0)
