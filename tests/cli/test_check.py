@@ -255,6 +255,33 @@ def test_secret_in_a_constructor_is_a_note(capsys):
     assert problem.startswith(f"shop.py:{line}: note: this value is the same in every cluster")
 
 
+@pytest.mark.parametrize(
+    ("statement", "reason"),
+    [
+        ("concoord.start_job('q', 't', id=str(now))", "the time or a random value"),
+        ("concoord.start_job('q', 't', uuid.uuid4())", "the time or a random value"),
+        ("concoord.start_job('q', 't'), concoord.call_later(9, 'f')", "is set by a timer"),
+        ("concoord.start_job('q', 't', self.month, delay=now % 60)", None),
+    ],
+)
+def test_job_of_a_timer_that_gets_new_keys_after_a_restore_is_a_note(capsys, statement, reason):
+    line = write_shop(
+        "def plan(self): concoord.call_at(1, 'f')\n"
+        "@concoord.atomic\ndef f(self): self._g()\n"
+        "@concoord.atomic\ndef order(self):\n import uuid\n"
+        " concoord.start_job('q', 't', uuid.uuid4())\n"
+        f"def _g(self):\n import time, uuid\n now = time.time()\n {statement}"
+    )
+    assert main(["shop.Shop"]) == 0
+    notes = capsys.readouterr().err.splitlines()
+    if reason is None:
+        assert not notes
+    else:
+        problem, _ = notes
+        assert problem.startswith(f"shop.py:{line}: note: after a restore")
+        assert problem.endswith(reason)
+
+
 def test_get_is_a_note_only_where_no_atomic_method_leads(capsys):
     line = write_shop(
         "@concoord.atomic\ndef f(self): self.g(), concoord.call_later(1, 'f')\n"

@@ -28,7 +28,7 @@ from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
 from concoord._index import indexes_of
 from concoord._interface import is_explicit
-from concoord._tools import check_state
+from concoord._tools import check_state, check_timers
 from concoord._tools.check_get import Gets
 from concoord._tools.check_rules import (
     EFFECTS,
@@ -107,7 +107,7 @@ def _warnings(cls: type, compat: Compat) -> list[Finding]:
     program = Program(cls, compat)
     if not program.classes:
         return []
-    found = [*_in_source(program, cls), *_known_secrets(program, cls)]
+    found = [*_in_source(program, cls), *_known_secrets(program, cls), *_unstable_jobs(program)]
     return _first_of_each_line([it for it in found if it.rule not in signatures.REMEDIES])
 
 
@@ -153,6 +153,7 @@ def _notes(cls: type, compat: Compat) -> Iterator[Finding]:
             )
             yield from _report(program, node, "decimal", problem)
     yield from _known_secrets(program, cls)
+    yield from _unstable_jobs(program)
     if hasattr(cls, LOST_HOOK) and not lost_hook_replacement(cls):
         problem = (
             f"note: because of {LOST_HOOK}, every object of {cls.__name__} is loaded and written "
@@ -169,6 +170,12 @@ def _known_secrets(program: Program, cls: type) -> Iterator[Finding]:
                 "the default object of the first class"
             )
             yield from _report(program, node, "secret", problem)
+
+
+def _unstable_jobs(program: Program) -> Iterator[Finding]:
+    for node, reason in check_timers.unstable_jobs(program):
+        problem = f"note: after a restore, this job may run again with new step keys, as {reason}"
+        yield from _report(program, node, "keys", problem)
 
 
 def _text(finding: Finding) -> str:

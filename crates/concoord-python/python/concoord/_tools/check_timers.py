@@ -1,0 +1,64 @@
+"""Finds the jobs of timers that would get other step keys if a restored cluster starts them again.
+
+The keys of such a job come from the number of its timer, and from its task, id and arguments.
+"""
+
+from __future__ import annotations
+
+import ast
+from typing import TYPE_CHECKING
+
+from concoord._tools.check_rules import matches, value_of
+from concoord._tools.check_state import VARYING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from concoord._tools.program import Program
+
+TIMERS = r"concoord\.(call_later | call_at)"
+NOT_IN_KEYS = "delay", "priority", "key", "per_key"
+
+
+def unstable_jobs(program: Program) -> Iterator[tuple[ast.AST, str]]:
+    """Yield each such call of `start_job`, with the reason."""
+    of_timers = _calls_of_timers(program, program.classes)
+    of_later_timers = _calls_of_timers(program, of_timers)
+    for call in of_timers:
+        if program.resolve(call.func) != "concoord.start_job":
+            continue
+        values = [*call.args, *(it.value for it in call.keywords if it.arg not in NOT_IN_KEYS)]
+        if call in of_later_timers:
+            yield call, "its timer is set by a timer"
+        elif any(_varies(program, it) for it in values):
+            yield call, "its id or arguments have the time or a random value"
+
+
+def _calls_of_timers(program: Program, code: Iterable[ast.AST]) -> set[ast.Call]:
+    """Return the calls in the methods for which this code sets timers, and in those they call."""
+    names = []
+    for node in (node for part in code for node in ast.walk(part)):
+        match node:
+            case ast.Call(function, [_, ast.Constant(str(name)), *_]):
+                if matches(TIMERS, program.resolve(function)):
+                    names.append(name)
+    found: set[ast.Call] = set()
+    while names:
+        methods = program.members(program.classes, names.pop())
+        calls = {it for method in methods for it in ast.walk(method) if isinstance(it, ast.Call)}
+        for call in calls - found:
+            match call.func:
+                case ast.Attribute(ast.Name("self"), name):
+                    names.append(name)
+        found.update(calls)
+    return found
+
+
+def _varies(program: Program, value: ast.AST) -> bool:
+    for node in ast.walk(value):
+        if isinstance(node, ast.Call) and matches(VARYING, program.resolve(node.func)):
+            return True
+        bound = value_of(program, node)
+        if bound is not node and isinstance(bound, ast.expr) and _varies(program, bound):
+            return True
+    return False
