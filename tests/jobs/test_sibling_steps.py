@@ -16,7 +16,7 @@ from support.waiting import until
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import trial
+from concoord._jobs import run, trial
 from concoord._jobs.lease import Phase
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import AsyncJob
@@ -145,6 +145,24 @@ def test_steps_of_the_task_beside_an_unseen_failure_are_no_reaction(jobs, either
         background.result()
 
     assert attempts_of(jobs, in_loop if either(in_loop) is in_loop else in_thread) == 2
+
+
+def test_new_step_waits_for_a_thread_that_is_behind_in_its_replay(jobs):
+    first = flaky(OSError())
+
+    def task(job):
+        def sibling():
+            until(lambda: job.attempt == 1 or bool(job._run.ledger.tries))
+            job.step("s1", int)
+
+        with ThreadPoolExecutor() as pool:
+            pending = pool.submit(sibling)
+            if job.attempt == 1:
+                pending.result()
+            job.step("s0", first)
+
+    with patch.object(run, "SIBLING_LAG_SECONDS", 30):
+        assert attempts_of(jobs, task) == 2
 
 
 def sharing_errors(first, later):

@@ -59,6 +59,9 @@ POLL_SECONDS = 1
 
 BLOCKING_SECONDS = 1
 
+SIBLING_LAG_SECONDS = 2
+"""How far another thread or asyncio task may be behind in its replay."""
+
 LEAD_SECONDS_MAX = 10
 """How long a new step waits at most for the task to come back to the stored way."""
 
@@ -93,6 +96,7 @@ class Run:
         self.objection: Objection | None = None
         self.races: dict[Try, Race] = {}
         self._has_read_ahead = False
+        self._has_used_pool = False
         self.blocked_by: list[str] = []
         """The jobs of this queue for which the task waits without giving up its worker."""
         self._working: set[Try] = set()
@@ -248,6 +252,7 @@ class Run:
             with strands.following(strands.Strand(step)):
                 return work()
 
+        self._has_used_pool = True
         step = self.strands.enclosing_step
         branch = branches.current.get()
         context = contextvars.copy_context()
@@ -461,8 +466,8 @@ class Run:
         """Let all branches catch up with the earlier runs, and store what the task has seen."""
         await self.let_losers_end()
         await self._let_others_catch_up(step)
-        if self.ledger.unused and self.is_strict and self.is_in_loop:
-            await self._give_up_lead()
+        if self.ledger.unused and self.is_strict:
+            await self._give_up_lead(step)
             await self._let_others_catch_up(step)
         self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
@@ -485,14 +490,19 @@ class Run:
                 await scheduler.sleep(GLANCE_SECONDS / 10)
         self._leave_lost_race()
 
-    async def _give_up_lead(self) -> None:
-        """Let the time pass that the stored steps have taken.
+    async def _give_up_lead(self, step: Try) -> None:
+        """Let the time pass that the stored steps have taken, and that siblings need.
 
         Meanwhile another branch may reach a stored step, or a time-out may come as it did before.
         """
+        if self.is_in_loop:
+            lead = self.ledger.saved_seconds() * 1.1 + SIBLING_LAG_SECONDS
+        elif self._has_used_pool or not step.asker.is_owner:
+            lead = SIBLING_LAG_SECONDS
+        else:
+            return
         most = min(LEAD_SECONDS_MAX, (self.time_limit or math.inf) / 2)
-        seconds = min(self.ledger.saved_seconds() * 1.1, most)
-        for _ in range(math.ceil(seconds / GLANCE_SECONDS)):
+        for _ in range(math.ceil(min(lead, most) / GLANCE_SECONDS)):
             if self.ledger.unused and self.lease.phase is Phase.WORKING:
                 await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
