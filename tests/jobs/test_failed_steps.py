@@ -3,6 +3,7 @@
 # ruff: noqa: F811 - fixtures
 
 import asyncio
+import atexit
 import contextlib
 import email.message
 import io
@@ -261,7 +262,9 @@ def too_many_requests():
     headers = email.message.Message()
     headers["Retry-After"] = "5"
     headers.status = 429
-    return urllib.error.HTTPError("url", 429, "slow down", headers, io.BytesIO(b"5"))
+    error = urllib.error.HTTPError("url", 429, "slow down", headers, io.BytesIO(b"5"))
+    atexit.register(error.close)  # Python 3.14 warns otherwise
+    return error
 
 
 def with_opaque_part():

@@ -11,7 +11,7 @@ import pytest
 from support.frames import CallInfo, WorkerProcess
 
 import concoord
-from concoord import Caller, decode, encode
+from concoord import Caller, _findings, decode, encode
 from concoord._host import rules, waits
 from concoord._host.runtime import functions, origins
 from concoord._host.waits import Client, Command
@@ -557,7 +557,6 @@ def test_reset_that_fails_or_is_refused_keeps_the_job(objects):
         {"id": ""},
         {"id": "a\tb"},
         {"id": "a\u2028b"},
-        {"id": "\ud83d"},
         {"id": 7},
         {"key": "k" * 256},
         {"delay": float("nan")},
@@ -574,6 +573,15 @@ def test_bad_start_changes_nothing(objects, options):
     with pytest.raises((TypeError, ValueError)):
         objects.get(Jobs).start("task", **options)
     assert objects.names(Jobs) == objects.names(StoredJob) == []
+
+
+def test_id_with_a_lone_surrogate_is_refused_and_could_not_be_sent(objects, monkeypatch):
+    monkeypatch.setattr(_findings, "collectors", [collector := _findings.Collector()])
+    with pytest.raises(ValueError, match="must have 1 to 255 bytes"):
+        objects.get(Jobs).start("task", id="\ud83d")
+    assert objects.names(Jobs) == objects.names(StoredJob) == []
+    (finding,) = collector.findings
+    assert "Jobs.start would fail in a cluster" in finding
 
 
 def test_ids_and_keys_may_have_any_spaces_and_emoji(objects):
