@@ -266,14 +266,23 @@ impl Replica {
                 self.refuse(connection, &request);
             }
             Request::Quotas => self.actions.answer(connection, Answer::Quotas(self.quota_status())),
-            Request::KeepAlive(_) => {
-                // The answer follows once the replica is ready. None may be left out, since the client
-                // tells by their number which one is answered.
-                if let Some(reason) = self.health.not_ready(&self.copies, self.base.facts()) {
+            Request::KeepAlive(session) => match self
+                .health
+                .not_ready(&self.copies, self.base.facts())
+            {
+                Some(reason) => {
                     self.actions.answer(connection, Answer::Waiting(reason.to_string()));
+                    self.requests.hold_keep_alive(
+                        connection,
+                        session,
+                        self.base.facts(),
+                        &mut self.actions,
+                    );
                 }
-                self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
-            }
+                None => {
+                    self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
+                }
+            },
             Request::Open
             | Request::Call(_)
             | Request::Acknowledge { .. }

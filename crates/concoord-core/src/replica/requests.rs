@@ -284,6 +284,23 @@ impl Requests {
         Ok(())
     }
 
+    /// Answers a keep-alive only once this replica is ready, so that its client leaves meanwhile. It
+    /// must not be dropped, since the client counts the answers.
+    pub(crate) fn hold_keep_alive(
+        &mut self,
+        connection: ConnectionId,
+        session: SessionId,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        // The client is active, so its session must not expire.
+        self.renew_session(session, connection, facts);
+        match self.connections.charge(connection, 0) {
+            Ok(()) => self.reads.hold(connection, session),
+            Err(OverLimit) => actions.push(Action::Disconnect(connection)),
+        }
+    }
+
     /// Answers a keep-alive like a read: only after the leader has recorded that the session is
     /// active.
     fn keep_alive(
@@ -396,6 +413,9 @@ impl Requests {
         self.gate.waiting.forget_deadlines(facts.now());
         self.hosted_reads.waiting.forget_deadlines(facts.now());
         self.reads.find_overdue(facts.now());
+        if not_ready.is_none() {
+            self.reads.release_held();
+        }
         if facts.is_established_serving_leader() {
             self.activity.queue_expirations(&mut self.queue, facts, actions);
         } else if let Some(leader) = facts.serving_leader() {

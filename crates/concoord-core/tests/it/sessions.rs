@@ -104,7 +104,7 @@ fn leader_that_is_cut_off_confirms_no_session() {
     assert!(said.iter().all(|answer| matches!(answer, Answer::Waiting(_))), "{said:?}");
 }
 
-/// A client tells by their number which keep-alive is answered.
+/// A client counts the answers, to know which keep-alive is answered.
 #[test]
 fn replica_that_was_not_ready_answers_each_keep_alive_later() {
     let (mut world, leader, session) = three(3, true);
@@ -112,7 +112,7 @@ fn replica_that_was_not_ready_answers_each_keep_alive_later() {
     for other in (0..3).filter(|other| *other != follower) {
         world.partition(follower, other);
     }
-    world.run_for(3 * SECOND);
+    world.wait_for(3 * SECOND, |world| !world.reason(follower).is_empty());
     let connection = world.connection();
     for _ in 0..2 {
         world.request(follower, connection, Request::KeepAlive(session));

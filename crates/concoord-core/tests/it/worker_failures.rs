@@ -2,7 +2,9 @@
 //!
 //! In release 2.2, a member that needs the state of the others leaves, and joins again. Later ones repair it.
 
+use concoord_protocol::call::SessionId;
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
+use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Versions;
 use concoord_protocol::view::ReplicaId;
 
@@ -85,6 +87,21 @@ fn leader_without_a_worker_transfers_leadership_and_recovers() {
     world.set_hosting(old, Ok(()));
     recover_and_check(&mut world);
     assert_eq!(world.reason(old), "");
+}
+
+/// An answer would keep its client from moving to another replica.
+#[test]
+fn follower_without_a_worker_confirms_no_session() {
+    let mut world = hosted(5, 3);
+    let follower = world.follower();
+    world.set_hosting(follower, Err(HOSTING_ERROR.into()));
+    world.wait_for(10 * SECOND, |world| world.reason(follower).contains(HOSTING_ERROR));
+    let connection = world.connection();
+    world.request(follower, connection, Request::KeepAlive(SessionId(1)));
+    world.run_for(SECOND);
+    let said = Vec::from_iter(world.answers(connection));
+    assert!(matches!(said[..], [Answer::Waiting(_), ..]), "{said:?}");
+    assert!(said.iter().all(|answer| matches!(answer, Answer::Waiting(_))), "{said:?}");
 }
 
 /// All workers crash on a call that they must repeat, although it ran once. Only a snapshot of

@@ -44,6 +44,8 @@ const INDEX_TIMEOUT: Duration = Duration::from_millis(100);
 /// The reads that have not been answered.
 #[derive(Default)]
 pub(super) struct Reads {
+    /// Keep-alives that wait until the replica is ready.
+    held: Vec<Read>,
     /// Reads for which no index was requested yet.
     queued: Vec<Read>,
     /// The tick in which the last index was requested.
@@ -92,6 +94,14 @@ impl ReadKind {
 impl Reads {
     pub(super) fn push(&mut self, connection: ConnectionId, kind: ReadKind) {
         self.queued.push(Read { connection, kind });
+    }
+
+    pub(super) fn hold(&mut self, connection: ConnectionId, session: SessionId) {
+        self.held.push(Read { connection, kind: ReadKind::KeepAlive(session) });
+    }
+
+    pub(super) fn release_held(&mut self) {
+        self.queued.append(&mut self.held);
     }
 
     /// Whether a read index must be requested now. For keep-alives alone that happens at most once
@@ -163,7 +173,9 @@ impl Reads {
 
     pub(super) fn disconnected(&mut self, connection: ConnectionId) {
         let unconfirmed = self.unconfirmed.values_mut().map(|request| &mut request.reads);
-        for reads in unconfirmed.chain(self.confirmed.values_mut()).chain([&mut self.queued]) {
+        for reads in
+            unconfirmed.chain(self.confirmed.values_mut()).chain([&mut self.queued, &mut self.held])
+        {
             reads.retain(|read| read.connection != connection);
         }
     }
