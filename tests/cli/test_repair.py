@@ -123,7 +123,7 @@ def test_large_object_comes_back_in_parts(bank, damage):
 def test_parts_of_a_restore_that_has_failed_stay_hidden_and_go_with_an_erasure(bank):
     marker = "only in the backup"
     bank["a"].set_email("a")
-    for _ in range(2):
+    for _ in range(5):
         bank["a"].book(1, marker * 50_000)
     bank.ask("snapshot", "save", "backup")
     bank["a"].set_email(None)

@@ -213,8 +213,8 @@ pub enum TransactionPhase {
 pub enum Warning {
     /// A key is missing, and the class with this name has changed.
     #[error(
-        "this Map may miss keys that were stored before the class {0:.200} changed: read items(), \
-         call clear(), and store them again"
+        "this Map may miss keys that were stored before the class {0:.200} changed: stop other \
+         writers, read items(), call clear(), and store them again"
     )]
     ChangedKeyClass(String),
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, Error, ObjectName, Value};
+use concoord::{Arguments, CallOptions, Error, ObjectName, Value, WarnedResult};
 use concoord_auth::{Identity, Right};
 use concoord_os::Compat;
 use concoord_protocol::operation::Operation;
@@ -119,12 +119,16 @@ pub(crate) async fn remove(
     let (client, method) = (&token_client.client, operation.method());
     let arguments = Arguments::default();
     let key = header(head, "Idempotency-Key")?;
-    let reply = client.call_warned(key, &options, method, &arguments, timeout).await;
-    let existed = reply.result? == Value::Bool(true);
-    if reply.warnings.is_empty() {
+    let WarnedResult { result, warnings } =
+        client.call_warned(key, &options, method, &arguments, timeout).await;
+    let existed = match result {
+        Ok(existed) => existed == Value::Bool(true),
+        Err(error) => return Err(Problem::from(error).with_warnings(warnings)),
+    };
+    if warnings.is_empty() {
         return Ok(json!({ "removed": existed }));
     }
-    Ok(json!({ "removed": existed, "warnings": reply.warnings }))
+    Ok(json!({ "removed": existed, "warnings": warnings }))
 }
 
 async fn object(

@@ -345,6 +345,7 @@ fn hosted_step(state: &State, class: FoundClass<'_>, call: Call) -> HostedStep {
     let call = method_call(state, class.name(), call);
     match (operation, quota_rules::refusal(state)) {
         (Some(Operation::Remove), _) => HostedStep::Delete(call),
+        (Some(Operation::Restore), _) => HostedStep::Call(call),
         (_, Some(refusal)) => HostedStep::WithoutCreation(call, Box::new(refusal)),
         (Some(Operation::Create), None) => HostedStep::Create(call),
         (_, None) => HostedStep::Call(call),

@@ -56,6 +56,9 @@ pub(super) fn stage(
     let objects = runner.objects();
     let key = &object.key;
     let (_, piece, sent_items): (Any<'_>, PyBackedBytes, Vec<SentItem>) = arguments.extract()?;
+    if part == 0 {
+        Staging::load(objects, key, restore).end(objects, key, restore);
+    }
     let mut staging = Staging::load(objects, key, restore);
     if staging.parts != part {
         return runtime_error(EXPIRED);
@@ -122,8 +125,10 @@ pub(super) fn restore_staged(
         if staged.length == mapping.length() { Ok(Vec::new()) } else { runtime_error(LACKS_ITEMS) }
     })?;
     staging.end(objects, key, number);
-    // A class without objects forgets the types of its items.
-    objects.forget_types(&key.class);
+    // If the class had no objects meanwhile, a checkpoint has forgotten the types of these items.
+    if !existed {
+        objects.forget_types(&key.class);
+    }
     Ok(existed)
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use concoord_protocol::limits::TRANSACTION_CALLS_MAX;
 
-use super::sender::{Done, NotDone, Sender};
+use super::sender::{Culprit, Done, NotDone, Sender};
 use crate::exit::{Exit, Failure};
 
 /// A transaction has two calls for each object.
@@ -52,10 +52,9 @@ fn restore_cycles(
     let mut tried = BTreeSet::new();
     for name in Vec::from_iter(failed.keys().copied()) {
         let Some(group) = group_of(name, failed) else { continue };
-        if group.iter().any(|member| tried.contains(member)) {
+        if !tried.insert(group.clone()) {
             continue;
         }
-        tried.extend(group.iter().copied());
         match sender.restore_together(&group) {
             Ok(all) => {
                 for (member, done) in group.into_iter().zip(all) {
@@ -63,7 +62,7 @@ fn restore_cycles(
                     report(member, done);
                 }
             }
-            Err(reason) => drop(failed.insert(name, unless_fatal(reason)?)),
+            Err(Culprit { name, reason }) => drop(failed.insert(name, unless_fatal(reason)?)),
         }
     }
     Ok(())

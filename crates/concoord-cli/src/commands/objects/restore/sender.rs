@@ -31,6 +31,12 @@ pub(super) struct NotDone {
     pub(super) owners: Vec<String>,
 }
 
+/// The object because of which several were not restored.
+pub(super) struct Culprit<'a> {
+    pub(super) name: &'a str,
+    pub(super) reason: NotDone,
+}
+
 pub(super) struct Sender<'a> {
     client: &'a Client,
     timeout: Duration,
@@ -70,9 +76,12 @@ impl<'a> Sender<'a> {
     }
 
     /// Restores all of these objects, or none.
-    pub(super) fn restore_together(&mut self, names: &[&str]) -> Result<Vec<Done>, NotDone> {
+    pub(super) fn restore_together<'n>(
+        &mut self,
+        names: &[&'n str],
+    ) -> Result<Vec<Done>, Culprit<'n>> {
         for name in names {
-            self.stage(name)?;
+            self.stage(name).map_err(|reason| Culprit { name, reason })?;
         }
         let mut calls = Vec::new();
         for phase in [Phase::Unlist, Phase::Finish { restore: self.number }] {
@@ -86,18 +95,27 @@ impl<'a> Sender<'a> {
             );
         }
         let arguments = Arguments { positional: calls, keyword: Vec::new() };
-        let results = self.send(ObjectName::default(), Operation::Transaction, &arguments);
-        let results = results.map_err(|error| *TransactionError::from(error).error)?;
-        let Value::List(results) = results else { return Err(unexpected_answer().into()) };
+        let culprit = |call: usize, reason: NotDone| {
+            let name = names.get(call % names.len()).expect("a remainder is less than the length");
+            Culprit { name, reason }
+        };
+        let results = self
+            .send(ObjectName::default(), Operation::Transaction, &arguments)
+            .map_err(|error| {
+                let TransactionError { call, error, .. } = error.into();
+                culprit(call.unwrap_or(0), NotDone::from(*error))
+            })?;
+        let Value::List(results) = results else {
+            return Err(culprit(0, unexpected_answer().into()));
+        };
         Ok(results.iter().skip(names.len()).map(Done::of).collect())
     }
 
     /// Returns all of an object, or `None` if it takes several calls.
     fn whole(&self, name: &str) -> Result<Option<Part>, Failure> {
-        let bytes_max = if self.has_phases { PART_BYTES } else { ARGUMENT_BYTES_MAX };
         let mut count = 0;
         let mut last = None;
-        self.selected.each_part::<Failure>(name, bytes_max, |part| {
+        self.selected.each_part::<Failure>(name, ARGUMENT_BYTES_MAX, |part| {
             count += 1;
             last = Some(part);
             Ok(())
