@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import gc
 import random
 import sys
 import weakref
@@ -47,17 +48,55 @@ def filled(count):
 
 
 def test_undo_copies_only_the_items_in_use():
-    def count_copied(sheet):
-        rows = []
-        for n in range(300):
-            sheet.attempt(lambda n=n: rows.append(weakref.ref(sheet.rows[n])))
-        # The copy for an undo refers to each item that it has.
-        before = [sys.getrefcount(row()) for row in rows]
-        during = []
-        sheet.attempt(lambda: during.extend(sys.getrefcount(row()) for row in rows))
-        return sum(now > then for then, now in zip(before, during, strict=True))
+    def count_references():
+        return sum(sys.getrefcount(it) for it in gc.get_objects() if type(it) is Row)
 
-    assert run(filled(300), count_copied) <= 8
+    def count_more_references(sheet):
+        for n in range(300):
+            sheet.attempt(lambda n=n: sheet.rows[n])
+        # The copy for an undo refers to each item that it has, twice.
+        counts = [count_references()]
+        sheet.attempt(lambda: counts.append(count_references()))
+        return counts[1] - counts[0]
+
+    assert run(filled(300), count_more_references) <= 2 * 8
+
+
+def test_item_that_a_failed_method_has_fetched_is_restored_in_place_and_stays_open():
+    def script(sheet):
+        fetched = []
+
+        def fail():
+            fetched.append(sheet.rows[3].numbers)
+            fetched[0].append("undone")
+            raise LookupError
+
+        for n in range(20):
+            sheet.rows[n].numbers.append("first")
+        with contextlib.suppress(LookupError):
+            sheet.attempt(fail)
+        fetched[0].append("second")
+
+    objects = filled(20)
+    run(objects, script)
+    assert run(objects, lambda it: it.rows[3].numbers) == ["first", "second"]
+
+
+def test_change_through_a_weak_reference_is_undone():
+    def script(sheet):
+        cache = weakref.WeakValueDictionary({n: sheet.rows[n] for n in range(20)})
+
+        def fail():
+            cache[3].numbers.append("undone")
+            raise LookupError
+
+        with contextlib.suppress(LookupError):
+            sheet.attempt(fail)
+        cache[3].numbers.append("kept")
+
+    objects = filled(20)
+    run(objects, script)
+    assert run(objects, lambda it: it.rows[3].numbers) == ["kept"]
 
 
 def test_item_counts_once_towards_the_limit_of_a_call():
@@ -83,6 +122,10 @@ def test_changes_through_fetches_and_old_references_stay_unless_they_are_undone(
         elif choice < 0.2 and n not in held:
             sheet.rows[n] = Row([], set())
             model[n] = []
+        elif choice < 0.21 and not held:
+            sheet.rows.clear()
+            sheet.rows.update({n: Row([], set()) for n in model})
+            model.update({n: [] for n in model})
         elif choice < 0.8 or depth == 3:
             numbers = held[n] if n in held else sheet.rows[n].numbers
             assert numbers == model[n]

@@ -52,6 +52,7 @@ pub(crate) mod record_range;
 mod repair;
 pub(crate) mod runner;
 mod session_ends;
+mod shelf;
 mod timer_calls;
 mod timers;
 mod transactions;

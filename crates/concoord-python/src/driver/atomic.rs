@@ -5,9 +5,9 @@ use pyo3::prelude::*;
 
 use super::errors::{Signal, TooLargeError, runtime_error};
 use super::frames::{Frame, Mode};
+use super::method_ends;
 use super::python::Any;
-use super::runner::{Runner, undo};
-use super::{items, method_ends};
+use super::runner::{Runner, undo, unused_items};
 use crate::value::encode;
 
 /// Calls the `function` behind an atomic `method`, and undoes its effects if it fails.
@@ -23,7 +23,7 @@ pub(super) fn run<'py>(
     runner.host().check_stack(py)?;
     let is_for_client = runner.savepoints().depth() == 0 && is_called_by_client(&frame, method);
     let atomicity = frame.begin_atomic();
-    items::put_away_unused(py, runner, object)?;
+    unused_items::put_away(py, runner, &object.key)?;
     let result = undo::on_signal(py, runner, Signal::Failure, object, || {
         let result = function();
         match &result {

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use concoord_protocol::call::{CallId, EncodedOrigin};
-use foldhash::HashMap;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString};
 
@@ -12,6 +10,7 @@ use super::cells::{Exclusive, Slot};
 use super::classes::Key;
 use super::object::Object;
 use super::python::{Any, Atomicity};
+use super::shelf::Shelf;
 
 /// What the code in a frame may do.
 #[derive(Clone)]
@@ -51,12 +50,6 @@ pub(crate) struct Route {
     pub(crate) given_name: Option<Arc<Py<PyAny>>>,
 }
 
-/// An item that was open. It counts only while its record is this one.
-pub(crate) struct PutAway {
-    pub(crate) record: Bytes,
-    pub(crate) pair: Py<PyAny>,
-}
-
 pub(crate) struct Frame {
     pub(crate) key: Key,
     pub(crate) mode: Mode,
@@ -64,7 +57,8 @@ pub(crate) struct Frame {
     /// The pairs of key and value that methods refer to, by the keys of their records. Only the
     /// outermost frame of an object has any.
     open_items: Slot<PyDict>,
-    put_away: Exclusive<HashMap<Bytes, PutAway>>,
+    /// The open items that are not in that dict for now.
+    shelf: Exclusive<Shelf>,
     /// Whether the outermost method of the object is atomic, until [`Frame::begin_atomic`].
     atomicity: Exclusive<Atomicity>,
     /// Whether its code may have made changes that an exception does not undo.
@@ -78,7 +72,7 @@ impl Frame {
             mode,
             route,
             open_items: Slot::empty(),
-            put_away: Exclusive::default(),
+            shelf: Exclusive::default(),
             atomicity: Exclusive::default(),
             keeps_changes: Exclusive::default(),
         }
@@ -200,13 +194,13 @@ impl Frames {
         self.outermost(key)?.open_items.replace(new)
     }
 
-    pub(crate) fn put_away(&self, key: &Key, record_key: Bytes, item: PutAway) {
-        let frame = self.outermost(key).expect("it has open items");
-        frame.put_away.with(|all| all.insert(record_key, item));
-    }
-
-    pub(crate) fn take_put_away(&self, key: &Key, record_key: &[u8]) -> Option<PutAway> {
-        self.outermost(key)?.put_away.with(|all| all.remove(record_key))
+    /// Returns `None` if no method of the object is running.
+    pub(crate) fn with_shelf<T>(
+        &self,
+        key: &Key,
+        code: impl FnOnce(&mut Shelf) -> T + Send,
+    ) -> Option<T> {
+        Some(self.outermost(key)?.shelf.with(code))
     }
 
     fn outermost(&self, key: &Key) -> Option<Arc<Frame>> {

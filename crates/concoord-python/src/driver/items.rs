@@ -3,9 +3,7 @@
 //! An assignment or a deletion changes the record at once. But a method may also change a value that it
 //! has fetched or assigned. So such items stay *open* until the outermost method of their object ends,
 //! and are then written back. No item stays in memory beyond that, so no result depends on a cache.
-//!
-//! An atomic method must copy the open items for its undo. So those that no code refers to are *put away*
-//! before it: they are written back, and open again, as the same values, when a method fetches them.
+//! Meanwhile an open item may be [put away](super::runner::unused_items).
 
 use std::sync::Arc;
 
@@ -17,7 +15,7 @@ use pyo3::types::{PyBytes, PyDict};
 
 use super::errors::{TooLargeError, grouped, runtime_error};
 use super::extra_records::Mapping;
-use super::frames::{Mode, PutAway};
+use super::frames::Mode;
 use super::object::Object;
 use super::objects::mappings;
 use super::objects::pairs::{self, Pair};
@@ -25,14 +23,11 @@ use super::objects::table::Objects;
 use super::parts::is_scalar;
 use super::python::Any;
 use super::record_range::{RecordRange, span};
-use super::runner::Runner;
+use super::runner::{Runner, unused_items};
 use crate::sort_key::{Clash, has_kinds_of};
 
 /// A unit and its inner calls may load, assign and delete at most this many items.
 const TOUCHED_MAX: usize = 100_000;
-
-/// So few open items are copied more quickly than they are put away.
-const OPEN_MAX: usize = 8;
 
 /// Adds a mapping to the running object, and returns its number. `None` if that object can't change.
 pub(super) fn create(runner: &Runner) -> Option<u64> {
@@ -57,30 +52,6 @@ pub(super) fn write_back(
         result = result.and(saved);
     }
     result
-}
-
-/// Puts away the open items of an object that only a fetch can reach.
-pub(super) fn put_away_unused(py: Python<'_>, runner: &Runner, object: &Object) -> PyResult<()> {
-    let objects = runner.objects();
-    let Some(open) = runner.frames().open_items(py, &object.key) else { return Ok(()) };
-    if open.len() <= OPEN_MAX || !runner.rules().puts_items_away {
-        return Ok(());
-    }
-    for key in open.keys() {
-        let value = open.as_any().get_item(&key)?;
-        let pair = Pair::new(objects, &value)?;
-        // The dict refers to it, and so does `value`.
-        if !pair.has_only_references(2) {
-            continue;
-        }
-        // The end of the method reports an item that can't be saved.
-        let Ok(record) = pair.dump(&object.key) else { continue };
-        open.del_item(&key)?;
-        let key = Bytes::copy_from_slice(key.cast::<PyBytes>()?.as_bytes());
-        objects.replace_record(&object.key.class, key.clone(), object.version(), record.clone());
-        runner.frames().put_away(&object.key, key, PutAway { record, pair: value.unbind() });
-    }
-    Ok(())
 }
 
 fn write_one_back(
@@ -173,7 +144,13 @@ impl StoredItems {
         self.touch()
     }
 
+    /// Makes sure that an item is not put away.
+    fn take_out(&self, py: Python<'_>, key: &[u8]) -> PyResult<()> {
+        unused_items::take_out(py, self.records.runner(), &self.object.key, key)
+    }
+
     fn close(&self, py: Python<'_>, key: &[u8]) -> PyResult<()> {
+        self.take_out(py, key)?;
         let open = self.open(py);
         if open.contains(key)? {
             open.del_item(key)?;
@@ -199,17 +176,13 @@ impl StoredItems {
     fn get<'py>(&self, py: Python<'py>, sort_key: &[u8]) -> PyResult<Option<Any<'py>>> {
         let open = self.open(py);
         let key = PyBytes::new(py, &self.records.key(sort_key));
+        self.take_out(py, key.as_bytes())?;
         if let Some(pair) = open.get_item(&key)? {
             return Ok(Some(pair));
         }
         let Some(record) = self.record(sort_key) else { return Ok(None) };
-        let put_away = self.objects().frames().take_put_away(&self.object.key, key.as_bytes());
-        let pair = if let Some(item) = put_away.filter(|item| item.record == record) {
-            item.pair.into_bound(py)
-        } else {
-            self.touch()?;
-            pairs::load(py, self.objects(), &self.object.key, &record)?
-        };
+        self.touch()?;
+        let pair = pairs::load(py, self.objects(), &self.object.key, &record)?;
         let value = pair.get_item(1)?;
         if !is_scalar(&value) {
             open.set_item(key, &pair)?;
@@ -230,6 +203,7 @@ impl StoredItems {
         let new = Pair::new(objects, pair)?;
         let record = new.dump(owner)?;
         if new.is_mutable() {
+            self.take_out(pair.py(), &key)?;
             self.open(pair.py()).set_item(&*key, pair)?;
         } else {
             self.close(pair.py(), &key)?;
@@ -259,6 +233,7 @@ impl StoredItems {
         self.begin_change()?;
         let open = self.open(py);
         let head = self.records.key(b"");
+        unused_items::take_all_out(py, self.records.runner(), &self.object.key, &head)?;
         for key in open.keys() {
             if key.cast::<PyBytes>()?.as_bytes().starts_with(&head) {
                 open.del_item(key)?;

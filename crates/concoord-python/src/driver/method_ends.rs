@@ -18,7 +18,7 @@ use super::objects::index_entries;
 use super::python::Atomicity;
 use super::runner::savepoints::Owner;
 use super::runner::undo::Image;
-use super::runner::{Runner, undo};
+use super::runner::{Runner, undo, unused_items};
 
 /// Runs all code that may change the object of the frame that was just entered.
 pub(super) fn run<T>(
@@ -78,6 +78,9 @@ pub(super) fn end_atomic(
     atomicity: Atomicity,
 ) -> PyResult<()> {
     let frames = runner.frames();
+    if atomicity != Atomicity::Plain {
+        unused_items::take_all_out(py, runner, &object.key, b"")?;
+    }
     let open = match atomicity {
         Atomicity::Plain => None,
         Atomicity::Wrapped => frames.open_items(py, &object.key),
@@ -98,6 +101,7 @@ fn save_items<T>(
     object: &Object,
     result: PyResult<T>,
 ) -> PyResult<T> {
+    unused_items::take_all_out(py, runner, &object.key, b"")?;
     let Some(open) = runner.frames().replace_open_items(&object.key, None) else { return result };
     let Err(error) = write_back(runner, object, open.bind(py)) else { return result };
     // The other changes stay, so the calls that it has taken from a queue must be woken.

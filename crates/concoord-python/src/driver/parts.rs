@@ -12,6 +12,7 @@ use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 use pyo3::exceptions::PyAttributeError;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType};
 
 use super::cells::Exclusive;
@@ -229,6 +230,18 @@ impl Parts {
         self.nodes().zip(known).all(|(node, known)| {
             usize::try_from(node.value.get_refcnt(py)) == Ok(known) || self.is_constant(node)
         })
+    }
+
+    /// Whether a weak reference leads to a mutable part.
+    pub(crate) fn have_weak_references(&self, py: Python<'_>) -> PyResult<bool> {
+        static COUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        let count = COUNT.import(py, "weakref", "getweakrefcount")?;
+        for node in self.nodes().filter(|node| node.layout.is_mutable) {
+            if count.call1((&node.value,))?.is_truthy()? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn is_constant(&self, node: &Node) -> bool {

@@ -18,6 +18,7 @@ pub(crate) mod savepoints;
 pub(crate) mod steps;
 pub(crate) mod undo;
 pub(crate) mod unit;
+pub(crate) mod unused_items;
 mod woken;
 
 use std::sync::Arc;
@@ -356,6 +357,7 @@ impl Runner {
             }
         }
         self.objects.replace(&object, None);
+        unused_items::take_all_out(py, self, key, b"")?;
         self.frames().replace_open_items(key, None);
         index_entries::delete(&self.objects, &object);
         mappings::drop_all(&self.objects, &object);

@@ -85,7 +85,7 @@ class Rules:
     marks_partly_run: bool = True
     """An error of ConCoord that leaves changes of its call in place is a `PartlyRunError`."""
     puts_items_away: bool = True
-    """Before an atomic method, the open items that no code refers to are written back."""
+    """An undo copies an open item that no code refers to only once a method fetches it."""
     restores_in_parts: bool = True
     """An operator can restore an object in several calls, and several objects in a transaction."""
     repeats_jobs_of_timers: bool = True

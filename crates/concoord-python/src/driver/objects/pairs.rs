@@ -33,8 +33,10 @@ impl<'a, 'py> Pair<'a, 'py> {
     }
 
     /// Whether so many references lead to the pair, and no other one to a part that could change it.
-    pub(crate) fn has_only_references(&self, count: usize) -> bool {
-        self.parts.as_ref().is_some_and(|parts| parts.has_only_references(self.value.py(), count))
+    pub(crate) fn has_only_references(&self, count: usize) -> PyResult<bool> {
+        let py = self.value.py();
+        let Some(parts) = &self.parts else { return Ok(false) };
+        Ok(parts.has_only_references(py, count) && !parts.have_weak_references(py)?)
     }
 
     /// Returns a record that can be loaded.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use foldhash::{HashMap, HashSet};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyList, PySlice};
+use pyo3::types::{PyBytes, PyDict, PyList, PySlice};
 
 use crate::driver::extra_records::ExtraRecords;
 use crate::driver::object::Object;
@@ -32,6 +32,29 @@ pub(super) struct BeforeImage {
 struct OpenItems {
     pairs: Py<PyDict>,
     form: Form,
+    /// The items with lower numbers were put away, and so are not in `pairs`.
+    next_shelved: usize,
+    /// Those of them that were taken out since.
+    taken_out: Vec<Arc<ItemImage>>,
+}
+
+/// An open item as it was while it was put away.
+pub(super) struct ItemImage {
+    key: Py<PyBytes>,
+    pair: Py<PyAny>,
+    form: Form,
+}
+
+impl ItemImage {
+    pub(super) fn take(
+        py: Python<'_>,
+        objects: &Objects,
+        key: Py<PyBytes>,
+        pair: Py<PyAny>,
+    ) -> PyResult<Self> {
+        let form = Form::of(py, objects, [pair.clone_ref(py)])?;
+        Ok(Self { key, pair, form })
+    }
 }
 
 enum Form {
@@ -103,6 +126,15 @@ impl BeforeImage {
         &self.object
     }
 
+    /// Whether the item with this number was put away when the image was taken.
+    pub(super) fn lacks_item(&self, number: usize) -> bool {
+        self.open_items.as_ref().is_some_and(|open| number < open.next_shelved)
+    }
+
+    pub(super) fn add_item(&mut self, item: Arc<ItemImage>) {
+        self.open_items.as_mut().expect("it lacks the item").taken_out.push(item);
+    }
+
     fn with_form(
         py: Python<'_>,
         objects: &Objects,
@@ -114,7 +146,13 @@ impl BeforeImage {
         let mut open_items = None;
         if let Some(pairs) = objects.frames().open_items(py, &object.key) {
             let form = Form::of(py, objects, [pairs.clone().into_any().unbind()])?;
-            open_items = Some(Box::new(OpenItems { pairs: pairs.unbind(), form }));
+            let next_shelved = objects.frames().with_shelf(&object.key, |it| it.next_number());
+            open_items = Some(Box::new(OpenItems {
+                pairs: pairs.unbind(),
+                form,
+                next_shelved: next_shelved.unwrap_or(0),
+                taken_out: Vec::new(),
+            }));
         }
         Ok(Self {
             object: Arc::clone(object),
@@ -136,8 +174,14 @@ impl BeforeImage {
         object.with_extra_records(|extra| extra.clone_from(&self.extra_records));
         let pairs = self.open_items.as_ref().map(|open| open.pairs.clone_ref(py));
         objects.frames().replace_open_items(&object.key, pairs);
+        let next_shelved = self.open_items.as_ref().map_or(0, |open| open.next_shelved);
+        objects.frames().with_shelf(&object.key, |shelf| shelf.take_from(next_shelved));
         if let Some(open) = &self.open_items {
             self.restore_form(py, objects.host(), &open.form)?;
+            for item in &open.taken_out {
+                self.restore_form(py, objects.host(), &item.form)?;
+                open.pairs.bind(py).set_item(&item.key, &item.pair)?;
+            }
         }
         let copied_waits = self.restore_form(py, objects.host(), &self.form)?;
         object.ask(py, |waits| waits.restore(py, copied_waits.as_ref().or(self.waits.as_ref())))

@@ -1,9 +1,11 @@
 //! The stack of savepoints, with their before images. `undo` explains how they are used.
 
+use std::sync::Arc;
+
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
-use super::before_image::BeforeImage;
+use super::before_image::{BeforeImage, ItemImage};
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::Key;
 
@@ -74,6 +76,20 @@ impl Savepoints {
         });
     }
 
+    /// Whether any image of an object lacks the item that was put away with this number.
+    pub(super) fn lack_item(&self, key: &Key, number: usize) -> bool {
+        self.0.with(|state| state.images_of(key).any(|image| image.lacks_item(number)))
+    }
+
+    /// Gives it to those images.
+    pub(super) fn add_item(&self, key: &Key, number: usize, item: &Arc<ItemImage>) {
+        self.0.with(|state| {
+            for image in state.images_of(key).filter(|image| image.lacks_item(number)) {
+                image.add_item(Arc::clone(item));
+            }
+        });
+    }
+
     pub(crate) fn add_tentative(&self, key: &Key) {
         self.0.with(|state| {
             let depth = state.depth();
@@ -91,6 +107,10 @@ impl Savepoints {
 }
 
 impl State {
+    fn images_of(&mut self, key: &Key) -> impl Iterator<Item = &mut BeforeImage> {
+        self.stack.iter_mut().filter_map(move |savepoint| savepoint.images.get_mut(key))
+    }
+
     fn owners(&self) -> impl DoubleEndedIterator<Item = Owner> {
         self.stack.iter().map(|savepoint| savepoint.owner).filter(|owner| *owner != Owner::Indexes)
     }
