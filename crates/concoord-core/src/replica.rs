@@ -736,6 +736,8 @@ impl Replica {
             if self.base.phase() == Phase::Stopped {
                 return;
             }
+            let is_ready = || self.health.not_ready(&self.copies, self.base.facts()).is_none();
+            self.requests.release_keep_alives(is_ready);
             let capacity = self.capacity();
             let parts = &mut self.base.proposing(&mut self.actions);
             self.requests.propose(capacity, self.snapshots.unfinished_bytes_max(), parts);

@@ -301,6 +301,13 @@ impl Requests {
         }
     }
 
+    /// Lets the held keep-alives continue, if there are any and this replica `is_ready`.
+    pub(crate) fn release_keep_alives(&mut self, is_ready: impl FnOnce() -> bool) {
+        if self.reads.has_held() && is_ready() {
+            self.reads.release_held();
+        }
+    }
+
     /// Answers a keep-alive like a read: only after the leader has recorded that the session is
     /// active.
     fn keep_alive(
@@ -413,9 +420,6 @@ impl Requests {
         self.gate.waiting.forget_deadlines(facts.now());
         self.hosted_reads.waiting.forget_deadlines(facts.now());
         self.reads.find_overdue(facts.now());
-        if not_ready.is_none() {
-            self.reads.release_held();
-        }
         if facts.is_established_serving_leader() {
             self.activity.queue_expirations(&mut self.queue, facts, actions);
         } else if let Some(leader) = facts.serving_leader() {

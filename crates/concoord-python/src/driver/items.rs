@@ -46,9 +46,14 @@ pub(super) fn write_back(
     object: &Object,
     open: &Bound<'_, PyDict>,
 ) -> PyResult<()> {
+    let keys = open.keys();
+    // The order of the dict, and so the first error, depends on which items were put away.
+    if runner.rules().puts_items_away {
+        keys.sort()?;
+    }
     let mut result = Ok(());
-    for (key, pair) in open {
-        let saved = write_one_back(runner.objects(), object, &key, &pair);
+    for key in keys {
+        let saved = write_one_back(runner.objects(), object, &key, &open.as_any().get_item(&key)?);
         result = result.and(saved);
     }
     result

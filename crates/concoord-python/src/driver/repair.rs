@@ -126,9 +126,7 @@ pub(super) fn restore_staged(
     })?;
     staging.end(objects, key, number);
     // If the class had no objects meanwhile, a checkpoint has forgotten the types of these items.
-    if !existed {
-        objects.forget_types(&key.class);
-    }
+    objects.forget_types(&key.class);
     Ok(existed)
 }
 

@@ -100,6 +100,10 @@ impl Reads {
         self.held.push(Read { connection, kind: ReadKind::KeepAlive(session) });
     }
 
+    pub(super) const fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
     pub(super) fn release_held(&mut self) {
         self.queued.append(&mut self.held);
     }

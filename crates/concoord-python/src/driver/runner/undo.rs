@@ -24,6 +24,7 @@ use crate::driver::classes::Key;
 use crate::driver::errors::{Signal, describe, exception, exit_if_out_of_memory};
 use crate::driver::object::Object;
 use crate::driver::objects::index_entries;
+use crate::driver::python::Any;
 
 /// The effects that a step had when a savepoint was opened, apart from those on objects and records.
 struct Effects {
@@ -31,6 +32,23 @@ struct Effects {
     events: usize,
     notes: usize,
     removals: Vec<Key>,
+}
+
+/// An exception may contain parts of an object. It keeps them as they were when it was raised.
+struct Copies<'py> {
+    exception: Any<'py>,
+    parts: Py<PyAny>,
+}
+
+impl<'py> Copies<'py> {
+    fn of(py: Python<'py>, runner: &Runner, cause: &PyErr) -> PyResult<Option<Self>> {
+        if !runner.rules().undoes_in_place {
+            return Ok(None);
+        }
+        let exception = cause.value(py).clone().into_any();
+        let parts = runner.host().copy_parts(py, &exception)?;
+        Ok(Some(Self { exception, parts }))
+    }
 }
 
 /// Runs code within a savepoint, and undoes its effects if `is_undone` says so.
@@ -58,14 +76,19 @@ pub(crate) fn with_savepoint<T>(
 
     let result = code();
 
-    let images = savepoints.pop();
-    assert_eq!(savepoints.depth(), depth, "inner savepoints end first");
     let is_undone = is_undone(&result);
     if is_undone {
         records.undo_to(position);
     }
     records.end_savepoint();
-    if is_undone && let Err(error) = undo(py, runner, &images, &before, result.as_ref().err()) {
+    // Hooks of the copied values may fetch items, which the images must get.
+    let copies = match &result {
+        Err(cause) if is_undone => Copies::of(py, runner, cause),
+        Ok(_) | Err(_) => Ok(None),
+    };
+    let images = savepoints.pop();
+    assert_eq!(savepoints.depth(), depth, "inner savepoints end first");
+    if is_undone && let Err(error) = copies.and_then(|it| undo(py, runner, &images, &before, it)) {
         runner.host().fail_undo(py, &exception(py, &error))?;
     }
     for (key, image) in images {
@@ -165,24 +188,15 @@ fn undo(
     runner: &Runner,
     images: &Images,
     before: &Effects,
-    cause: Option<&PyErr>,
+    copies: Option<Copies<'_>>,
 ) -> PyResult<()> {
     let host = runner.host();
     runner.woken.collect(py, host)?;
-    let restore_images = || {
-        images.iter().try_for_each(|(key, image)| {
-            runner.frames().isolate(key, || image.restore(py, &runner.objects))
-        })
-    };
-    if runner.rules().undoes_in_place
-        && let Some(cause) = cause
-    {
-        // The exception may contain parts of an object. It keeps them as they were when it was raised.
-        let copies = host.copy_parts(py, cause.value(py))?;
-        restore_images()?;
-        host.replace_parts(py, cause.value(py), &copies)?;
-    } else {
-        restore_images()?;
+    for (key, image) in images {
+        runner.frames().isolate(key, || image.restore(py, &runner.objects))?;
+    }
+    if let Some(Copies { exception, parts }) = copies {
+        host.replace_parts(py, &exception, &parts)?;
     }
     // An object may have been loaded from a pickle. The end of a running method updates its indexes.
     for (key, image) in images.iter().filter(|(key, _)| !key.class.indexes.is_empty()) {
