@@ -15,8 +15,8 @@ import pydantic
 import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
 
-from concoord import aio
-from concoord._jobs import ledger
+from concoord import aio, encode
+from concoord._jobs import ledger, run
 from concoord.exception import FatalJobError, JobFailedError
 from concoord.proxy.jobs import Jobs
 
@@ -197,6 +197,51 @@ def test_job_whose_inner_step_does_not_fit_is_declined_before_any_call(jobs, loc
     monkeypatch.setitem(globals(), "Price", model)
     local.objects.advance(60)
     assert (handle.result(), calls) == (7, [1, 2])
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+@pytest.mark.parametrize("removed", ["first", "second"])
+def test_branch_of_gather_may_be_removed(jobs, local, is_strict, removed):
+    async def task(job):
+        await asyncio.gather(*(job.step(it, functions[it]) for it in list(functions)))
+        await job.sleep("nap", 5)
+        await job.step("new", int)
+
+    async def last():
+        await asyncio.sleep(0.05)
+
+    functions = {"first": int, "second": int, "last": last}
+    handle = deploy(jobs, task, strict_steps=is_strict).start()
+    local.run()
+    del functions[removed]
+    local.advance(10)
+    assert handle.status() == "done"
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_result_that_can_not_be_read_counts_only_if_the_task_asks_for_it(
+    jobs, local, monkeypatch, is_strict
+):
+    async def task(job):
+        beside = [job.step("old", bytes, 7)] if job.attempt == 1 else []
+        await asyncio.gather(job.step("kept", int), *beside, job.step("pay", pay_later))
+
+    async def pay_later():
+        await asyncio.sleep(0.05)
+        pay()
+
+    def refusing(encoded):
+        if encoded == encode(bytes(7)):
+            raise ImportError
+        return read(encoded)
+
+    pay = flaky(OSError())
+    read = run.read_stored
+    handle = deploy(jobs, task, strict_steps=is_strict, backoff=5).start()
+    local.run()
+    monkeypatch.setattr(run, "read_stored", refusing)
+    local.advance(10)
+    assert handle.status() == "done"
 
 
 def notifying(send):

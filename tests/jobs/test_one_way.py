@@ -45,7 +45,7 @@ def program(rng, kinds, depth):
 def crew(rng):
     """Return a statement with chains of leaves, and with how many of them may run at once."""
     chains = [rng.choices(["step", "step", "retries", "sleep"], k=2) for _ in range(3)]
-    return rng.choice(CREWS), chains, rng.randint(1, 3)
+    return rng.choice(CREWS), chains, rng.randint(2, 3)
 
 
 async def done(value):
@@ -73,7 +73,7 @@ class World:
     def __init__(self, seed, is_async, is_harmless):
         self.rng, self.is_async, self.numbers = random.Random(seed), is_async, itertools.count(2)
         kinds = ["if", "if", "loop", "repeat", "finally", "nest", "children"]
-        kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout", "flag"]
+        kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout", "flag", "lock"]
         kinds += ["gather", "race", "race", "timeout", "timeout"] * is_async
         self.program = program(self.rng, kinds, 2)
         self.is_harmless = is_harmless
@@ -208,6 +208,8 @@ class World:
                 await self.observe(name, seen, self.children(job, name))
             case "flag":
                 await self.flag(job, name, seen)
+            case "lock":
+                await self.lock(job, name, seen)
             case _ if kind in CREWS:
                 await self.crew(job, kind, blocks, leaves, name)
             case "gather":
@@ -273,6 +275,20 @@ class World:
                 await result()
         if errors:
             raise errors[0]
+
+    async def lock(self, job, name, seen):
+        async def risk():
+            await self.risk(name, seen, self.leaf(job, "step", name, seen))
+            worked.append(name)
+
+        async def undo():
+            if not worked:
+                await self.observe(f"{name}!", seen, self.leaf(job, "step", f"{name}!", seen))
+
+        worked = []
+        with self.siblings(1) as start:
+            for result in reversed([start(risk), start(undo)]):
+                await result()
 
     async def crew(self, job, kind, chains, limit, name):
         async def chain(at):

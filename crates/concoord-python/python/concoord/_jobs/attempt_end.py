@@ -79,6 +79,8 @@ class _Sequel(NamedTuple):
     kind: str
     link: _Link
     races: set[str]
+    within: Try | None = None
+    """The step whose function has asked for it, if the failure is inside of that, too."""
 
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
@@ -89,7 +91,7 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
     candidates = _candidates(ledger, causes)
     sequels = list(_sequels(ledger, candidates))
     final = {it.failure for it in sequels if it.link is _Link.CERTAIN}
-    doubts = [it for it in sequels if it.failure not in final and it.failure.within is None]
+    doubts = [it for it in sequels if it.failure not in final and it.within is None]
     if not doubts or any(id(it.error) in causes for it in final):
         return None
     return Question(
@@ -190,8 +192,8 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
             is_repetition = step.name == failure.name and step in candidates
             if not is_repetition and (link := _link(step, failure)):
                 ask = Ask(step.name, first[step.name] if step in candidates else step.nth)
-                yield _Sequel(failure, ask, step.kind, link, step.races)
-        for stored in skipped if failure.within is None else ():
+                yield _Sequel(failure, ask, step.kind, link, step.races, _around(step, failure))
+        for stored in skipped if failure.may_be_outside else ():
             if stored.number > outcome.number:
                 ask = Ask(stored.name, stored.failed_try or 0)
                 yield _Sequel(failure, ask, stored.kind, _Link.SKIPPED, set())
@@ -213,14 +215,18 @@ def _is_in_view(step: Try, failure: Try) -> bool:
     """Return whether a step counts by itself. Otherwise the step or race around either one does."""
     if not step.races <= failure.races:
         return False
-    return failure.is_inside(step.within) if step.within else failure.within is None
+    return bool(_around(step, failure)) or (step.may_be_outside and failure.may_be_outside)
+
+
+def _around(step: Try, failure: Try) -> Try | None:
+    return step.within if step.within and failure.is_inside(step.within) else None
 
 
 def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, str]:
     """Return each failure that has a reaction, with the name of that step."""
     found: dict[Try, str] = {}
     for each in sorted(sequels, key=lambda it: it.link.value):
-        if reached is None or each.failure.within:
+        if reached is None or each.within:
             is_reaction = each.link in (_Link.CERTAIN, _Link.LIKELY)
         else:
             is_reaction = each.link is _Link.CERTAIN or each.step not in reached
@@ -232,7 +238,7 @@ def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, st
 def _unproven(sequels: Iterable[_Sequel]) -> str | None:
     """Return the warning for inner failures that run again without a trial."""
     for each in sequels:
-        if (outer := each.failure.within) and each.kind == STEP:
+        if each.within and (outer := each.failure.within) and each.kind == STEP:
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
                 "begun beside it after its failure. To let strict_steps check that this is no "

@@ -28,7 +28,7 @@ from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import ERROR_CHARS_MAX, SLEEP, TRACEBACK_CHARS_MAX, Step, Wait
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator
 
     from concoord._jobs.attempt_end import Ask
     from concoord._jobs.tasks import BaseTask
@@ -166,7 +166,7 @@ async def _execute(run: Run, call_task: CallTask) -> None:
         elif isinstance(outcome, bytes):
             await _finish(run, outcome)
         else:
-            await _fail(run, outcome, await _hold_trial(run, outcome, call_task))
+            await _fail(run, outcome, call_task)
 
 
 async def _hold_trial(run: Run, error: BaseException, call_task: CallTask) -> set[Ask]:
@@ -207,14 +207,15 @@ async def _finish(run: Run, result: bytes) -> None:
         await _fail(run, error)
 
 
-async def _fail(run: Run, error: BaseException, reached: Iterable[Ask] = ()) -> None:
-    end = attempt_end.judge(run.ledger, error, set(reached))
-    advice = end.advice
-    if failure := attempt_end.partial_copy(run.ledger, error):
-        if not run.is_strict:
-            await _run_again(run, failure)
-        advice = failures.missing_part_advice(failure.name)
+async def _fail(run: Run, error: BaseException, call_task: CallTask | None = None) -> None:
+    partial = attempt_end.partial_copy(run.ledger, error)
+    if partial and not run.is_strict:
+        await _run_again(run, partial)
+    # Before the trial, during which the job may leave this worker.
     log.error("%r has failed", run.lease, exc_info=error)
+    reached = await _hold_trial(run, error, call_task) if call_task else set()
+    end = attempt_end.judge(run.ledger, error, reached)
+    advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:
         run.warn(end.warning)
     await _flush(run)

@@ -12,12 +12,13 @@ import dataclasses
 import enum
 import itertools
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._jobs import branches, failures
 from concoord.exception import FatalJobError
 from concoord.object._jobterms import (
     CANCELLATION,
+    CHILDREN,
     FAILURE,
     RACE_OVER,
     STEP,
@@ -35,7 +36,16 @@ RUNS_AGAIN = "runs again after "
 """The note of a failure begins so if the task needs more of its exception than is stored."""
 
 OUTERMOST = "outermost"
-"""The note of a result from outside of any other step or race. Release 2.2 writes none."""
+"""The note of a result from outside of any other step or race. Release 2.2 writes none.
+
+If other steps were asked for together with it, a space and its `Try.group` follow.
+"""
+
+BESIDE = "beside"
+"""In place of `OUTERMOST`, if the task may skip the step once it asks for another of its group."""
+
+INNER = "inner"
+"""The note of a result from the function of another step."""
 
 FAILURES_BYTES_MAX = 2 << 20
 """Without `strict_steps`, further failures are not stored, so that results still have room."""
@@ -86,8 +96,8 @@ class Try:
     """Whether the outcome is from this run."""
     has_begun: bool = False
     """Whether it may have had an effect, in this run or an earlier one."""
-    is_required: bool = False
-    """Whether later runs must ask for it before a new step, even if others have run beside it."""
+    group: str | None = None
+    """The same for the tries that are asked for together. Later runs must ask for one of them."""
     error: BaseException | None = None
     is_hidden: bool = False
     """Whether it was tried again without the task seeing its error."""
@@ -103,6 +113,11 @@ class Try:
     def within(self) -> Try | None:
         """The step whose function has asked for it."""
         return self.asker.strand.within
+
+    @property
+    def may_be_outside(self) -> bool:
+        """Whether it is not known to be an inner step."""
+        return self.within is None or self.asker.strand.is_guessed
 
     @property
     def is_outermost(self) -> bool:
@@ -132,6 +147,8 @@ class Ledger:
         self._ticks = itertools.count()
         self._last_asked = -1
         self._failure_bytes = 0
+        self._skippable: dict[str, list[str]] = {}
+        """For each group, the stored steps with the mark `BESIDE`."""
         self.last_beginning = self.last_end = self.last_stored = -1
         self.tries: list[Try] = []
         self.failed: list[Try] = []
@@ -176,6 +193,8 @@ class Ledger:
             new.has_begun = True
             self._last_asked = max(self._last_asked, new.outcome.number)
             self.unused.pop(new.outcome.name, None)
+            for each in self._skippable.pop(_mark_of(new.outcome).group, ()):
+                self.unused.pop(each, None)
         self.unused.pop(name, None)
         self._latest.update(dict.fromkeys(new.names, new))
         self.tries.append(new)
@@ -194,10 +213,9 @@ class Ledger:
         now = time.monotonic()
         # Steps at the same time, or one inside another, have no order that all runs must keep.
         overlaps = len(self.open) > 1 or any(it.ended > of.began for it in self.failed[-1:])
-        facts = number, now - of.started, overlaps and not of.is_required, of.former_name
+        facts = number, now - of.started, overlaps and of.group is None, of.former_name
         if isinstance(ending, bytes):
-            mark = OUTERMOST if of.is_outermost else None
-            step = Step(of.name, of.kind, ending, *facts, note=mark)
+            step = Step(of.name, of.kind, ending, *facts, note=self._note(of, overlaps=overlaps))
         elif isinstance(ending, asyncio.CancelledError):
             step = Step(of.name, CANCELLATION, b"%f" % (now - self._started), *facts, of.nth)
         else:
@@ -222,14 +240,17 @@ class Ledger:
         """Note that a new try goes on. Earlier cancellations have reached their steps by now."""
         of.began = self.last_beginning = next(self._ticks)
 
-    def is_at_rest(self) -> bool:
-        """Return whether no open try is past its beginning."""
-        return not any(it.has_begun or it.began > it.asked for it in list(self.open))
+    def group_of(self, new: Try) -> str | None:
+        """Return the group of a try that was just asked for, unless another is under way."""
+        others = [it for it in list(self.open) if it is not new]
+        if any(it.has_begun or it.began > it.asked for it in others):
+            return None
+        return next((it.group for it in others if it.group), f"{self.last_stored}.{new.asked}")
 
     def unfinished_parts(self) -> list[Step]:
-        """Return the stored outcomes that may belong inside of a step that has not ended."""
+        """Return the stored results that may belong inside of a step that has not ended."""
         later = (it for it in self.stored if it.number > self._last_asked)
-        return [it for it in later if it.is_optional and it.kind != CANCELLATION]
+        return [it for it in later if _mark_of(it).place == INNER]
 
     def outcomes(self) -> list[Step]:
         """Return those of earlier runs and of this one."""
@@ -240,7 +261,7 @@ class Ledger:
         """Return the outcomes of earlier runs that the task should have asked for by its end."""
         asked = {it.outcome.key for it in list(self.tries) if it.outcome}
         left = (it for it in self.stored if it.key not in asked)
-        return [it for it in left if it.name in self.unused or it.note == OUTERMOST]
+        return [it for it in left if it.name in self.unused or _mark_of(it).is_outermost]
 
     @property
     def seconds(self) -> float:
@@ -288,12 +309,21 @@ class Ledger:
         """Return whether a try with this name has succeeded."""
         return name in self._outcomes
 
+    def _note(self, of: Try, *, overlaps: bool) -> str | None:
+        if not of.is_outermost:
+            return INNER if of.within else None
+        if of.group and any(it.group == of.group and it is not of for it in list(self.tries)):
+            return f"{BESIDE if overlaps else OUTERMOST} {of.group}"
+        return OUTERMOST
+
     def _load(self, step: Step) -> None:
         self.last_stored = max(self.last_stored, step.number)
         if step.is_given_up:
             self.given_up.add(step.name)
             return
         self.stored.append(step)
+        if (mark := _mark_of(step)).place == BESIDE:
+            self._skippable.setdefault(mark.group, []).append(step.name)
         self._failure_bytes += _failure_bytes(step)
         self._outcomes[step.key] = step
         if step.former_name is not None:  # for a worker that has the code from before
@@ -310,6 +340,24 @@ class Ledger:
         if self.strictness is Strictness.STRICT or step.kind != FAILURE:
             return False
         return (step.note or "").startswith(RUNS_AGAIN)
+
+
+class _Mark(NamedTuple):
+    """The parts of the note of a result."""
+
+    place: str = ""
+    group: str = ""
+
+    @property
+    def is_outermost(self) -> bool:
+        return self.place in (OUTERMOST, BESIDE)
+
+
+def _mark_of(step: Step) -> _Mark:
+    if step.kind not in (STEP, CHILDREN) or step.note is None:
+        return _Mark()
+    place, _, group = step.note.partition(" ")
+    return _Mark(place, group)
 
 
 def _failure_bytes(step: Step) -> int:

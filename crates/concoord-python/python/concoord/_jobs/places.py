@@ -1,17 +1,25 @@
-"""Lets a step that a trial holds back lend its places in semaphores, locks and pools.
+"""Lets the steps that a trial holds lend their places in pools and semaphores.
 
-Otherwise the steps that only queue behind it would seem to depend on it.
+Otherwise the steps that only queue behind them would seem to depend on them. A limit of 1 is a
+lock, which orders its users. So its place is never lent.
 """
+
+# ruff: noqa: SLF001 - a pool has no public way to tell its size or its initializer
 
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import contextvars
 import functools
 import threading
+import time
+from concurrent import futures
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
+
+from concoord._jobs import run, strands
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -24,73 +32,176 @@ class _Place:
 
     def __init__(self, of: object, release: Callable[[], object]) -> None:
         self.of = of
-        self._releases = [release]
+        self.runner = strands.runner()
+        self.is_held = False
+        """Whether a held step keeps it from being given back."""
+        self._release = release
+        self._claims = [None]
 
-    def release(self) -> None:
-        """Only the first call counts, from any thread."""
+    @property
+    def is_taken(self) -> bool:
+        return bool(self._claims)
+
+    def claim(self) -> bool:
+        """Return whether the caller must release it. Only one does, of all threads."""
         try:
-            release = self._releases.pop()
+            self._claims.pop()
         except IndexError:
-            return
-        release()
+            return False
+        return True
+
+    def lend(self) -> None:
+        if self.claim():
+            self._release()
 
 
 _taken: contextvars.ContextVar[tuple[_Place, ...]] = contextvars.ContextVar("places", default=())
-_trials: set[object] = set()
+_lender: contextvars.ContextVar[Lender | None] = contextvars.ContextVar("lender", default=None)
+_watching: set[Lender] = set()
+_wrapping = threading.Lock()
 
 
-def lend() -> None:
-    """Release the places of the caller, and of those that have started it."""
-    for each in _taken.get():
-        each.release()
-
-
-@contextlib.contextmanager
-def watched() -> Iterator[None]:
-    """Note the places that are taken during a block."""
-    _wrap_semaphores()
-    _trials.add(trial := object())
-    try:
-        yield
-    finally:
-        _trials.remove(trial)
-
-
-class Backlog:
-    """What a trial has submitted to one pool. If all that has begun is held, it needs a thread."""
+class Lender:
+    """The places of one trial."""
 
     def __init__(self) -> None:
-        """Begin without work."""
-        self._waiting: dict[Future[Any], Work] = {}
-        self._busy: set[Future[Any]] = set()
-        self._running: set[Future[Any]] = set()
-        """The busy functions, and those that have lent their threads."""
+        """Begin with none."""
+        self.queued: set[_Place] = set()
+        self.entered: set[_Place] = set()
+        """These two are the places in semaphores."""
+        self.older_threads = set(threading.enumerate())
+        self._shared: dict[int, object] = {}
+        """The semaphores that were seen with two holders. They don't tell their limit."""
+        self._backlogs: dict[object, _Backlog] = {}
+        self.holds_steps = False
 
-    def submit(self, submit: Submit, work: Work) -> Future[Any]:
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        """Note the places that a block takes, also in its threads and asyncio tasks."""
+        with _wrapping:
+            _wrap_semaphores()
+        _watching.add(self)
+        outer = _lender.set(self)
+        try:
+            yield
+        finally:
+            self.end()
+            _lender.reset(outer)
+
+    def end(self) -> None:
+        """Note that the held steps are released."""
+        _watching.discard(self)
+
+    def submit(self, pool: Any, submit: Submit, work: Work) -> Future[Any]:
         """Return a future that the pool or a spare thread completes."""
+        backlog = self._backlogs.setdefault(pool, _Backlog(pool, self))
+        future = _PatientFuture(self)
+        backlog.submit(future, submit, work)
+        return future
 
+    def hold(self) -> None:
+        """Offer the places of the caller, and of those that have started it."""
+        self.holds_steps = True
+        for each in _taken.get():
+            each.is_held = True
+            if isinstance(each.of, _Backlog):
+                each.lend()
+        self._lend_semaphores()
+
+    def unblock(self) -> None:
+        """Let the work go on that waits only for the places of held steps."""
+        self._lend_semaphores()
+        for each in list(self._backlogs.values()):
+            each.unblock()
+
+    @property
+    def waits_for_others(self) -> bool:
+        """Whether work waits for a pool or a semaphore in which no held step has a place."""
+        own = {id(it.of) for it in self.entered.copy() if it.is_held and it.is_taken}
+        is_queued = any(id(it.of) not in own for it in self.queued.copy())
+        return is_queued or any(it.waits_for_others for it in list(self._backlogs.values()))
+
+    def _lend_semaphores(self) -> None:
+        places = self.entered.copy()
+        holders = collections.defaultdict(set)
+        for each in places:
+            holders[id(each.of)].add(each.runner)
+            if len(holders[id(each.of)]) > 1:
+                self._shared[id(each.of)] = each.of
+        for each in places:
+            if each.is_held and id(each.of) in self._shared:
+                each.lend()
+
+
+class _PatientFuture(Future[Any]):
+    """Has no time-out while steps are held, since the task might treat that like their failure."""
+
+    def __init__(self, lender: Lender) -> None:
+        super().__init__()
+        self._lender = lender
+
+    def result(self, timeout: float | None = None) -> Any:
+        self._outlast_trial(timeout)
+        return super().result(timeout)
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        self._outlast_trial(timeout)
+        return super().exception(timeout)
+
+    def _outlast_trial(self, timeout: float | None) -> None:
+        # Only a held step ends a trial that stalls, and the first may still be on its way.
+        until = time.monotonic() + run.SIBLING_LAG_SECONDS
+        while timeout is not None and not self.done() and self._lender in _watching:
+            if not self._lender.holds_steps and time.monotonic() > until:
+                return
+            futures.wait([self], run.GLANCE_SECONDS)
+
+
+class _Backlog:
+    """What a trial has submitted to one pool. If all that has begun is held, it needs a thread."""
+
+    def __init__(self, pool: Any, lender: Lender) -> None:
+        self._pool = pool
+        self._lender = lender
+        self._waiting: dict[Future[Any], Work] = {}
+        self._busy: set[object] = set()
+        self._running: set[Future[Any]] = set()
+        """The busy functions, and those that are held."""
+
+    @property
+    def waits_for_others(self) -> bool:
+        return not self._running and any(not it.done() for it in list(self._waiting))
+
+    def submit(self, future: Future[Any], submit: Submit, work: Work) -> None:
         def follow() -> Any:
             place = _Place(self, functools.partial(self._busy.discard, future))
-            outer = _taken.set((*inherited, place))
+            outer_places = _taken.set((*inherited, place))
+            outer_lender = _lender.set(self._lender)
             try:
                 return work()
             finally:
-                _taken.reset(outer)
+                _lender.reset(outer_lender)
+                _taken.reset(outer_places)
 
         inherited = _taken.get()
-        future: Future[Any] = Future()
         self._waiting[future] = follow
         submit(functools.partial(self._run, future)).add_done_callback(
             lambda it: it.cancelled() and future.cancel()
         )
-        return future
 
     def unblock(self) -> None:
-        """Start a spare thread, if work waits only for held steps."""
-        if self._waiting and self._running and not self._busy:
-            threading.Thread(target=self._run_all, name="concoord-spare", daemon=True).start()
+        if self._pool._max_workers > 1 and self._waiting and self._running and not self._busy:
+            spare = threading.Thread(target=self._run_all, name="concoord-spare", daemon=True)
+            self._busy.add(spare)
+            spare.start()
 
     def _run_all(self) -> None:
+        # If this raises, the thread stays busy, so no further one is started.
+        if create_context := getattr(self._pool, "_create_worker_context", None):  # Python 3.14
+            create_context().initialize()
+        elif self._pool._initializer:
+            self._pool._initializer(*self._pool._initargs)
+        self._busy.discard(threading.current_thread())
         while waiting := list(self._waiting):
             self._run(waiting[0])
 
@@ -112,19 +223,21 @@ class Backlog:
 @functools.cache
 def _wrap_semaphores() -> None:
     """Only `with` blocks count. A bare `acquire` may be the wait for a signal."""
-    for each in asyncio.Semaphore, asyncio.Lock:
-        _wrap_for_loop(each)
+    _wrap_for_loop(asyncio.Semaphore)
     _wrap_for_threads(threading.Semaphore)
 
 
 def _wrap_for_loop(cls: Any) -> None:
     async def enter(self: Any) -> Any:
-        entered = await plain_enter(self)
-        _take(self)
-        return entered
+        lender = _lender.get()
+        if lender is None or lender not in _watching:
+            return await plain_enter(self)
+        loop = asyncio.get_running_loop()
+        with _entering(_Place(self, lambda: loop.call_soon_threadsafe(self.release)), [lender]):
+            return await plain_enter(self)
 
     async def leave(self: Any, *error: object) -> Any:
-        return None if _give_back(self) else await plain_exit(self, *error)
+        return await plain_exit(self, *error) if _must_release(self) else None
 
     plain_enter = cls.__aenter__
     plain_exit = cls.__aexit__
@@ -134,12 +247,13 @@ def _wrap_for_loop(cls: Any) -> None:
 
 def _wrap_for_threads(cls: Any) -> None:
     def enter(self: Any, *args: Any, **kwargs: Any) -> Any:
-        entered = plain_enter(self, *args, **kwargs)
-        _take(self)
-        return entered
+        if args or kwargs or not (lenders := _lenders_of_thread()):
+            return plain_enter(self, *args, **kwargs)
+        with _entering(_Place(self, self.release), lenders):
+            return plain_enter(self)
 
     def leave(self: Any, *error: object) -> Any:
-        return None if _give_back(self) else plain_exit(self, *error)
+        return plain_exit(self, *error) if _must_release(self) else None
 
     plain_enter = cls.__enter__
     plain_exit = cls.__exit__
@@ -147,17 +261,36 @@ def _wrap_for_threads(cls: Any) -> None:
     cls.__enter__ = enter
 
 
-def _take(semaphore: Any) -> None:
-    if _trials:
-        _taken.set((*_taken.get(), _Place(semaphore, semaphore.release)))
+def _lenders_of_thread() -> list[Lender]:
+    watching = _watching.copy()
+    if _lender.get() or run.current.get():
+        return [it for it in watching if it is _lender.get()]
+    # A plain thread inherits no context, so a new one may belong to any trial.
+    return [it for it in watching if threading.current_thread() not in it.older_threads]
 
 
-def _give_back(semaphore: object) -> bool:
-    """Release the caller's last place in a semaphore. Return False if none was noted."""
+@contextlib.contextmanager
+def _entering(place: _Place, lenders: list[Lender]) -> Iterator[None]:
+    for each in lenders:
+        each.queued.add(place)
+    try:
+        yield
+    finally:
+        for each in lenders:
+            each.queued.discard(place)
+    _taken.set((*_taken.get(), place))
+    for each in lenders:
+        each.entered.add(place)
+
+
+def _must_release(semaphore: object) -> bool:
+    """Forget the caller's last place in a semaphore. Return False if that was lent."""
     taken = _taken.get()
-    place = next((it for it in reversed(taken) if it.of is semaphore), None)
-    if place is None:
-        return False
-    _taken.set(tuple(it for it in taken if it is not place))
-    place.release()
-    return True
+    # An asyncio task also inherits the places of the one that has started it.
+    own = [it for it in taken if it.of is semaphore and it.runner is strands.runner()]
+    if not own:
+        return True
+    _taken.set(tuple(it for it in taken if it is not own[-1]))
+    for each in _watching.copy():
+        each.entered.discard(own[-1])
+    return own[-1].claim()

@@ -74,7 +74,7 @@ class Objection(NamedTuple):
 
     text: str
     is_in_step: bool = False
-    """Whether each worker with this code would call the function of a step before it objects."""
+    """Whether it concerns the code in the function of a step, which each offer would call."""
 
 
 class Run:
@@ -234,10 +234,10 @@ class Run:
     ) -> Try:
         """Ask for a step. `perform` must follow at once."""
         await self.check()
-        # Each run asks for the steps of one `gather` together. Threads have no such order.
-        is_first = self.is_strict and self.is_in_loop and self.ledger.is_at_rest()
         step = self.ledger.begin(name, kind, former_name, role, self.strands.asker())
-        step.is_required = is_first
+        # Each run asks for the steps of one `gather` together. Threads have no such order.
+        if self.is_strict and self.is_in_loop:
+            step.group = self.ledger.group_of(step)
         if (error := sys.exc_info()[1]) is not None:
             chain = set(map(id, failures.chain(error)))
             step.handles = {it for it in self.ledger.failed[:] if id(it.error) in chain}
@@ -318,11 +318,14 @@ class Run:
                 value, misfit = read_stored(outcome.result)
         except Exception as error:
             # The task would take it for a failure of the step.
-            self._decline(f"{what} can't be read: {failures.line(error)}")
-        for text in dropped:
-            self.object_to(f"{what}: {text}")
+            self._decline(Objection(f"{what} can't be read: {failures.line(error)}"))
+        texts = [f"{what}: {it}" for it in dropped]
         if misfit is not None:
-            self.object_to(f"{what} no longer fits the class {misfit.__concoord_class__}")
+            texts.append(f"{what} no longer fits the class {misfit.__concoord_class__}")
+        for text in texts:
+            if self.is_strict:
+                self._decline(Objection(text))
+            self.warn(text)
         return Ending((outcome.note, value) if outcome.kind == ANY_SIGNAL else value)
 
     async def work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
@@ -343,7 +346,7 @@ class Run:
         """Wait until a new step may have an effect, or end the task."""
         lease = self.lease
         await self._prepare(step)
-        if not self._has_read_ahead:
+        if self.is_strict and not self._has_read_ahead:
             # If the code does not fit the inner steps of an earlier run, no function is called.
             self._has_read_ahead = True
             for each in self.ledger.unfinished_parts():
@@ -509,13 +512,12 @@ class Run:
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""
         if self.is_strict:
-            self._decline(text)
+            step = _running.get()
+            self._decline(Objection(text, is_in_step=step is not None and step.kind == STEP))
         self.warn(text)
 
-    def _decline(self, text: str) -> NoReturn:
-        step = _running.get()
-        is_in_step = step is not None and step.kind == STEP
-        self.objection = self.objection or Objection(text, is_in_step)
+    def _decline(self, objection: Objection) -> NoReturn:
+        self.objection = self.objection or objection
         self.lease.enter(Phase.INTERRUPTED)
         raise self.lease.interruption()
 

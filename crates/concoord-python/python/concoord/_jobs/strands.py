@@ -27,6 +27,8 @@ class Strand:
     """The step in whose function it is."""
     owner: object = None
     """The thread or asyncio task that makes the call, unless that is one of a pool."""
+    is_guessed: bool = False
+    """Whether it stands for the plain threads that begin during that step, whoever starts them."""
 
 
 class Asker(NamedTuple):
@@ -57,7 +59,7 @@ class Strands:
         """Return the caller."""
         # A plain thread inherits no context.
         is_older = threading.current_thread() in self._older
-        return Asker(_current.get() or (self._outside if is_older else self._inside), _runner())
+        return Asker(_current.get() or (self._outside if is_older else self._inside), runner())
 
     @property
     def enclosing_step(self) -> Try | None:
@@ -74,7 +76,7 @@ class Strands:
         adopts_threads = is_alone and step.is_outermost
         if adopts_threads:
             self._older = set(threading.enumerate())
-            self._inside = Strand(step)
+            self._inside = Strand(step, is_guessed=True)
         try:
             with owning(step):
                 yield
@@ -85,7 +87,7 @@ class Strands:
 
 def owning(within: Try | None) -> contextlib.AbstractContextManager[None]:
     """Let a block be a new strand, of which the caller is the owner."""
-    return following(Strand(within, _runner()))
+    return following(Strand(within, runner()))
 
 
 @contextlib.contextmanager
@@ -98,7 +100,8 @@ def following(strand: Strand) -> Iterator[None]:
         _current.reset(outer)
 
 
-def _runner() -> object:
+def runner() -> object:
+    """Return the asyncio task of the caller, or else its thread."""
     with contextlib.suppress(RuntimeError):  # this thread has no event loop
         return asyncio.current_task()
     return threading.current_thread()

@@ -1,15 +1,16 @@
 """A replay that shows whether later steps depend on failed ones.
 
-It calls no step's function, and tells the queue nothing. The failed steps are *held*: they neither
-return nor raise, and neither does a step without an outcome. Whatever the task asks for meanwhile
-is no reaction to these failures, however its threads or asyncio tasks share their news.
+It calls no step's function, and tells the queue nothing. The failed steps are *held*: they don't
+end before the trial does, and neither does a step without an outcome. Whatever the task asks for
+meanwhile is no reaction to these failures, however its threads or asyncio tasks share their news.
 """
 
 from __future__ import annotations
 
 import asyncio
-import collections
+import functools
 import math
+import time
 from typing import TYPE_CHECKING, Any
 
 from concoord._jobs import places
@@ -29,6 +30,10 @@ PATIENCE_SECONDS = 2
 """A trial ends if the task asks for nothing in this time, and in that which its run has taken."""
 
 PATIENCE_SECONDS_MAX = 60
+"""This also limits the wait for the places that other jobs have in a pool or a semaphore."""
+
+CANCELLATIONS_MAX = 10
+"""So many are ignored by a held step. A scope of AnyIO cancels it in each turn of the loop."""
 
 
 class Trial(Run):
@@ -44,17 +49,18 @@ class Trial(Run):
         self._real_lease = of.lease
         self._question = question
         self._missing = set(question.wanted)
-        self._backlogs: dict[object, places.Backlog] = collections.defaultdict(places.Backlog)
-        self._holds_steps = False
+        self._lender = places.Lender()
         self._is_closed = False
         self._idle_seconds = 0.0
+        self._queued_seconds = 0.0
         least = LEAD_SECONDS_MAX if question.concerns_earlier_run else PATIENCE_SECONDS
-        most = min(PATIENCE_SECONDS_MAX, (of.time_limit or math.inf) / 2)
-        self._patience_seconds = min(least + of.ledger.seconds, most)
+        self._patience_seconds = min(least + of.ledger.seconds, PATIENCE_SECONDS_MAX)
+        seconds_left = (of.time_limit or math.inf) - of.ledger.seconds
+        self._deadline = time.monotonic() + seconds_left / 2
 
     async def conduct(self, call_task: Callable[[Run], Awaitable[object]]) -> None:
         """Run the task, and fill `reached`."""
-        with places.watched():
+        with self._lender.watching():
             try:
                 await call_task(self)
                 await self.let_steps_end()
@@ -73,7 +79,7 @@ class Trial(Run):
     @property
     def is_working(self) -> bool:
         """Whether siblings may still reach steps, even if the task itself has ended."""
-        return self._holds_steps and not self.is_over
+        return self._lender.holds_steps and not self.is_over
 
     def end(self) -> bool:
         """Let the siblings go on."""
@@ -92,6 +98,7 @@ class Trial(Run):
             self.reached.update(asks)
             self._missing.difference_update(asks)
             self._idle_seconds = 0
+            self._queued_seconds = 0
         return step
 
     async def perform(
@@ -120,9 +127,9 @@ class Trial(Run):
         """Keep the end of a race from the task."""
 
     async def _hold(self) -> None:
-        self._holds_steps = True
         if not self.is_over:
-            places.lend()
+            self._lender.hold()
+        cancellations = 0
         while not self.is_over:
             try:
                 # One held step watches for all.
@@ -130,18 +137,22 @@ class Trial(Run):
                     await self._watch()
             except asyncio.CancelledError:
                 # The task might treat a time-out like the failure.
-                continue
+                cancellations += 1
+                if cancellations > CANCELLATIONS_MAX:
+                    self._is_closed = True
+        self._lender.end()
 
     async def _watch(self) -> None:
         while not self.is_over:
             await self.lease.scheduler.sleep(GLANCE_SECONDS)
-            for each in list(self._backlogs.values()):
-                each.unblock()
-            # Unlike a clock, this stands still while the process does.
-            self._idle_seconds += GLANCE_SECONDS
-            if self._idle_seconds > self._patience_seconds:
+            self._lender.unblock()
+            # Unlike a clock, these stand still while the process does.
+            if self._lender.waits_for_others and self._queued_seconds < PATIENCE_SECONDS_MAX:
+                self._queued_seconds += GLANCE_SECONDS
+            else:
+                self._idle_seconds += GLANCE_SECONDS
+            if self._idle_seconds > self._patience_seconds or time.monotonic() > self._deadline:
                 self._is_closed = True
 
     def _hand_over(self, pool: object, submit: Submit, work: Work) -> Future[Any]:
-        backlog = self._backlogs[pool]
-        return super()._hand_over(pool, lambda it: backlog.submit(submit, it), work)
+        return super()._hand_over(pool, functools.partial(self._lender.submit, pool, submit), work)

@@ -1,0 +1,332 @@
+"""What a trial does with locks, pools and time-outs, and what it leaves alone."""
+
+# ruff: noqa: F811 - fixtures
+
+import asyncio
+import contextlib
+import contextvars
+import itertools
+import threading
+from concurrent import futures
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
+
+import anyio
+import pytest
+from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
+from support.waiting import until
+
+from concoord._jobs import ledger, places, run, trial
+from concoord._jobs.lease import Phase
+from concoord.exception import JobFailedError
+
+
+def check_final(jobs, task, patience=0.2, **options):
+    with (
+        patch.object(trial, "PATIENCE_SECONDS", patience),
+        pytest.raises(JobFailedError, match="'ship' is final, since 'refund'"),
+    ):
+        deploy(jobs, task, strict_steps=True, **options).start().result()
+
+
+def check_retried(jobs, task, patience=30):
+    with patch.object(trial, "PATIENCE_SECONDS", patience):
+        deploy(jobs, task, strict_steps=True).start().result()
+
+
+def is_trial(job):
+    return isinstance(job._run, trial.Trial)
+
+
+def raise_all(errors):
+    for each, cause in itertools.pairwise(errors):
+        each.__cause__ = cause
+    if errors:
+        raise errors[0]
+
+
+def in_threads(*functions):
+    threads = [threading.Thread(target=it) for it in functions]
+    for each in threads:
+        each.start()
+    for each in threads:
+        each.join()
+
+
+def refunding(ship, scope=contextlib.nullcontext):
+    async def task(job):
+        async def send():
+            with scope(job):
+                await job.step("ship", ship)
+
+        (error,) = await asyncio.gather(send(), return_exceptions=True)
+        if error:
+            await job.step("refund", int)
+            raise error
+
+    return task
+
+
+@pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
+def test_step_behind_a_lock_of_asyncio_depends_on_its_holder(jobs, kind):
+    async def task(job):
+        async def send():
+            async with lock:
+                shipped.append(await job.step("ship", ship))
+
+        async def undo():
+            async with lock:
+                if not shipped:
+                    await job.step("refund", int)
+
+        lock = kind()
+        shipped = []
+        error, _ = await asyncio.gather(send(), undo(), return_exceptions=True)
+        if error:
+            raise error
+
+    ship = flaky(OSError())
+    check_final(jobs, task)
+    assert asyncio.Lock.__aenter__.__module__ == "asyncio.locks"
+
+
+@pytest.mark.parametrize("size", [1, 2], ids=["pool", "semaphore"])
+def test_step_behind_a_lock_of_threads_depends_on_its_holder(jobs, size):
+    def task(job):
+        def send():
+            with lock:
+                has_entered.set()
+                shipped.append(job.step("ship", ship))
+
+        def undo():
+            has_entered.wait()
+            with lock:
+                if not shipped:
+                    job.step("refund", int)
+
+        lock = threading.Semaphore()
+        has_entered = threading.Event()
+        shipped = []
+        with ThreadPoolExecutor(size) as pool:
+            sending = pool.submit(send)
+            pool.submit(undo)
+        sending.result()
+
+    ship = flaky(OSError())
+    check_final(jobs, task)
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_task_that_outlives_a_trial_still_releases_its_semaphore(is_own):
+    async def child():
+        await is_over.wait()
+        async with semaphore:
+            pass
+
+    async def parent():
+        async with semaphore:
+            return asyncio.create_task(child())
+
+    async def main():
+        with places.Lender().watching():
+            context = contextvars.copy_context() if is_own else contextvars.Context()
+            later = await context.run(asyncio.create_task, parent())
+        is_over.set()
+        await later
+
+    semaphore = asyncio.Semaphore()
+    is_over = asyncio.Event()
+    asyncio.run(main())
+    assert not semaphore.locked()
+
+
+def test_plain_threads_lend_their_places_and_give_each_back_once(jobs):
+    def task(job):
+        def risk(name):
+            with semaphore:
+                have_entered.wait()
+                try:
+                    job.step(name, functions[name])
+                except OSError as error:
+                    errors.append(error)
+
+        def other():
+            have_entered.wait()
+            with semaphore:
+                job.step("c", int)
+
+        errors = []
+        have_entered = threading.Barrier(3)
+        in_threads(lambda: risk("a"), lambda: risk("b"), other)
+        raise_all(errors)
+
+    functions = {it: flaky(OSError()) for it in "ab"}
+    semaphore = threading.BoundedSemaphore(2)
+    check_retried(jobs, task)
+    assert [semaphore.acquire(blocking=False) for _ in "abc"] == [True, True, False]
+
+
+def test_spare_thread_runs_the_initializer_of_its_pool(jobs):
+    def task(job):
+        def work(name):
+            names.append(threading.current_thread().name)
+            job.step(name + own.suffix, functions.get(name, int))
+
+        with ThreadPoolExecutor(2, initializer=setattr, initargs=(own, "suffix", "!")) as pool:
+            pending = [pool.submit(work, it) for it in "abc"]
+        raise_all([it.exception() for it in pending if it.exception()])
+
+    own = threading.local()
+    names = []
+    functions = {it: flaky(OSError()) for it in "ab"}
+    check_retried(jobs, task)
+    assert "concoord-spare" in names
+
+
+@pytest.mark.parametrize("kind", ["pool", "semaphore"])
+def test_trial_waits_for_a_place_that_others_have(jobs, kind):
+    def task(job):
+        def occupy():
+            with semaphore:
+                is_occupied.set()
+                until(lambda: job._run._queued_seconds > 1.5 or job._run.is_over)
+
+        def other():
+            with semaphore:
+                job.step("other", int)
+
+        if is_trial(job):
+            contextvars.Context().run(shared.submit, occupy)
+            is_occupied.wait()
+        with ThreadPoolExecutor(2) as pool:
+            shipping = pool.submit(job.step, "ship", ship)
+            if not is_trial(job):
+                shipping.exception()
+            (shared if kind == "pool" else pool).submit(other).result()
+        shipping.result()
+
+    ship = flaky(OSError())
+    semaphore = threading.Semaphore()
+    is_occupied = threading.Event()
+    with ThreadPoolExecutor(1) as shared, patch.object(trial, "GLANCE_SECONDS", 0.05):
+        check_retried(jobs, task, patience=1)
+
+
+@pytest.mark.parametrize("in_thread", ["ship", "refund"])
+def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jobs, in_thread):
+    def task(job):
+        def send():
+            try:
+                job.step("ship", ship)
+            except OSError as error:
+                errors.append(error)
+
+        def sibling():
+            until(lambda: is_slow.is_set() or is_trial(job) or job.attempt > 1)
+            for name, function in ("ship", send), ("refund", undo):
+                in_threads(function) if name == in_thread else function()
+
+        def undo():
+            if errors:
+                job.step("refund", int)
+
+        def slow():
+            is_slow.set()
+            pending.result()
+
+        errors = []
+        with ThreadPoolExecutor(2) as pool:
+            pending = pool.submit(sibling)
+            job.step("slow", slow)
+        if errors:
+            raise errors[0]
+
+    ship = flaky(OSError())
+    is_slow = threading.Event()
+    check_final(jobs, task)
+
+
+def test_trial_ends_if_a_held_step_is_cancelled_again_and_again(jobs):
+    task = refunding(flaky(OSError()), lambda job: anyio.fail_after(0.01 if is_trial(job) else 60))
+    check_final(jobs, task)
+
+
+@pytest.mark.parametrize("method", ["result", "exception"])
+def test_time_out_of_a_future_is_not_taken_for_the_failure_of_its_step(jobs, method):
+    def task(job):
+        with ThreadPoolExecutor(2) as pool:
+            shipping = pool.submit(job.step, "ship", ship)
+            try:
+                error = getattr(shipping, method)(timeout=0.01 if is_trial(job) else 60)
+            except Exception as raised:
+                error = raised
+            if isinstance(error, Exception):
+                job.step("refund", int)
+                raise error
+
+    ship = flaky(OSError())
+    check_final(jobs, task)
+
+
+def test_trial_takes_at_most_half_of_the_time_that_is_left(jobs):
+    with (
+        patch.object(ledger.Ledger, "seconds", 3599.9),
+        patch.object(trial, "PATIENCE_SECONDS_MAX", 3600),
+    ):
+        check_final(jobs, refunding(flaky(OSError())), time_limit=3600)
+
+
+def test_failure_is_logged_although_the_job_leaves_in_its_trial(jobs, local, caplog):
+    def leave(job):
+        if is_trial(job):
+            job._run._real_lease.enter(Phase.LEFT)
+        return contextlib.nullcontext()
+
+    deploy(jobs, refunding(flaky(OSError("down")), leave), strict_steps=True).start()
+    local.run()
+    assert "OSError: down" in caplog.text
+
+
+def test_future_without_a_held_step_still_has_its_time_out(jobs):
+    def task(job):
+        with ThreadPoolExecutor(2) as pool:
+            may_end = threading.Event()
+            with contextlib.suppress(futures.TimeoutError):
+                pool.submit(may_end.wait).result(timeout=0)
+            may_end.set()
+            shipping = pool.submit(job.step, "ship", ship)
+            if shipping.exception():
+                job.step("refund", int)
+        shipping.result()
+
+    ship = flaky(OSError())
+    with patch.object(run, "SIBLING_LAG_SECONDS", 0.05):
+        check_final(jobs, task)
+
+
+def test_handler_runs_again_after_a_trial_only_in_threads(jobs, either):
+    async def send(job):
+        try:
+            await done(job.step("ship", ship))
+        except OSError:
+            blocks.append("except")
+            raise
+        finally:
+            blocks.append("finally")
+
+    async def in_loop(job):
+        (error,) = await asyncio.gather(send(job), return_exceptions=True)
+        await job.step("refund", int)
+        raise error
+
+    def in_thread(job):
+        with ThreadPoolExecutor(2) as pool:
+            error = pool.submit(either(send), job).exception()
+        job.step("refund", int)
+        raise error
+
+    blocks = []
+    ship = flaky(OSError())
+    is_async = either(send) is send
+    check_final(jobs, in_loop if is_async else in_thread)
+    assert blocks[2:] == (["finally"] if is_async else ["except", "finally"])
