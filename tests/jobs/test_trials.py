@@ -16,8 +16,9 @@ import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs import ledger, places, run, trial
+from concoord._jobs import ledger, run, trial
 from concoord._jobs.lease import Phase
+from concoord._jobs.scheduler import ThreadScheduler
 from concoord.exception import JobFailedError
 
 
@@ -116,28 +117,36 @@ def test_step_behind_a_lock_of_threads_depends_on_its_holder(jobs, size):
     check_final(jobs, task)
 
 
-@pytest.mark.parametrize("is_own", [False, True])
-def test_task_that_outlives_a_trial_still_releases_its_semaphore(is_own):
+@pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
+@pytest.mark.parametrize("context", [contextvars.Context, contextvars.copy_context])
+def test_task_that_outlives_a_trial_still_releases_its_lock(jobs, local, kind, context):
     async def child():
         await is_over.wait()
-        async with semaphore:
+        async with lock:
             pass
 
     async def parent():
-        async with semaphore:
-            return asyncio.create_task(child())
+        async with lock:
+            children.append(asyncio.create_task(child()))
+
+    async def task(job):
+        if is_trial(job):
+            await context().run(asyncio.create_task, parent())
+        await refunding(ship)(job)
 
     async def main():
-        with places.Lender().watching():
-            context = contextvars.copy_context() if is_own else contextvars.Context()
-            later = await context.run(asyncio.create_task, parent())
+        await local.run_async()
         is_over.set()
-        await later
+        await children[0]
 
-    semaphore = asyncio.Semaphore()
+    ship = flaky(OSError())
+    lock = kind()
     is_over = asyncio.Event()
-    asyncio.run(main())
-    assert not semaphore.locked()
+    children = []
+    deploy(jobs, task, strict_steps=True).start()
+    with patch.object(trial, "PATIENCE_SECONDS", 0.05):
+        asyncio.run(main())
+    assert not lock.locked()
 
 
 def test_plain_threads_lend_their_places_and_give_each_back_once(jobs):
@@ -189,7 +198,7 @@ def test_trial_waits_for_a_place_that_others_have(jobs, kind):
         def occupy():
             with semaphore:
                 is_occupied.set()
-                until(lambda: job._run._queued_seconds > 1.5 or job._run.is_over)
+                until(lambda: glances.call_count > 30 or job._run.is_over)
 
         def other():
             with semaphore:
@@ -208,11 +217,15 @@ def test_trial_waits_for_a_place_that_others_have(jobs, kind):
     ship = flaky(OSError())
     semaphore = threading.Semaphore()
     is_occupied = threading.Event()
-    with ThreadPoolExecutor(1) as shared, patch.object(trial, "GLANCE_SECONDS", 0.05):
+    with (
+        ThreadPoolExecutor(1) as shared,
+        patch.object(trial, "GLANCE_SECONDS", 0.05),
+        patch.object(ThreadScheduler, "sleep", wraps=ThreadScheduler().sleep) as glances,
+    ):
         check_retried(jobs, task, patience=1)
 
 
-@pytest.mark.parametrize("in_thread", ["ship", "refund"])
+@pytest.mark.parametrize("in_thread", ["ship", "refund", "both"])
 def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jobs, in_thread):
     def task(job):
         def send():
@@ -224,7 +237,7 @@ def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jo
         def sibling():
             until(lambda: is_slow.is_set() or is_trial(job) or job.attempt > 1)
             for name, function in ("ship", send), ("refund", undo):
-                in_threads(function) if name == in_thread else function()
+                in_threads(function) if in_thread in (name, "both") else function()
 
         def undo():
             if errors:

@@ -219,7 +219,12 @@ def _is_in_view(step: Try, failure: Try) -> bool:
 
 
 def _around(step: Try, failure: Try) -> Try | None:
-    return step.within if step.within and failure.is_inside(step.within) else None
+    outer = step.within
+    if not outer or not failure.is_inside(outer):
+        return None
+    # A step that has succeeded repeats no inner one, so only a sibling's failure could run again.
+    is_beside = outer.error is None and step.may_be_outside and failure.may_be_outside
+    return None if is_beside else outer
 
 
 def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, str]:
