@@ -18,7 +18,7 @@ import pytest
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, branches, lease, ledger, races, run, scheduler, trial
+from concoord._jobs import attempt_end, branches, lease, ledger, races, rehearsal, run, scheduler
 from concoord._jobs.lease import JobLease, Phase
 from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError
 from concoord.proxy.jobs import Jobs
@@ -388,13 +388,13 @@ class World:
         patch.setattr(JobLease, "_call", disturbed)
         patch.setattr(self.local._client, "call", lossy)
         patch.setattr(lease, "RETRY_SECONDS", 0)
-        for module in () if self.is_async else (run, races, trial):
+        for module in () if self.is_async else (run, races, rehearsal):
             patch.setattr(module, "GLANCE_SECONDS", 0.002)
         if self.is_harmless:
-            patch.setattr(trial, "PATIENCE_SECONDS", 30)
+            patch.setattr(rehearsal, "PATIENCE_SECONDS", 30)
         elif not self.is_async:
-            patch.setattr(trial, "PATIENCE_SECONDS", 0.05)
-            patch.setattr(trial, "LEAD_SECONDS_MAX", 0.05)
+            patch.setattr(rehearsal, "PATIENCE_SECONDS", 0.05)
+            patch.setattr(rehearsal, "LEAD_SECONDS_MAX", 0.05)
         deaths = 0
         with self.local, contextlib.closing(Loop()) as loop:
             self.handle = self.jobs.start("main")
@@ -462,7 +462,7 @@ def test_compensated_failure_that_is_retried_is_found(monkeypatch, is_async):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
-def test_trial_that_holds_no_step_is_found(monkeypatch, is_async):
+def test_rehearsal_that_holds_no_step_is_found(monkeypatch, is_async):
     def blind(*args):
         found = question(*args)
         return found and found._replace(held=set())

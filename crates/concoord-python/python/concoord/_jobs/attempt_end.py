@@ -4,8 +4,8 @@ The failures that have caused it are forgotten, so their steps run again. But if
 reaction to a failure, the job has taken the way of that failure. With `strict_steps`, the failure
 is then *final*. Otherwise the job gets a warning.
 
-A step in the handler of a failure is a reaction. For any other later step, a `Trial` decides. That
-calls no step's function, so among inner steps only the strand tells.
+A step in the handler of a failure is a reaction. For any other later step, a `Rehearsal` decides.
+That calls no step's function, so among inner steps only the strand tells.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class _Sequel(NamedTuple):
 
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
-    """Return what a trial must show before `judge` can decide, if anything."""
+    """Return what a rehearsal must show before `judge` can decide, if anything."""
     if ledger.strictness is not Strictness.STRICT:
         return None
     causes = failures.causes(error, is_strict=True)
@@ -103,7 +103,7 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
 
 
 def judge(ledger: Ledger, error: BaseException, reached: set[Ask]) -> AttemptEnd:
-    """Decide for a task that has raised this. `reached` is the answer of the trial."""
+    """Decide for a task that has raised this. `reached` is the answer of the rehearsal."""
     is_strict = ledger.strictness is Strictness.STRICT
     causes = failures.causes(error, is_strict=is_strict)
     candidates = _candidates(ledger, causes)
@@ -182,7 +182,7 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
     """Yield the steps that may be reactions to these failures."""
     begun = [it for it in ledger.tries if it.has_begun and it.role is not Role.IMPLIED]
     skipped = ledger.skipped()
-    # A trial holds the first of the tries that would run again, so it reaches no later one.
+    # A rehearsal holds the first of the tries that would run again, so it reaches no later one.
     first = {it.name: it.nth for it in sorted(candidates, key=lambda it: -it.nth)}
     for failure in ledger.failed[:]:
         outcome = failure.outcome
@@ -241,7 +241,7 @@ def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, st
 
 
 def _unproven(sequels: Iterable[_Sequel]) -> str | None:
-    """Return the warning for inner failures that run again without a trial."""
+    """Return the warning for inner failures that run again without a rehearsal."""
     for each in sequels:
         if each.within and (outer := each.failure.within) and each.kind == STEP:
             return (

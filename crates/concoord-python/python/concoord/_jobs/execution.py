@@ -19,9 +19,9 @@ from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
 from concoord._jobs.ledger import RUNS_AGAIN, Strictness
+from concoord._jobs.rehearsal import Rehearsal
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.trial import Trial
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -113,7 +113,7 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
         try:
             yield lambda: task.function(job, *args, **kwargs)
         except BaseException as error:
-            if isinstance(run, Trial):  # the hooks have seen the failure of this attempt
+            if isinstance(run, Rehearsal):  # the hooks have seen the failure of this attempt
                 raise run.lease.interruption() from None
             raised = error
             if isinstance(error, TypeError) and not is_of_2_1:
@@ -169,15 +169,15 @@ async def _execute(run: Run, call_task: CallTask) -> None:
             await _fail(run, outcome, call_task)
 
 
-async def _hold_trial(run: Run, error: BaseException, call_task: CallTask) -> set[Ask]:
+async def _hold_rehearsal(run: Run, error: BaseException, call_task: CallTask) -> set[Ask]:
     """Return the later steps that don't depend on the failures which end the attempt."""
     if (question := attempt_end.question(run.ledger, error)) is None:
         return set()
-    trial = Trial(run, question)
-    await trial.conduct(call_task)
+    rehearsal = Rehearsal(run, question)
+    await rehearsal.conduct(call_task)
     if run.lease.phase is Phase.LEFT:
         raise run.lease.interruption()
-    return trial.reached
+    return rehearsal.reached
 
 
 async def _object(run: Run, outcome: Outcome) -> None:
@@ -211,9 +211,9 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
     partial = attempt_end.partial_copy(run.ledger, error)
     if partial and not run.is_strict:
         await _run_again(run, partial)
-    # Before the trial, during which the job may leave this worker.
+    # Before the rehearsal, during which the job may leave this worker.
     log.error("%r has failed", run.lease, exc_info=error)
-    reached = await _hold_trial(run, error, call_task) if call_task else set()
+    reached = await _hold_rehearsal(run, error, call_task) if call_task else set()
     end = attempt_end.judge(run.ledger, error, reached)
     advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:

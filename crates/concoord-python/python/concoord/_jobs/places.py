@@ -1,4 +1,4 @@
-"""Lets the steps that a trial holds lend their places in pools and semaphores.
+"""Lets the steps that a rehearsal holds lend their places in pools and semaphores.
 
 Otherwise the steps that only queue behind them would seem to depend on them. A limit of 1 is a
 lock, which orders its users. So its place is never lent.
@@ -62,7 +62,7 @@ _wrapping = threading.Lock()
 
 
 class Lender:
-    """The places of one trial."""
+    """The places of one rehearsal."""
 
     def __init__(self) -> None:
         """Begin with none."""
@@ -141,15 +141,15 @@ class _PatientFuture(Future[Any]):
         self._lender = lender
 
     def result(self, timeout: float | None = None) -> Any:
-        self._outlast_trial(timeout)
+        self._outlast_rehearsal(timeout)
         return super().result(timeout)
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self._outlast_trial(timeout)
+        self._outlast_rehearsal(timeout)
         return super().exception(timeout)
 
-    def _outlast_trial(self, timeout: float | None) -> None:
-        # Only a held step ends a trial that stalls, and the first may still be on its way.
+    def _outlast_rehearsal(self, timeout: float | None) -> None:
+        # Only a held step ends a rehearsal that stalls, and the first may still be on its way.
         until = time.monotonic() + run.SIBLING_LAG_SECONDS
         while timeout is not None and not self.done() and self._lender in _watching:
             if not self._lender.holds_steps and time.monotonic() > until:
@@ -158,7 +158,7 @@ class _PatientFuture(Future[Any]):
 
 
 class _Backlog:
-    """What a trial has submitted to one pool. If all that has begun is held, it needs a thread."""
+    """What a rehearsal has given to one pool. If all that has begun is held, it needs a thread."""
 
     def __init__(self, pool: Any, lender: Lender) -> None:
         self._pool = pool
@@ -265,7 +265,7 @@ def _lenders_of_thread() -> list[Lender]:
     watching = _watching.copy()
     if _lender.get() or run.current.get():
         return [it for it in watching if it is _lender.get()]
-    # A plain thread inherits no context, so a new one may belong to any trial.
+    # A plain thread inherits no context, so a new one may belong to any rehearsal.
     return [it for it in watching if threading.current_thread() not in it.older_threads]
 
 

@@ -1,4 +1,4 @@
-"""What a trial does with locks, pools and time-outs, and what it leaves alone."""
+"""What a rehearsal does with locks, pools and time-outs, and what it leaves alone."""
 
 # ruff: noqa: F811 - fixtures
 
@@ -16,7 +16,7 @@ import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs import ledger, run, trial
+from concoord._jobs import ledger, rehearsal, run
 from concoord._jobs.lease import Phase
 from concoord._jobs.scheduler import ThreadScheduler
 from concoord.exception import JobFailedError
@@ -24,19 +24,19 @@ from concoord.exception import JobFailedError
 
 def check_final(jobs, task, patience=0.2, **options):
     with (
-        patch.object(trial, "PATIENCE_SECONDS", patience),
+        patch.object(rehearsal, "PATIENCE_SECONDS", patience),
         pytest.raises(JobFailedError, match="'ship' is final, since 'refund'"),
     ):
         deploy(jobs, task, strict_steps=True, **options).start().result()
 
 
 def check_retried(jobs, task, patience=30):
-    with patch.object(trial, "PATIENCE_SECONDS", patience):
+    with patch.object(rehearsal, "PATIENCE_SECONDS", patience):
         deploy(jobs, task, strict_steps=True).start().result()
 
 
-def is_trial(job):
-    return isinstance(job._run, trial.Trial)
+def is_rehearsal(job):
+    return isinstance(job._run, rehearsal.Rehearsal)
 
 
 def raise_all(errors):
@@ -119,7 +119,7 @@ def test_step_behind_a_lock_of_threads_depends_on_its_holder(jobs, size):
 
 @pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
 @pytest.mark.parametrize("context", [contextvars.Context, contextvars.copy_context])
-def test_task_that_outlives_a_trial_still_releases_its_lock(jobs, local, kind, context):
+def test_task_that_outlives_a_rehearsal_still_releases_its_lock(jobs, local, kind, context):
     async def child():
         await is_over.wait()
         async with lock:
@@ -130,7 +130,7 @@ def test_task_that_outlives_a_trial_still_releases_its_lock(jobs, local, kind, c
             children.append(asyncio.create_task(child()))
 
     async def task(job):
-        if is_trial(job):
+        if is_rehearsal(job):
             await context().run(asyncio.create_task, parent())
         await refunding(ship)(job)
 
@@ -144,7 +144,7 @@ def test_task_that_outlives_a_trial_still_releases_its_lock(jobs, local, kind, c
     is_over = asyncio.Event()
     children = []
     deploy(jobs, task, strict_steps=True).start()
-    with patch.object(trial, "PATIENCE_SECONDS", 0.05):
+    with patch.object(rehearsal, "PATIENCE_SECONDS", 0.05):
         asyncio.run(main())
     assert not lock.locked()
 
@@ -193,7 +193,7 @@ def test_spare_thread_runs_the_initializer_of_its_pool(jobs):
 
 
 @pytest.mark.parametrize("kind", ["pool", "semaphore"])
-def test_trial_waits_for_a_place_that_others_have(jobs, kind):
+def test_rehearsal_waits_for_a_place_that_others_have(jobs, kind):
     def task(job):
         def occupy():
             with semaphore:
@@ -204,12 +204,12 @@ def test_trial_waits_for_a_place_that_others_have(jobs, kind):
             with semaphore:
                 job.step("other", int)
 
-        if is_trial(job):
+        if is_rehearsal(job):
             contextvars.Context().run(shared.submit, occupy)
             is_occupied.wait()
         with ThreadPoolExecutor(2) as pool:
             shipping = pool.submit(job.step, "ship", ship)
-            if not is_trial(job):
+            if not is_rehearsal(job):
                 shipping.exception()
             (shared if kind == "pool" else pool).submit(other).result()
         shipping.result()
@@ -219,7 +219,7 @@ def test_trial_waits_for_a_place_that_others_have(jobs, kind):
     is_occupied = threading.Event()
     with (
         ThreadPoolExecutor(1) as shared,
-        patch.object(trial, "GLANCE_SECONDS", 0.05),
+        patch.object(rehearsal, "GLANCE_SECONDS", 0.05),
         patch.object(ThreadScheduler, "sleep", wraps=ThreadScheduler().sleep) as glances,
     ):
         check_retried(jobs, task, patience=1)
@@ -235,7 +235,7 @@ def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jo
                 errors.append(error)
 
         def sibling():
-            until(lambda: is_slow.is_set() or is_trial(job) or job.attempt > 1)
+            until(lambda: is_slow.is_set() or is_rehearsal(job) or job.attempt > 1)
             for name, function in ("ship", send), ("refund", undo):
                 in_threads(function) if in_thread in (name, "both") else function()
 
@@ -259,8 +259,10 @@ def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jo
     check_final(jobs, task)
 
 
-def test_trial_ends_if_a_held_step_is_cancelled_again_and_again(jobs):
-    task = refunding(flaky(OSError()), lambda job: anyio.fail_after(0.01 if is_trial(job) else 60))
+def test_rehearsal_ends_if_a_held_step_is_cancelled_again_and_again(jobs):
+    task = refunding(
+        flaky(OSError()), lambda job: anyio.fail_after(0.01 if is_rehearsal(job) else 60)
+    )
     check_final(jobs, task)
 
 
@@ -270,7 +272,7 @@ def test_time_out_of_a_future_is_not_taken_for_the_failure_of_its_step(jobs, met
         with ThreadPoolExecutor(2) as pool:
             shipping = pool.submit(job.step, "ship", ship)
             try:
-                error = getattr(shipping, method)(timeout=0.01 if is_trial(job) else 60)
+                error = getattr(shipping, method)(timeout=0.01 if is_rehearsal(job) else 60)
             except Exception as raised:
                 error = raised
             if isinstance(error, Exception):
@@ -281,17 +283,17 @@ def test_time_out_of_a_future_is_not_taken_for_the_failure_of_its_step(jobs, met
     check_final(jobs, task)
 
 
-def test_trial_takes_at_most_half_of_the_time_that_is_left(jobs):
+def test_rehearsal_takes_at_most_half_of_the_time_that_is_left(jobs):
     with (
         patch.object(ledger.Ledger, "seconds", 3599.9),
-        patch.object(trial, "PATIENCE_SECONDS_MAX", 3600),
+        patch.object(rehearsal, "PATIENCE_SECONDS_MAX", 3600),
     ):
         check_final(jobs, refunding(flaky(OSError())), time_limit=3600)
 
 
-def test_failure_is_logged_although_the_job_leaves_in_its_trial(jobs, local, caplog):
+def test_failure_is_logged_although_the_job_leaves_in_its_rehearsal(jobs, local, caplog):
     def leave(job):
-        if is_trial(job):
+        if is_rehearsal(job):
             job._run._real_lease.enter(Phase.LEFT)
         return contextlib.nullcontext()
 
@@ -317,7 +319,7 @@ def test_future_without_a_held_step_still_has_its_time_out(jobs):
         check_final(jobs, task)
 
 
-def test_handler_runs_again_after_a_trial_only_in_threads(jobs, either):
+def test_handler_runs_again_after_a_rehearsal_only_in_threads(jobs, either):
     async def send(job):
         try:
             await done(job.step("ship", ship))

@@ -1,7 +1,7 @@
 """A replay that shows whether later steps depend on failed ones.
 
 It calls no step's function, and tells the queue nothing. The failed steps are *held*: they don't
-end before the trial does, and neither does a step without an outcome. Whatever the task asks for
+end before the rehearsal does, and neither does a step without an outcome. What the task asks for
 meanwhile is no reaction to these failures, however its threads or asyncio tasks share their news.
 """
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from concoord._jobs.step_threads import Submit, Work
 
 PATIENCE_SECONDS = 2
-"""A trial ends if the task asks for nothing in this time, and in that which its run has taken."""
+"""A rehearsal ends if the task asks for nothing in this time, plus the duration of its run."""
 
 PATIENCE_SECONDS_MAX = 60
 """This also limits the wait for the places that other jobs have in a pool or a semaphore."""
@@ -36,7 +36,7 @@ CANCELLATIONS_MAX = 10
 """So many are ignored by a held step. A scope of AnyIO cancels it in each turn of the loop."""
 
 
-class Trial(Run):
+class Rehearsal(Run):
     """Follows a run whose task has raised."""
 
     def __init__(self, of: Run, question: Question) -> None:
