@@ -445,8 +445,9 @@ def test_job_takes_one_way(seeds, is_async, is_harmless):
 @pytest.mark.parametrize("kind", ["step", "failure", "cancellation"])
 def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
     def without(self, task, stored, strictness):
-        kept = [it._replace(is_optional=True) for it in stored if it.kind != kind]
-        init(self, task, kept, strictness)
+        # Without the ends of its races, a job could meet the same deadline for ever.
+        kept = [it for it in stored if it.kind != kind or it.is_given_up]
+        init(self, task, [it._replace(is_optional=True) for it in kept], strictness)
 
     init = ledger.Ledger.__init__
     monkeypatch.setattr(ledger.Ledger, "__init__", without)
