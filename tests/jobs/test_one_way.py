@@ -18,7 +18,7 @@ import pytest
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, branches, lease, ledger, races, run, scheduler, trial
+from concoord._jobs import attempt_end, branches, lease, ledger, races, rehearsal, run, scheduler
 from concoord._jobs.lease import JobLease, Phase
 from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError
 from concoord.proxy.jobs import Jobs
@@ -45,7 +45,7 @@ def program(rng, kinds, depth):
 def crew(rng):
     """Return a statement with chains of leaves, and with how many of them may run at once."""
     chains = [rng.choices(["step", "step", "retries", "sleep"], k=2) for _ in range(3)]
-    return rng.choice(CREWS), chains, rng.randint(1, 3)
+    return rng.choice(CREWS), chains, rng.randint(2, 3)
 
 
 async def done(value):
@@ -73,7 +73,7 @@ class World:
     def __init__(self, seed, is_async, is_harmless):
         self.rng, self.is_async, self.numbers = random.Random(seed), is_async, itertools.count(2)
         kinds = ["if", "if", "loop", "repeat", "finally", "nest", "children"]
-        kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout", "flag"]
+        kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout", "flag", "lock"]
         kinds += ["gather", "race", "race", "timeout", "timeout"] * is_async
         self.program = program(self.rng, kinds, 2)
         self.is_harmless = is_harmless
@@ -208,6 +208,8 @@ class World:
                 await self.observe(name, seen, self.children(job, name))
             case "flag":
                 await self.flag(job, name, seen)
+            case "lock":
+                await self.lock(job, name, seen)
             case _ if kind in CREWS:
                 await self.crew(job, kind, blocks, leaves, name)
             case "gather":
@@ -273,6 +275,20 @@ class World:
                 await result()
         if errors:
             raise errors[0]
+
+    async def lock(self, job, name, seen):
+        async def risk():
+            await self.risk(name, seen, self.leaf(job, "step", name, seen))
+            worked.append(name)
+
+        async def undo():
+            if not worked:
+                await self.observe(f"{name}!", seen, self.leaf(job, "step", f"{name}!", seen))
+
+        worked = []
+        with self.siblings(1) as start:
+            for result in reversed([start(risk), start(undo)]):
+                await result()
 
     async def crew(self, job, kind, chains, limit, name):
         async def chain(at):
@@ -372,13 +388,13 @@ class World:
         patch.setattr(JobLease, "_call", disturbed)
         patch.setattr(self.local._client, "call", lossy)
         patch.setattr(lease, "RETRY_SECONDS", 0)
-        for module in () if self.is_async else (run, races, trial):
+        for module in () if self.is_async else (run, races, rehearsal):
             patch.setattr(module, "GLANCE_SECONDS", 0.002)
         if self.is_harmless:
-            patch.setattr(trial, "PATIENCE_SECONDS", 30)
+            patch.setattr(rehearsal, "PATIENCE_SECONDS", 30)
         elif not self.is_async:
-            patch.setattr(trial, "PATIENCE_SECONDS", 0.05)
-            patch.setattr(trial, "LEAD_SECONDS_MAX", 0.05)
+            patch.setattr(rehearsal, "PATIENCE_SECONDS", 0.05)
+            patch.setattr(rehearsal, "LEAD_SECONDS_MAX", 0.05)
         deaths = 0
         with self.local, contextlib.closing(Loop()) as loop:
             self.handle = self.jobs.start("main")
@@ -429,8 +445,9 @@ def test_job_takes_one_way(seeds, is_async, is_harmless):
 @pytest.mark.parametrize("kind", ["step", "failure", "cancellation"])
 def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
     def without(self, task, stored, strictness):
-        kept = [it._replace(is_optional=True) for it in stored if it.kind != kind]
-        init(self, task, kept, strictness)
+        # Without the ends of its races, a job could meet the same deadline for ever.
+        kept = [it for it in stored if it.kind != kind or it.is_given_up]
+        init(self, task, [it._replace(is_optional=True) for it in kept], strictness)
 
     init = ledger.Ledger.__init__
     monkeypatch.setattr(ledger.Ledger, "__init__", without)
@@ -446,7 +463,7 @@ def test_compensated_failure_that_is_retried_is_found(monkeypatch, is_async):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
-def test_trial_that_holds_no_step_is_found(monkeypatch, is_async):
+def test_rehearsal_that_holds_no_step_is_found(monkeypatch, is_async):
     def blind(*args):
         found = question(*args)
         return found and found._replace(held=set())

@@ -4,8 +4,8 @@ The failures that have caused it are forgotten, so their steps run again. But if
 reaction to a failure, the job has taken the way of that failure. With `strict_steps`, the failure
 is then *final*. Otherwise the job gets a warning.
 
-A step in the handler of a failure is a reaction. For any other later step, a `Trial` decides. That
-calls no step's function, so among inner steps only the strand tells.
+A step in the handler of a failure is a reaction. For any other later step, a `Rehearsal` decides.
+That calls no step's function, so among inner steps only the strand tells.
 """
 
 from __future__ import annotations
@@ -79,17 +79,19 @@ class _Sequel(NamedTuple):
     kind: str
     link: _Link
     races: set[str]
+    within: Try | None = None
+    """The step whose function has asked for it, if the failure is inside of that, too."""
 
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
-    """Return what a trial must show before `judge` can decide, if anything."""
+    """Return what a rehearsal must show before `judge` can decide, if anything."""
     if ledger.strictness is not Strictness.STRICT:
         return None
     causes = failures.causes(error, is_strict=True)
     candidates = _candidates(ledger, causes)
     sequels = list(_sequels(ledger, candidates))
     final = {it.failure for it in sequels if it.link is _Link.CERTAIN}
-    doubts = [it for it in sequels if it.failure not in final and it.failure.within is None]
+    doubts = [it for it in sequels if it.failure not in final and it.within is None]
     if not doubts or any(id(it.error) in causes for it in final):
         return None
     return Question(
@@ -101,7 +103,7 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
 
 
 def judge(ledger: Ledger, error: BaseException, reached: set[Ask]) -> AttemptEnd:
-    """Decide for a task that has raised this. `reached` is the answer of the trial."""
+    """Decide for a task that has raised this. `reached` is the answer of the rehearsal."""
     is_strict = ledger.strictness is Strictness.STRICT
     causes = failures.causes(error, is_strict=is_strict)
     candidates = _candidates(ledger, causes)
@@ -180,7 +182,7 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
     """Yield the steps that may be reactions to these failures."""
     begun = [it for it in ledger.tries if it.has_begun and it.role is not Role.IMPLIED]
     skipped = ledger.skipped()
-    # A trial holds the first of the tries that would run again, so it reaches no later one.
+    # A rehearsal holds the first of the tries that would run again, so it reaches no later one.
     first = {it.name: it.nth for it in sorted(candidates, key=lambda it: -it.nth)}
     for failure in ledger.failed[:]:
         outcome = failure.outcome
@@ -190,8 +192,8 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
             is_repetition = step.name == failure.name and step in candidates
             if not is_repetition and (link := _link(step, failure)):
                 ask = Ask(step.name, first[step.name] if step in candidates else step.nth)
-                yield _Sequel(failure, ask, step.kind, link, step.races)
-        for stored in skipped if failure.within is None else ():
+                yield _Sequel(failure, ask, step.kind, link, step.races, _around(step, failure))
+        for stored in skipped if failure.may_be_outside else ():
             if stored.number > outcome.number:
                 ask = Ask(stored.name, stored.failed_try or 0)
                 yield _Sequel(failure, ask, stored.kind, _Link.SKIPPED, set())
@@ -213,14 +215,23 @@ def _is_in_view(step: Try, failure: Try) -> bool:
     """Return whether a step counts by itself. Otherwise the step or race around either one does."""
     if not step.races <= failure.races:
         return False
-    return failure.is_inside(step.within) if step.within else failure.within is None
+    return bool(_around(step, failure)) or (step.may_be_outside and failure.may_be_outside)
+
+
+def _around(step: Try, failure: Try) -> Try | None:
+    outer = step.within
+    if not outer or not failure.is_inside(outer):
+        return None
+    # A step that has succeeded repeats no inner one, so only a sibling's failure could run again.
+    is_beside = outer.error is None and step.may_be_outside and failure.may_be_outside
+    return None if is_beside else outer
 
 
 def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, str]:
     """Return each failure that has a reaction, with the name of that step."""
     found: dict[Try, str] = {}
     for each in sorted(sequels, key=lambda it: it.link.value):
-        if reached is None or each.failure.within:
+        if reached is None or each.within:
             is_reaction = each.link in (_Link.CERTAIN, _Link.LIKELY)
         else:
             is_reaction = each.link is _Link.CERTAIN or each.step not in reached
@@ -230,9 +241,9 @@ def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, st
 
 
 def _unproven(sequels: Iterable[_Sequel]) -> str | None:
-    """Return the warning for inner failures that run again without a trial."""
+    """Return the warning for inner failures that run again without a rehearsal."""
     for each in sequels:
-        if (outer := each.failure.within) and each.kind == STEP:
+        if each.within and (outer := each.failure.within) and each.kind == STEP:
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
                 "begun beside it after its failure. To let strict_steps check that this is no "

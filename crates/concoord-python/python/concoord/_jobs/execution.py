@@ -19,16 +19,16 @@ from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
 from concoord._jobs.ledger import RUNS_AGAIN, Strictness
+from concoord._jobs.rehearsal import Rehearsal
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.trial import Trial
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import ERROR_CHARS_MAX, SLEEP, TRACEBACK_CHARS_MAX, Step, Wait
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator
 
     from concoord._jobs.attempt_end import Ask
     from concoord._jobs.tasks import BaseTask
@@ -113,7 +113,7 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
         try:
             yield lambda: task.function(job, *args, **kwargs)
         except BaseException as error:
-            if isinstance(run, Trial):  # the hooks have seen the failure of this attempt
+            if isinstance(run, Rehearsal):  # the hooks have seen the failure of this attempt
                 raise run.lease.interruption() from None
             raised = error
             if isinstance(error, TypeError) and not is_of_2_1:
@@ -166,18 +166,18 @@ async def _execute(run: Run, call_task: CallTask) -> None:
         elif isinstance(outcome, bytes):
             await _finish(run, outcome)
         else:
-            await _fail(run, outcome, await _hold_trial(run, outcome, call_task))
+            await _fail(run, outcome, call_task)
 
 
-async def _hold_trial(run: Run, error: BaseException, call_task: CallTask) -> set[Ask]:
+async def _hold_rehearsal(run: Run, error: BaseException, call_task: CallTask) -> set[Ask]:
     """Return the later steps that don't depend on the failures which end the attempt."""
     if (question := attempt_end.question(run.ledger, error)) is None:
         return set()
-    trial = Trial(run, question)
-    await trial.conduct(call_task)
+    rehearsal = Rehearsal(run, question)
+    await rehearsal.conduct(call_task)
     if run.lease.phase is Phase.LEFT:
         raise run.lease.interruption()
-    return trial.reached
+    return rehearsal.reached
 
 
 async def _object(run: Run, outcome: Outcome) -> None:
@@ -207,14 +207,15 @@ async def _finish(run: Run, result: bytes) -> None:
         await _fail(run, error)
 
 
-async def _fail(run: Run, error: BaseException, reached: Iterable[Ask] = ()) -> None:
-    end = attempt_end.judge(run.ledger, error, set(reached))
-    advice = end.advice
-    if failure := attempt_end.partial_copy(run.ledger, error):
-        if not run.is_strict:
-            await _run_again(run, failure)
-        advice = failures.missing_part_advice(failure.name)
+async def _fail(run: Run, error: BaseException, call_task: CallTask | None = None) -> None:
+    partial = attempt_end.partial_copy(run.ledger, error)
+    if partial and not run.is_strict:
+        await _run_again(run, partial)
+    # Before the rehearsal, during which the job may leave this worker.
     log.error("%r has failed", run.lease, exc_info=error)
+    reached = await _hold_rehearsal(run, error, call_task) if call_task else set()
+    end = attempt_end.judge(run.ledger, error, reached)
+    advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:
         run.warn(end.warning)
     await _flush(run)
