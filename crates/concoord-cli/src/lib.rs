@@ -9,6 +9,7 @@ mod backup;
 mod client_errors;
 mod cluster_calls;
 mod cluster_classes;
+mod command_groups;
 mod commands;
 mod exit;
 mod member_statuses;
@@ -62,7 +63,6 @@ const OPTIONAL_COMMANDS: [(&str, &str); 7] = [
     bin_name = "concoord",
     version,
     about = "Keeps live, linearizable copies of an ordinary object on several replicas.",
-    help_template = "{name} {version}\n{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}{after-help}",
     after_help = "Try:     concoord dev\n\
                   Start:   concoord replica -o concoord.object.counter.Counter -a 127.0.0.1 -p 14000\n\
                   Use:     concoord call increment\n\
@@ -239,7 +239,7 @@ where
 }
 
 fn read_command_line(arguments: &[OsString]) -> Result<Program, clap::Error> {
-    let command = parse::with_clean_values(Program::command());
+    let command = parse::with_clean_values(command_groups::add_to(Program::command()));
     Program::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 
@@ -330,7 +330,8 @@ fn run(
             Ok(())
         }
         None => {
-            output::say(Program::command().render_help().to_string().trim_end());
+            let help = command_groups::add_to(Program::command()).render_help();
+            output::say(help.to_string().trim_end());
             Ok(())
         }
     }
