@@ -273,6 +273,15 @@ def test_openapi_document_is_valid_and_has_the_types_of_the_class(dev: Dev) -> N
     assert properties == {"customer": {"type": "string"}, "cents": {"type": "integer"}}
 
 
+def test_openapi_document_can_be_limited_to_the_classes_of_the_user(dev: Dev) -> None:
+    whole = dev.ask("GET", "openapi.json?unknown=1")
+    own = dev.ask("GET", "openapi.json?own=true")
+    assert "Invoices" in [tag["name"] for tag in own["tags"]]
+    assert not any(tag["x-class"].startswith("concoord.") for tag in own["tags"])
+    assert own["paths"]["/v1/call/Invoices/issue"] == whole["paths"]["/v1/call/Invoices/issue"]
+    assert "/v1/call/Map/put" in whole["paths"].keys() - own["paths"].keys()
+
+
 @pytest.mark.timeout(300)
 @pytest.mark.long
 def test_generated_typescript_client_compiles_and_runs(dev: Dev, tmp_path: Path) -> None:

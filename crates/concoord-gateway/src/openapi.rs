@@ -7,11 +7,13 @@ use concoord::{Interface, Method, Parameter, ParameterKind};
 use concoord_protocol::builtin::{self, Role, SessionRule};
 use concoord_protocol::interface::is_callable;
 use concoord_protocol::operation::Operation;
+use hyper::http::request::Parts;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json, json};
 
 use crate::problem::Problem;
-use crate::query::name_in_query;
+use crate::query::{flag, name_in_query};
+use crate::request::parameters_and;
 use crate::tokens::TokenClient;
 
 /// Maximum depth of an annotation that is translated. Deeper parts allow any value.
@@ -27,7 +29,10 @@ struct Schemas {
 }
 
 #[expect(clippy::indexing_slicing, reason = "the fixed part has these objects")]
-pub(crate) async fn document(token_client: &TokenClient) -> Result<Json, Problem> {
+pub(crate) async fn document(head: &Parts, token_client: &TokenClient) -> Result<Json, Problem> {
+    // Earlier releases ignore all parameters.
+    let [own] = parameters_and(head, ["own"], &[], |_, _| true)?;
+    let is_only_own = flag("own", own.as_deref())?;
     let classes = token_client.classes().await?;
     let hosted = token_client.schemas(&classes).await?;
     let mut document: Json = include_str!("openapi.json").parse().expect("the file is JSON");
@@ -43,6 +48,9 @@ pub(crate) async fn document(token_client: &TokenClient) -> Result<Json, Problem
     });
     let mut tags = Vec::new();
     for interface in classes.all() {
+        if is_only_own && interface.class.starts_with("concoord.") {
+            continue;
+        }
         let class = classes.name_of(interface);
         let indexes = hosted["indexes"][&interface.class].as_object().cloned().unwrap_or_default();
         tags.push(json!({

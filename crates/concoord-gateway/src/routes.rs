@@ -125,7 +125,7 @@ impl Gateway {
             }
             // The bounds in its schemas must stay numbers.
             Endpoint::OpenApi => {
-                let document = openapi::document(token_client).await?;
+                let document = openapi::document(head, token_client).await?;
                 return whole(token_client, "application/json", format!("{document}\n"));
             }
         };
