@@ -117,6 +117,7 @@ def test_text_finds_each_key_that_it_may_mean_in_pages(keys):
     cursor = keys.ask("value=42&limit=2")["next"]
     assert keys.names(f"value=42&after={cursor}") == ["1"]
     assert keys.names("value=" + quote('{"$int":"42"}')) == ["0", "2"]
+    assert keys.names("value=" + quote('"42"')) == ["0", "2", "1"]
     assert "ambiguous" in keys.ask("start=42")["detail"]
 
 

@@ -120,6 +120,9 @@ class _Reader:
                 # They may be of several classes.
                 members = self._members(place)
                 found += (sort_key(it) for it in members if text_forms.is_member(text, it))
+        # If other kinds ignore the quotes of JSON, a `str` must not be the only one that is missed.
+        if any(it[0] != Kind.TEXT for it in found):
+            found += text_forms.in_quotes(text)
         # A text that names its type is a `str` only if such a one is stored.
         if typed := text_forms.typed(text):
             found = [*typed, *(it for it in found if self._has(place.prefix + it))]

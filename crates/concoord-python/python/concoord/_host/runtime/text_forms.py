@@ -42,6 +42,14 @@ def sort_keys(text: str, example: Any) -> list[bytes]:
     return [it for it in found if it[0] == kind]
 
 
+def in_quotes(text: str) -> list[bytes]:
+    """Return the sort key of a `str` in the quotes of JSON, or nothing."""
+    with contextlib.suppress(*_INVALID):
+        if text.startswith('"'):
+            return [sort_key(json.loads(text))]
+    return []
+
+
 def is_member(text: str, member: enum.Enum) -> bool:
     """Return whether a text is the name or the value of a member."""
     shown = plain_json(member)
