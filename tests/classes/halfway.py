@@ -25,6 +25,11 @@ class Halfway:
         self.items = concoord.SortedDict()
         self.key = None
 
+    def store_unsavable(self, is_function):
+        self.marks.append(1)
+        item = self.items[0] = []
+        item.append((lambda: self) if is_function else iter(it for it in ()))
+
     def plain(self, plan):
         return self._follow(plan)
 

@@ -1,11 +1,15 @@
 """The class of an error tells the truth about the effect of its call."""
 
 import contextlib
+import json
 import pickle
 import random
+import subprocess
 
 import pytest
 from halfway import Halfway
+from support.browser import gateway
+from support.dev import CONCOORD
 
 import concoord
 import concoord.testing
@@ -28,11 +32,14 @@ TOO_LARGE = 5 << 20
 
 
 @pytest.fixture(scope="module")
-def session():
-    with (
-        concoord.testing.Cluster(1, Halfway) as cluster,
-        contextlib.closing(concoord.Session(cluster.address)) as session,
-    ):
+def cluster():
+    with concoord.testing.Cluster(1, Halfway) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def session(cluster):
+    with contextlib.closing(concoord.Session(cluster.address)) as session:
         at(session, "owner").plain([("key", "taken")])
         yield session
 
@@ -83,6 +90,30 @@ def test_result_that_cannot_be_sent_tells_whether_the_change_stays(session, meth
         getattr(halfway, method)([("mark", 1), ("return", result)])
     is_partly_run = isinstance(raised.value, PartlyRunError)
     assert is_partly_run == (1 in halfway.state()[0])
+
+
+@pytest.mark.parametrize("is_function", [False, True])
+def test_item_that_cannot_be_saved_at_the_end_of_a_plain_method_is_partly_run(session, is_function):
+    halfway = at(session, f"unsavable-{is_function}")
+    with pytest.raises(PartlyRunError):
+        halfway.store_unsavable(is_function)
+    assert halfway.state()[0] == [1]
+
+
+def test_gateway_and_command_tell_that_a_call_is_partly_run(cluster):
+    def problem(api, method, plan):
+        with contextlib.closing(api.send("POST", f"call/Halfway/{method}", [plan])) as sent:
+            return json.load(sent.getresponse())
+
+    plan = [["mark", 1], ["raise", "QuotaError"]]
+    with gateway(cluster.address) as api:
+        assert problem(api, "plain", plan)["partly_run"] is True
+        assert problem(api, "plain", [["return", TOO_LARGE]])["partly_run"] is True
+        assert "partly_run" not in problem(api, "whole", plan)
+    for method in "plain", "whole":
+        words = "call", "-b", cluster.address, "--class=Halfway", method, json.dumps([plan])
+        done = subprocess.run([*CONCOORD, *words], capture_output=True, text=True, check=False)
+        assert ("may have left changes" in done.stderr) == (method == "plain"), done
 
 
 def test_refusal_of_a_plain_hook_is_partly_run(session):

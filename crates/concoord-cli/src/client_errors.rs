@@ -8,6 +8,8 @@ use concoord_server::observe::escape;
 use crate::exit::{Exit, Failure};
 use crate::options::cluster::UNREACHABLE_ADVICE;
 
+const PARTLY_RUN: &str = " (the call may have left changes)";
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match &error {
@@ -22,7 +24,8 @@ impl From<Error> for Failure {
             Error::Decode(_) | Error::Closed => Exit::Failed,
         };
         let message = if let Error::Raised(exception) = &error {
-            exception_line(exception)
+            let effect = if exception.is_partly_run() { PARTLY_RUN } else { "" };
+            exception_line(exception) + effect
         } else if exit == Exit::Unreachable {
             format!("{error}; {UNREACHABLE_ADVICE}")
         } else {

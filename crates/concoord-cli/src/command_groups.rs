@@ -36,9 +36,11 @@ pub(crate) fn add_to(program: Command) -> Command {
     let heading = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();
     let width = program.get_subcommands().map(|it| it.get_name().len()).max().unwrap_or(0);
-    let mut lines = vec!["{name} {version}\n{about-with-newline}\n{usage-heading} {usage}".to_owned()];
+    let mut lines =
+        vec!["{name} {version}\n{about-with-newline}\n{usage-heading} {usage}".to_owned()];
     for group in &GROUPS {
-        let mut commands = group.commands.iter().filter_map(|it| program.find_subcommand(it)).peekable();
+        let mut commands =
+            group.commands.iter().filter_map(|it| program.find_subcommand(it)).peekable();
         if commands.peek().is_some() {
             lines.push(format!("\n{heading}{}:{heading:#}", group.heading));
         }

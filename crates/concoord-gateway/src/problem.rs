@@ -68,6 +68,8 @@ struct Details<'a> {
     exception: Option<AsJson<'a, Exception>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     errors: Option<AsJson<'a, Value>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    partly_run: bool,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     warnings: &'a [String],
 }
@@ -160,6 +162,7 @@ impl Problem {
             call: self.call,
             exception: self.exception.as_deref().map(AsJson),
             errors: self.exception.as_deref().and_then(field_errors).map(AsJson),
+            partly_run: self.exception.as_deref().is_some_and(Exception::is_partly_run),
             warnings: &self.warnings,
         };
         integers.apply(serde_json::to_string(&details).expect("all keys are texts"))

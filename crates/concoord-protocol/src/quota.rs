@@ -219,9 +219,7 @@ impl fmt::Display for Excess {
 /// Whether an exception says that a quota has refused the call.
 #[must_use]
 pub fn is_quota_error(exception: &Exception) -> bool {
-    let mut attributes = exception.details.iter().flat_map(|details| &details.attributes);
-    let is_partly_run = attributes.any(|(name, _)| name == "partly_run");
-    (&*exception.module, &*exception.name) == ERROR && !is_partly_run
+    (&*exception.module, &*exception.name) == ERROR && !exception.is_partly_run()
 }
 
 impl fmt::Display for Size {

@@ -121,6 +121,14 @@ impl ExceptionDetails {
 }
 
 impl Exception {
+    /// Whether it is a `PartlyRunError`: its call may have left changes, whatever its class promises.
+    #[must_use]
+    pub fn is_partly_run(&self) -> bool {
+        let mut attributes = self.details.iter().flat_map(|details| &details.attributes);
+        (&*self.module, &*self.name) == ("concoord.exception", "ResultTooLargeError")
+            || attributes.any(|(name, _)| name == "partly_run")
+    }
+
     /// Creates an exception of a module with a message.
     #[must_use]
     pub fn of(module: &str, name: &str, message: impl Into<String>) -> Self {

@@ -15,6 +15,7 @@ use super::frames::Frame;
 use super::items::write_back;
 use super::object::Object;
 use super::objects::index_entries;
+use super::partly_run;
 use super::python::Atomicity;
 use super::runner::savepoints::Owner;
 use super::runner::undo::Image;
@@ -110,7 +111,7 @@ fn save_items<T>(
     {
         runner.host().unblock(py, signal.value(py))?;
     }
-    Err(in_place_of(py, result, error))
+    Err(in_place_of(py, result, partly_run::unsendable(py, runner, error)))
 }
 
 /// Returns the exception of a method whose end has failed. A hook's refusal of a removal must stay one.

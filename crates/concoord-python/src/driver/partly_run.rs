@@ -18,7 +18,7 @@ pub(super) fn raised(py: Python<'_>, runner: &Runner, error: PyErr) -> PyErr {
     into_error(runner.host().mark_if_own(py, &exception(py, &error)))
 }
 
-/// Returns what it gets if the result can't be sent, for this reason.
+/// Returns what it gets if the result can't be sent or an item can't be saved, for this reason.
 pub(super) fn unsendable(py: Python<'_>, runner: &Runner, reason: PyErr) -> PyErr {
     if !keeps_changes(runner) {
         return reason;

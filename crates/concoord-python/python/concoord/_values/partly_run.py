@@ -7,12 +7,16 @@ the attribute `partly_run`, which clients of earlier releases accept like any ot
 from __future__ import annotations
 
 import functools
+import pickle
 from typing import Any
 
 from concoord import exception
 from concoord.exception import ConcoordError, PartlyRunError
 
 ATTRIBUTE = "partly_run"
+
+_OF_ENCODING = TypeError, ValueError, AttributeError, pickle.PicklingError
+"""What ConCoord passes on if a result can't be sent, or an item can't be pickled."""
 
 
 def is_own(error: BaseException) -> bool:
@@ -26,7 +30,7 @@ def marked(error: BaseException) -> BaseException:
     """Return a copy that is a `PartlyRunError`. A method may have stored the original."""
     if isinstance(error, PartlyRunError):
         return error
-    if not is_own(error) and type(error) not in (TypeError, ValueError):
+    if not is_own(error) and type(error) not in _OF_ENCODING:
         return error
     copied = _create(type(error), error.args)
     vars(copied).update(vars(error))
