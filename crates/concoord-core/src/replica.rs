@@ -736,8 +736,7 @@ impl Replica {
             if self.base.phase() == Phase::Stopped {
                 return;
             }
-            let is_ready = || self.health.not_ready(&self.copies, self.base.facts()).is_none();
-            self.requests.release_keep_alives(is_ready);
+            self.release_keep_alives();
             let capacity = self.capacity();
             let parts = &mut self.base.proposing(&mut self.actions);
             self.requests.propose(capacity, self.snapshots.unfinished_bytes_max(), parts);
@@ -1200,6 +1199,11 @@ impl Replica {
         } else {
             self.stop(Err(FatalError::StoreDamaged(error)));
         }
+    }
+
+    fn release_keep_alives(&mut self) {
+        let is_ready = || self.health.not_ready(&self.copies, self.base.facts()).is_none();
+        self.requests.release_keep_alives(is_ready);
     }
 
     fn discard_store(&mut self, reason: RejoinReason) {

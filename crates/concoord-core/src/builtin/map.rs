@@ -255,7 +255,7 @@ impl Object for Map {
         }
         let arguments = EncodedArguments::split(&call.arguments).ok()?;
         let named = arguments.keyword.iter().find(|(name, _)| *name == "key");
-        let sent = arguments.positional.first().or(named.map(|(_, key)| key))?;
+        let sent = arguments.positional.first().or_else(|| named.map(|(_, key)| key))?;
         if !may_have_instances(sent) {
             return None;
         }
