@@ -111,6 +111,11 @@ def test_each_part_of_a_tuple_has_its_own_type(keys):
     assert keys.names("start=[1,2,0]&stop=[2]") == ["3", "4"]
 
 
+def test_number_in_quotes_is_a_bound_among_numbers(keys):
+    keys.store(1, 3)
+    assert keys.names("start=" + quote('"2"')) == ["1"]
+
+
 def test_text_finds_each_key_that_it_may_mean_in_pages(keys):
     keys.store(42, "42", 42, "43")
     assert keys.names("value=42&reverse") == ["1", "2", "0"]

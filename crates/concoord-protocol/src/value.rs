@@ -126,7 +126,7 @@ impl Exception {
     pub fn is_partly_run(&self) -> bool {
         let mut attributes = self.details.iter().flat_map(|details| &details.attributes);
         (&*self.module, &*self.name) == ("concoord.exception", "ResultTooLargeError")
-            || attributes.any(|(name, _)| name == "partly_run")
+            || attributes.any(|(name, value)| name == "partly_run" && *value == Value::Bool(true))
     }
 
     /// Creates an exception of a module with a message.

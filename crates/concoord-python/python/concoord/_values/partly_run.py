@@ -15,7 +15,14 @@ from concoord.exception import ConcoordError, PartlyRunError
 
 ATTRIBUTE = "partly_run"
 
-_OF_ENCODING = TypeError, ValueError, AttributeError, pickle.PicklingError
+_OF_ENCODING = (
+    TypeError,
+    ValueError,
+    AttributeError,
+    RuntimeError,
+    RecursionError,
+    pickle.PicklingError,
+)
 """What ConCoord passes on if a result can't be sent, or an item can't be pickled."""
 
 

@@ -120,9 +120,9 @@ class _Reader:
                 # They may be of several classes.
                 members = self._members(place)
                 found += (sort_key(it) for it in members if text_forms.is_member(text, it))
-        # If other kinds ignore the quotes of JSON, a `str` must not be the only one that is missed.
+        # Other kinds accept the quotes of JSON, so try the `str` without them, too.
         if any(it[0] != Kind.TEXT for it in found):
-            found += text_forms.in_quotes(text)
+            found += (it for it in text_forms.in_quotes(text) if self._has(place.prefix + it))
         # A text that names its type is a `str` only if such a one is stored.
         if typed := text_forms.typed(text):
             found = [*typed, *(it for it in found if self._has(place.prefix + it))]
