@@ -199,6 +199,33 @@ def test_job_whose_inner_step_does_not_fit_is_declined_before_any_call(jobs, loc
     assert (handle.result(), calls) == (7, [1, 2])
 
 
+def test_inner_misfit_that_only_a_call_shows_ends_the_job(jobs, local, monkeypatch):
+    async def task(job):
+        async def outer():
+            calls.append(job.attempt)
+            await job.step("inner", model, amount=7)
+            has_inner.set()
+            await has_sibling.wait()
+            raise OSError
+
+        async def sibling():
+            await job.step("b", has_inner.wait)
+            has_sibling.set()
+
+        has_inner = asyncio.Event()
+        has_sibling = asyncio.Event()
+        await asyncio.gather(job.step("outer", outer), sibling())
+
+    calls = []
+    model = define_price(monkeypatch, amount=(int, ...))
+    handle = deploy(jobs, task, strict_steps=True, backoff=1).start()
+    local.run()
+    define_price(monkeypatch, cents=(int, ...))
+    for _ in range(3):
+        local.advance(60)
+    assert (calls, handle.status()) == ([1, 2], "dead")
+
+
 @pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize("removed", ["first", "second"])
 def test_branch_of_gather_may_be_removed(jobs, local, is_strict, removed):

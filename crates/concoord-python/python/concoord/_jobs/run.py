@@ -77,6 +77,11 @@ class Objection(NamedTuple):
     """Whether it concerns the code in the function of a step, which each offer would call."""
 
 
+def _is_in_function() -> bool:
+    step = _running.get()
+    return step is not None and step.kind == STEP
+
+
 class Run:
     """Performs the steps and waits of a task."""
 
@@ -270,7 +275,7 @@ class Run:
         try:
             error = await (self._replay(step, stored) if stored else produce(step))
             if error is None and step.outcome:
-                value, error = self._read(step.outcome)
+                value, error = self._read(step.outcome, is_in_step=_is_in_function())
         except BaseException as raised:
             error = raised
             # This takes precedence over a result that the task has not seen.
@@ -304,7 +309,7 @@ class Run:
                 step.is_late = True
         return None
 
-    def _read(self, outcome: Step) -> Ending:
+    def _read(self, outcome: Step, *, is_in_step: bool) -> Ending:
         """Return a copy of a result, so that the first run gets what later ones get."""
         if outcome.result is None:
             # `StoredJob.retry` recognizes this text.
@@ -318,13 +323,13 @@ class Run:
                 value, misfit = read_stored(outcome.result)
         except Exception as error:
             # The task would take it for a failure of the step.
-            self._decline(Objection(f"{what} can't be read: {failures.line(error)}"))
+            self._decline(Objection(f"{what} can't be read: {failures.line(error)}", is_in_step))
         texts = [f"{what}: {it}" for it in dropped]
         if misfit is not None:
             texts.append(f"{what} no longer fits the class {misfit.__concoord_class__}")
         for text in texts:
             if self.is_strict:
-                self._decline(Objection(text))
+                self._decline(Objection(text, is_in_step))
             self.warn(text)
         return Ending((outcome.note, value) if outcome.kind == ANY_SIGNAL else value)
 
@@ -350,7 +355,7 @@ class Run:
             # If the code does not fit the inner steps of an earlier run, no function is called.
             self._has_read_ahead = True
             for each in self.ledger.unfinished_parts():
-                self._read(each)
+                self._read(each, is_in_step=False)
         while lease.is_in_doubt() and lease.phase is Phase.WORKING:
             await lease.scheduler.sleep(GLANCE_SECONDS)
         if lease.phase is Phase.STOPPING and not self.is_in_step:
@@ -512,8 +517,7 @@ class Run:
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""
         if self.is_strict:
-            step = _running.get()
-            self._decline(Objection(text, is_in_step=step is not None and step.kind == STEP))
+            self._decline(Objection(text, _is_in_function()))
         self.warn(text)
 
     def _decline(self, objection: Objection) -> NoReturn:
