@@ -345,3 +345,121 @@ def test_handler_runs_again_after_a_rehearsal_only_in_threads(jobs, either):
     is_async = either(send) is send
     check_final(jobs, in_loop if is_async else in_thread)
     assert blocks[2:] == (["finally"] if is_async else ["except", "finally"])
+
+
+async def with_block(semaphore):
+    async with semaphore:
+        yield
+
+
+async def with_stack(semaphore):
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(semaphore)
+        yield
+
+
+@pytest.mark.parametrize("generate", [with_block, with_stack])
+def test_generator_that_ends_in_another_task_gives_its_place_back_once(jobs, generate):
+    async def task(job):
+        async def consume(name):
+            generator = generate(semaphore)
+            await anext(generator)
+            try:
+                await job.step(name, functions.get(name, int))
+            finally:
+                await asyncio.create_task(close(generator))
+
+        semaphore = asyncio.Semaphore(2)
+        semaphores.append(semaphore)
+        errors = await asyncio.gather(*map(consume, "abc"), return_exceptions=True)
+        raise_all([it for it in errors if it])
+
+    async def close(generator):
+        await generator.aclose()
+
+    semaphores = []
+    functions = {it: flaky(OSError()) for it in "ab"}
+    check_retried(jobs, task)
+    assert [it._value for it in semaphores] == [2, 2, 2]
+
+
+@pytest.mark.parametrize("generate", [with_block, with_stack])
+def test_generator_that_was_left_is_no_second_holder_of_a_lock(jobs, generate):
+    async def task(job):
+        async def send():
+            async with lock:
+                shipped.append(await job.step("ship", ship))
+
+        async def undo():
+            async with lock:
+                if not shipped:
+                    await job.step("refund", int)
+
+        lock = asyncio.Semaphore()
+        shipped = []
+        async for _ in generate(lock):
+            break
+        error, _ = await asyncio.gather(send(), undo(), return_exceptions=True)
+        if error:
+            raise error
+
+    ship = flaky(OSError())
+    check_final(jobs, task)
+
+
+def refunding_after_any_error(send, seconds, **options):
+    def task(job):
+        with ThreadPoolExecutor(2, initargs=(job,), **options) as pool:
+            errors = []
+            try:
+                pool.submit(send, job).result(timeout=seconds if is_rehearsal(job) else 60)
+            except Exception as error:
+                errors.append(error)
+            if errors:  # in the handler, this would need no rehearsal
+                job.step("refund", int)
+            raise_all(errors)
+
+    return task
+
+
+def test_time_out_of_a_future_waits_for_a_step_that_comes_late(jobs):
+    def send(job):
+        if is_rehearsal(job):
+            until(lambda: glances.call_count > 1 or job._run.is_over)
+        job.step("ship", ship)
+
+    ship = flaky(OSError())
+    with (
+        patch.object(run, "SIBLING_LAG_SECONDS", 0),
+        patch.object(futures, "wait", wraps=futures.wait) as glances,
+    ):
+        check_final(jobs, refunding_after_any_error(send, 5))
+
+
+def test_pool_that_breaks_in_a_rehearsal_makes_the_failure_final(jobs):
+    def connect(job):
+        if is_rehearsal(job):
+            raise ConnectionError
+
+    ship = flaky(OSError())
+    task = refunding_after_any_error(lambda job: job.step("ship", ship), None, initializer=connect)
+    check_final(jobs, task)
+
+
+@pytest.mark.parametrize("state", ["done", "dead"])
+def test_job_that_timing_leads_two_ways_gets_a_warning(jobs, local, state):
+    async def task(job):
+        shipping = asyncio.ensure_future(job.step("ship", ship))
+        await asyncio.wait([shipping], timeout=0.01 if is_rehearsal(job) else 60)
+        if not shipping.done() or shipping.exception():
+            await job.step("refund", int)
+        await shipping
+        if state == "dead":
+            raise ValueError
+
+    ship = flaky(OSError())
+    handle = deploy(jobs, task, strict_steps=True).start()
+    local.run()
+    assert (handle.status(), ship.call_count) == (state, 2)
+    warnings = jobs.show(handle.id)["warnings"]
+    assert list(warnings) == ["the task has ended without the stored step 'refund'"]

@@ -148,6 +148,14 @@ def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
     return TryEnd(repeated, _unproven(it for it in sequels if it.failure in repeated))
 
 
+def passed_over(ledger: Ledger, reached: set[Ask]) -> list[Step]:
+    """Return the stored steps that a failed run has skipped, although it has got a later result."""
+    outcomes = (it.outcome for it in list(ledger.tries) if it.outcome)
+    last = max((it.number for it in outcomes if it.failed_try is None), default=-1)
+    earlier = (it for it in ledger.skipped() if it.number < last)
+    return [it for it in earlier if Ask(it.name, it.failed_try or 0) not in reached]
+
+
 def partial_copy(ledger: Ledger, error: BaseException) -> Step | None:
     """Return a stored failure, if the task has raised this for want of a part of its exception."""
     of_steps = {id(it.error) for it in ledger.failed}

@@ -197,9 +197,13 @@ async def _object(run: Run, outcome: Outcome) -> None:
         await run.lease.decline(failures.sendable(text))
 
 
-async def _finish(run: Run, result: bytes) -> None:
-    if skipped := run.ledger.skipped():
+def _warn_of(run: Run, skipped: list[Step]) -> None:
+    if skipped:
         run.warn(f"the task has ended without the stored step {skipped[0].name!r}")
+
+
+async def _finish(run: Run, result: bytes) -> None:
+    _warn_of(run, run.ledger.skipped())
     await _flush(run)
     try:
         await run.lease.finish(result)
@@ -218,6 +222,8 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
     advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:
         run.warn(end.warning)
+    if call_task and run.is_strict:
+        _warn_of(run, attempt_end.passed_over(run.ledger, reached))
     await _flush(run)
     leaves = failures.leaves(error)
     line = failures.line(next((it for it in leaves if isinstance(it, FatalJobError)), leaves[0]))

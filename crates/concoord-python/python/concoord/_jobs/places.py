@@ -13,6 +13,7 @@ import collections
 import contextlib
 import contextvars
 import functools
+import sys
 import threading
 import time
 from concurrent import futures
@@ -23,6 +24,7 @@ from concoord._jobs import run, strands
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from types import FrameType
 
     from concoord._jobs.step_threads import Submit, Work
 
@@ -30,9 +32,11 @@ if TYPE_CHECKING:
 class _Place:
     """What a `with` block, or a function in a pool, keeps from others."""
 
-    def __init__(self, of: object, release: Callable[[], object]) -> None:
+    def __init__(self, of: object, release: Callable[[], object], block: int | None = None) -> None:
         self.of = of
-        self.runner = strands.runner()
+        self.block = block
+        self.runner = id(strands.runner())
+        """These two are ids, since a reference could keep a generator from being finalized."""
         self.is_held = False
         """Whether a held step keeps it from being given back."""
         self._release = release
@@ -57,6 +61,8 @@ class _Place:
 
 _taken: contextvars.ContextVar[tuple[_Place, ...]] = contextvars.ContextVar("places", default=())
 _lender: contextvars.ContextVar[Lender | None] = contextvars.ContextVar("lender", default=None)
+_open: dict[_Place, bool] = {}
+"""The places in semaphores whose blocks have not ended. They may outlast their rehearsal."""
 _watching: set[Lender] = set()
 _wrapping = threading.Lock()
 
@@ -74,6 +80,8 @@ class Lender:
         """The semaphores that were seen with two holders. They don't tell their limit."""
         self._backlogs: dict[object, _Backlog] = {}
         self.holds_steps = False
+        self.has_broken_pool = False
+        """If so, the task gets an error that it might treat like a held failure."""
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -141,20 +149,23 @@ class _PatientFuture(Future[Any]):
         self._lender = lender
 
     def result(self, timeout: float | None = None) -> Any:
-        self._outlast_rehearsal(timeout)
-        return super().result(timeout)
+        return super().result(self._outlast_rehearsal(timeout))
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        self._outlast_rehearsal(timeout)
-        return super().exception(timeout)
+        return super().exception(self._outlast_rehearsal(timeout))
 
-    def _outlast_rehearsal(self, timeout: float | None) -> None:
+    def _outlast_rehearsal(self, timeout: float | None) -> float | None:
+        """Return what is left of the time-out."""
+        if timeout is None:
+            return None
+        started = time.monotonic()
         # Only a held step ends a rehearsal that stalls, and the first may still be on its way.
-        until = time.monotonic() + run.SIBLING_LAG_SECONDS
-        while timeout is not None and not self.done() and self._lender in _watching:
+        until = started + max(run.SIBLING_LAG_SECONDS, timeout)
+        while not self.done() and self._lender in _watching:
             if not self._lender.holds_steps and time.monotonic() > until:
-                return
+                break
             futures.wait([self], run.GLANCE_SECONDS)
+        return max(0, started + timeout - time.monotonic())
 
 
 class _Backlog:
@@ -185,9 +196,20 @@ class _Backlog:
 
         inherited = _taken.get()
         self._waiting[future] = follow
-        submit(functools.partial(self._run, future)).add_done_callback(
-            lambda it: it.cancelled() and future.cancel()
-        )
+        try:
+            inner = submit(functools.partial(self._run, future))
+        except futures.BrokenExecutor:
+            self._lender.has_broken_pool = True
+            raise
+        inner.add_done_callback(functools.partial(self._forward, future))
+
+    def _forward(self, future: Future[Any], inner: Future[Any]) -> None:
+        if inner.cancelled():
+            future.cancel()
+        elif error := inner.exception():
+            self._lender.has_broken_pool = True
+            if self._waiting.pop(future, None) and future.set_running_or_notify_cancel():
+                future.set_exception(error)
 
     def unblock(self) -> None:
         if self._pool._max_workers > 1 and self._waiting and self._running and not self._busy:
@@ -233,7 +255,9 @@ def _wrap_for_loop(cls: Any) -> None:
         if lender is None or lender not in _watching:
             return await plain_enter(self)
         loop = asyncio.get_running_loop()
-        with _entering(_Place(self, lambda: loop.call_soon_threadsafe(self.release)), [lender]):
+        block = _block_of(sys._getframe(1))
+        place = _Place(self, lambda: loop.call_soon_threadsafe(self.release), block)
+        with _entering(place, [lender]):
             return await plain_enter(self)
 
     async def leave(self: Any, *error: object) -> Any:
@@ -249,7 +273,7 @@ def _wrap_for_threads(cls: Any) -> None:
     def enter(self: Any, *args: Any, **kwargs: Any) -> Any:
         if args or kwargs or not (lenders := _lenders_of_thread()):
             return plain_enter(self, *args, **kwargs)
-        with _entering(_Place(self, self.release), lenders):
+        with _entering(_Place(self, self.release, _block_of(sys._getframe(1))), lenders):
             return plain_enter(self)
 
     def leave(self: Any, *error: object) -> Any:
@@ -278,19 +302,33 @@ def _entering(place: _Place, lenders: list[Lender]) -> Iterator[None]:
     finally:
         for each in lenders:
             each.queued.discard(place)
-    _taken.set((*_taken.get(), place))
+    _open[place] = True
+    _taken.set((*(it for it in _taken.get() if it.is_taken), place))
     for each in lenders:
         each.entered.add(place)
 
 
+def _block_of(caller: FrameType) -> int | None:
+    """Identify a `with` block by its frame. An `ExitStack` or a wrapper leaves in another frame."""
+    return id(caller) if {"__enter__", "__aenter__"}.isdisjoint(caller.f_code.co_names) else None
+
+
 def _must_release(semaphore: object) -> bool:
-    """Forget the caller's last place in a semaphore. Return False if that was lent."""
-    taken = _taken.get()
-    # An asyncio task also inherits the places of the one that has started it.
-    own = [it for it in taken if it.of is semaphore and it.runner is strands.runner()]
-    if not own:
+    """Forget the place that the caller's caller leaves. Return False if that was lent.
+
+    A generator may leave in another thread or asyncio task than it has entered in. If this takes
+    the place of another holder, that one releases instead, so the count still ends right.
+    """
+    places = [it for it in reversed(_open.copy()) if it.of is semaphore]
+    if not places:
         return True
-    _taken.set(tuple(it for it in taken if it is not own[-1]))
-    for each in _watching.copy():
-        each.entered.discard(own[-1])
-    return own[-1].claim()
+    caller = sys._getframe(1).f_back
+    of_block = [it for it in places if it.block == id(caller)]
+    of_runner = [it for it in places if it.runner == id(strands.runner())]
+    of_anyone = [it for it in places if it.block is None]
+    for place in (*of_block, *of_runner, *of_anyone):
+        if _open.pop(place, False):
+            for each in _watching.copy():
+                each.entered.discard(place)
+            return place.claim()
+    return True

@@ -74,7 +74,7 @@ class Rehearsal(Run):
     def is_over(self) -> bool:
         """Whether the held steps are released."""
         has_left = self._real_lease.phase is Phase.LEFT or self.lease.phase is not Phase.WORKING
-        return self._is_closed or has_left or not self._missing
+        return self._is_closed or has_left or self._lender.has_broken_pool or not self._missing
 
     @property
     def is_working(self) -> bool:
