@@ -44,6 +44,14 @@ class Question(NamedTuple):
     concerns_earlier_run: bool
 
 
+class Answer(NamedTuple):
+    """What the task has asked for in a rehearsal before it got a held failure."""
+
+    reached: set[Ask]
+    delayed: set[Ask]
+    """Those that have followed an idle wait: a sleep, or a time-out on a held step."""
+
+
 class TryEnd(NamedTuple):
     """The inner failures that run again in the next try of a step."""
 
@@ -102,13 +110,13 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
     )
 
 
-def judge(ledger: Ledger, error: BaseException, reached: set[Ask]) -> AttemptEnd:
-    """Decide for a task that has raised this. `reached` is the answer of the rehearsal."""
+def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
+    """Decide for a task that has raised this."""
     is_strict = ledger.strictness is Strictness.STRICT
     causes = failures.causes(error, is_strict=is_strict)
     candidates = _candidates(ledger, causes)
     sequels = list(_sequels(ledger, candidates))
-    reactions = _reactions(sequels, reached if is_strict else None)
+    reactions = _reactions(sequels, answer.reached if is_strict else None)
     retried = _without(candidates, set(reactions)) if is_strict else candidates
     failed = [it for it in ledger.failed if it.outcome and it.outcome.failed_try is not None]
     keys = [it.outcome.key for it in failed if it in retried and it.outcome]
@@ -123,7 +131,8 @@ def judge(ledger: Ledger, error: BaseException, reached: set[Ask]) -> AttemptEnd
         )
         return AttemptEnd(keys, is_fatal=True, advice=reason)
     advice = None
-    warning = _unproven(it for it in sequels if it.failure in retried) if is_strict else None
+    doubts = [it for it in sequels if it.failure in retried] if is_strict else []
+    warning = _timed(doubts, answer.delayed) or _unproven(doubts)
     if not is_fatal and not culprits:
         advice = _advice(ledger, [it for it in failed if it not in retried])
     if reactions and ledger.strictness is Strictness.WARNING:
@@ -246,6 +255,18 @@ def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, st
         if is_reaction:
             found.setdefault(each.failure, each.step.name)
     return found
+
+
+def _timed(sequels: list[_Sequel], delayed: set[Ask]) -> str | None:
+    """Return the warning for a failure that runs again, although a time-out may stand in for it."""
+    for each in sequels:
+        if each.step in delayed and each.kind == STEP:
+            return (
+                f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
+                "begun after its failure, and follows a sleep or a time-out. If it is a reaction, "
+                "the job may take both ways: use job.timeout. For a pause, use job.sleep"
+            )
+    return None
 
 
 def _unproven(sequels: Iterable[_Sequel]) -> str | None:

@@ -15,6 +15,7 @@ from concoord import _traceback
 from concoord._client import tracing
 from concoord._client.blocking import finish
 from concoord._jobs import attempt_end, failures, step_threads, strands
+from concoord._jobs.attempt_end import Answer
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
@@ -30,7 +31,6 @@ from concoord.object._jobterms import ERROR_CHARS_MAX, SLEEP, TRACEBACK_CHARS_MA
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterator
 
-    from concoord._jobs.attempt_end import Ask
     from concoord._jobs.tasks import BaseTask
 
     WaitFor = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -155,6 +155,7 @@ async def _execute(run: Run, call_task: CallTask) -> None:
     outcome = await call_task(run)
     is_complete = run.end()
     await run.let_losers_end()
+    await run.let_cancelled_end()
     unsent = run.ledger.unsent
     # The task has not gone on after these. But the next attempt begins its races anew.
     unsent[:] = [it for it in unsent if it.is_given_up and is_complete and not run.objection]
@@ -169,15 +170,15 @@ async def _execute(run: Run, call_task: CallTask) -> None:
             await _fail(run, outcome, call_task)
 
 
-async def _hold_rehearsal(run: Run, error: BaseException, call_task: CallTask) -> set[Ask]:
+async def _hold_rehearsal(run: Run, error: BaseException, call_task: CallTask) -> Answer:
     """Return the later steps that don't depend on the failures which end the attempt."""
     if (question := attempt_end.question(run.ledger, error)) is None:
-        return set()
+        return Answer(set(), set())
     rehearsal = Rehearsal(run, question)
     await rehearsal.conduct(call_task)
     if run.lease.phase is Phase.LEFT:
         raise run.lease.interruption()
-    return rehearsal.reached
+    return Answer(rehearsal.reached, rehearsal.delayed)
 
 
 async def _object(run: Run, outcome: Outcome) -> None:
@@ -217,13 +218,13 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
         await _run_again(run, partial)
     # Before the rehearsal, during which the job may leave this worker.
     log.error("%r has failed", run.lease, exc_info=error)
-    reached = await _hold_rehearsal(run, error, call_task) if call_task else set()
-    end = attempt_end.judge(run.ledger, error, reached)
+    answer = await _hold_rehearsal(run, error, call_task) if call_task else Answer(set(), set())
+    end = attempt_end.judge(run.ledger, error, answer)
     advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:
         run.warn(end.warning)
     if call_task and run.is_strict:
-        _warn_of(run, attempt_end.passed_over(run.ledger, reached))
+        _warn_of(run, attempt_end.passed_over(run.ledger, answer.reached))
     await _flush(run)
     leaves = failures.leaves(error)
     line = failures.line(next((it for it in leaves if isinstance(it, FatalJobError)), leaves[0]))

@@ -28,7 +28,7 @@ from concoord.object._jobterms import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from concoord._jobs.strands import Asker
 
@@ -86,6 +86,8 @@ class Try:
     """These three count the beginnings and ends of all tries."""
     handles: set[Try] = dataclasses.field(default_factory=set)
     """The failures in whose `except` or `finally` block it was asked for."""
+    ancestry: Mapping[Asker, int] = dataclasses.field(default_factory=dict)
+    """For its asker, and for those that have started it, the last `asked` that has led here."""
     nth: int = 0
     """How many tries with this name have failed before."""
     repeats: Try | None = None

@@ -1,4 +1,4 @@
-"""What the branches of races still do when their race is over."""
+"""What cancelled steps, and the branches of a race that is over, still do."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Losers:
-    """The work of one run that a race may leave behind."""
+    """The work of one run that a race or a cancellation may leave behind."""
 
     def __init__(self) -> None:
         """Begin with none."""
@@ -20,12 +20,42 @@ class Losers:
         """The steps whose functions run, or are about to."""
         self.threads: list[StepThreads] = []
         """Those of the branches that have lost."""
+        self.cancelled: dict[Try, list[Future[Any]]] = {}
+        """The steps that the task has cancelled, with their work in pools, until that is judged."""
         self._futures: dict[Future[Any], Try] = {}
+        self._last: dict[Try, Future[Any]] = {}
 
     def add_future(self, future: Future[Any], step: Try) -> None:
         """Note what a step has given to a pool. A cancellation does not end that."""
         self._futures[future] = step
         future.add_done_callback(self._futures.pop)
+        if step in self.steps:
+            self._last[step] = future
+
+    def cancel(self, step: Try) -> None:
+        """Note that the task has cancelled a step. Its last thread may just have ended."""
+        running = [future for future, it in self._futures.copy().items() if it is step]
+        if last := self._last.get(step):
+            self.cancelled[step] = [*running, last]
+
+    def forget(self, step: Try) -> None:
+        """Note that a step has ended."""
+        self._last.pop(step, None)
+
+    def have_threads(self) -> bool:
+        """Return whether a thread of a cancelled step runs."""
+        return any(not it.done() for futures in self.cancelled.copy().values() for it in futures)
+
+    def take_warnings(self) -> list[str]:
+        """Stop following the cancelled steps. Name those that have, or may have, an effect."""
+        texts = []
+        while self.cancelled:
+            step, futures = self.cancelled.popitem()
+            if not all(it.done() for it in futures):
+                texts.append(f"the step {step.name!r} was cancelled, but its thread still runs")
+            elif any(not it.cancelled() and it.exception() is None for it in futures):
+                texts.append(f"the step {step.name!r} was cancelled, but its thread has succeeded")
+        return texts
 
     @property
     def are_working(self) -> bool:

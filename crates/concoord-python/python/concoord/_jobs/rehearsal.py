@@ -32,6 +32,9 @@ PATIENCE_SECONDS = 2
 PATIENCE_SECONDS_MAX = 60
 """This also limits the wait for the places that other jobs have in a pool or a semaphore."""
 
+IDLE_SECONDS = 0.2
+"""If the task asks for nothing in this time, it may be waiting for a held step with a time-out."""
+
 CANCELLATIONS_MAX = 10
 """So many are ignored by a held step. A scope of AnyIO cancels it in each turn of the loop."""
 
@@ -46,6 +49,8 @@ class Rehearsal(Run):
         self.threads = of.threads.new_part(self._hand_over)
         self.reached: set[Ask] = set()
         """What the task has asked for before it got a held failure."""
+        self.delayed: set[Ask] = set()
+        """The part of it that has followed an idle wait."""
         self._real_lease = of.lease
         self._question = question
         self._missing = set(question.wanted)
@@ -96,6 +101,8 @@ class Rehearsal(Run):
         if not self.is_over:
             asks = {Ask(it, step.nth) for it in step.names}
             self.reached.update(asks)
+            if self.delayed or self._idle_seconds >= IDLE_SECONDS:
+                self.delayed.update(asks)
             self._missing.difference_update(asks)
             self._idle_seconds = 0
             self._queued_seconds = 0

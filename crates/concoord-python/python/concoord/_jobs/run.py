@@ -28,6 +28,7 @@ from concoord._jobs.lease import JobLease, Phase, log
 from concoord._jobs.ledger import Ledger, Role, Strictness, Try
 from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
+from concoord._jobs.siblings import Siblings
 from concoord._jobs.values import encoded_result, read_stored, value_of
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -65,6 +66,12 @@ SIBLING_LAG_SECONDS = 2
 LEAD_SECONDS_MAX = 10
 """How long a new step waits at most for the task to come back to the stored way."""
 
+SIBLING_SECONDS_MAX = 10
+"""How long the reaction to a failure waits at most for the steps of siblings."""
+
+THREAD_SECONDS_MAX = 300
+"""How long a job waits at most for the thread of a cancelled step, which may be waiting for it."""
+
 current: contextvars.ContextVar[Run | None] = contextvars.ContextVar("run", default=None)
 _running: contextvars.ContextVar[Try | None] = contextvars.ContextVar("step", default=None)
 
@@ -96,6 +103,7 @@ class Run:
         self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
         self.threads = step_threads.StepThreads(self._hand_over)
         self.losers = Losers()
+        self.siblings = Siblings(self.warn)
         self.strands = strands.Strands()
         self.time_limit = time_limit
         self.objection: Objection | None = None
@@ -205,6 +213,42 @@ class Run:
             self._leave_lost_race()
             await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
+    async def let_cancelled_end(self) -> None:
+        """Wait for the threads of cancelled steps, and show what has become of them."""
+        await self._wait_while(
+            lambda: self.losers.have_threads() and self.lease.phase is not Phase.LEFT,
+            THREAD_SECONDS_MAX,
+        )
+        for text in self.losers.take_warnings():
+            self.warn(text)
+
+    async def _let_siblings_end(self, step: Try) -> None:
+        """Keep a reaction to a failure from overtaking the steps that run beside it."""
+
+        def running() -> list[Try]:
+            steps = (it for it in self.losers.steps.copy() if reaction.is_beside(it))
+            # Two reactions must not wait for each other.
+            return [it for it in steps if it.has_begun or it not in self.siblings.reactions]
+
+        if step not in self.siblings.reactions:
+            return
+        reaction = self.siblings.reactions[step]
+        await self._wait_while(
+            lambda: bool(running()) and self.lease.phase is Phase.WORKING, SIBLING_SECONDS_MAX
+        )
+        if self.lease.phase is Phase.WORKING or self.is_in_step:
+            for each in running()[:1]:
+                self.siblings.warn(reaction, each)
+
+    async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
+        """Wait at most this long, and at most half of the time limit."""
+        most = min(seconds, (self.time_limit or math.inf) / 2)
+        for _ in range(math.ceil(most / GLANCE_SECONDS)):
+            if not condition():
+                return
+            self._leave_lost_race()
+            await self.lease.scheduler.sleep(GLANCE_SECONDS)
+
     @property
     def is_working(self) -> bool:
         """Whether a step is running that can still be stored."""
@@ -246,7 +290,18 @@ class Run:
         if (error := sys.exc_info()[1]) is not None:
             chain = set(map(id, failures.chain(error)))
             step.handles = {it for it in self.ledger.failed[:] if id(it.error) in chain}
+        if self.is_strict:
+            self._note_kin(step)
         return step
+
+    def _note_kin(self, step: Try) -> None:
+        step.ancestry = strands.pass_on(step)
+        reaction = self.siblings.note(step, self.ledger.failed[:])
+        if reaction and step.outcome:
+            # Another thread may be ahead in its replay, and have begun a new step.
+            new = (it for it in self.ledger.tries[:] if it.is_new or not it.outcome)
+            for each in (it for it in new if it.has_begun and reaction.is_beside(it)):
+                self.siblings.warn(reaction, each)
 
     def _hand_over(
         self, _pool: object, submit: step_threads.Submit, work: step_threads.Work
@@ -254,15 +309,16 @@ class Run:
         """Submit work for a pool. It stays a part of its step and its branch."""
 
         def follow() -> Any:
-            with strands.following(strands.Strand(step)):
+            with strands.following(strand):
                 return work()
 
         self._has_used_pool = True
         step = self.strands.enclosing_step
+        strand = strands.Strand(step, is_pooled=True, handled=sys.exc_info()[1])
         branch = branches.current.get()
         context = contextvars.copy_context()
         future = submit(functools.partial(context.run, follow) if branch else follow)
-        if step and step.branch:
+        if step and (step.branch or self.is_strict):
             self.losers.add_future(future, step)
         return future
 
@@ -282,6 +338,9 @@ class Run:
             is_new = not stored and self.lease.phase < Phase.INTERRUPTED
             if is_new and isinstance(error, asyncio.CancelledError) and not branches.has_lost():
                 self.ledger.add(step, error, next(self.ledger.numbers))
+                if self.is_strict:
+                    self.losers.cancel(step)
+        self.losers.forget(step)
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
@@ -350,6 +409,7 @@ class Run:
     async def admit(self, step: Try) -> None:
         """Wait until a new step may have an effect, or end the task."""
         lease = self.lease
+        await self._let_siblings_end(step)
         await self._prepare(step)
         if self.is_strict and not self._has_read_ahead:
             # If the code does not fit the inner steps of an earlier run, no function is called.
@@ -363,6 +423,9 @@ class Run:
         # Before the check, since another thread may end the attempt right after it.
         step.has_begun = lease.phase < Phase.INTERRUPTED and not branches.has_lost()
         await self.check()
+        if self.siblings.warn_of(step):
+            await self.flush()
+            await self.check()
 
     async def conclude(
         self, step: Try, ending: bytes | BaseException, given_up: Mapping[str, int]
@@ -422,6 +485,7 @@ class Run:
             await self._prepare(step)
             pause = min(POLL_SECONDS, (wait.seconds or math.inf) + GLANCE_SECONDS)
             while not (is_over and await is_over()) and not await self._poll(step, wait):
+                await self.let_cancelled_end()
                 for _ in range(round(pause / GLANCE_SECONDS)):
                     await self.lease.scheduler.sleep(GLANCE_SECONDS)
                     has_left = self.lease.phase >= Phase.INTERRUPTED or branches.has_lost()
@@ -457,7 +521,7 @@ class Run:
     def _may_suspend(self) -> bool:
         scheduler = self.lease.scheduler
         races = dict(self.races)
-        if self.losers.are_working:
+        if self.losers.are_working or self.losers.cancelled:
             return False
         if self.is_in_step or not (races or self.is_in_loop):
             return True
@@ -477,6 +541,8 @@ class Run:
         if self.ledger.unused and self.is_strict:
             await self._give_up_lead(step)
             await self._let_others_catch_up(step)
+        # Only now, since a cancellation needs some turns of the loop to reach its step.
+        await self.let_cancelled_end()
         self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
@@ -509,10 +575,10 @@ class Run:
             lead = SIBLING_LAG_SECONDS
         else:
             return
-        most = min(LEAD_SECONDS_MAX, (self.time_limit or math.inf) / 2)
-        for _ in range(math.ceil(min(lead, most) / GLANCE_SECONDS)):
-            if self.ledger.unused and self.lease.phase is Phase.WORKING:
-                await self.lease.scheduler.sleep(GLANCE_SECONDS)
+        await self._wait_while(
+            lambda: bool(self.ledger.unused) and self.lease.phase is Phase.WORKING,
+            min(lead, LEAD_SECONDS_MAX),
+        )
 
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""

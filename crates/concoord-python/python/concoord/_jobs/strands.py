@@ -14,7 +14,7 @@ import threading
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from concoord._jobs.ledger import Try
 
@@ -29,6 +29,11 @@ class Strand:
     """The thread or asyncio task that makes the call, unless that is one of a pool."""
     is_guessed: bool = False
     """Whether it stands for the plain threads that begin during that step, whoever starts them."""
+    is_pooled: bool = False
+    handled: BaseException | None = None
+    """The exception in whose handler it was given to its pool."""
+    ancestry: Mapping[Asker, int] = dataclasses.field(default_factory=lambda: _ancestry.get() or {})
+    """That of the code which has started it."""
 
 
 class Asker(NamedTuple):
@@ -44,6 +49,9 @@ class Asker(NamedTuple):
 
 
 _current: contextvars.ContextVar[Strand | None] = contextvars.ContextVar("strand", default=None)
+_ancestry: contextvars.ContextVar[Mapping[Asker, int] | None] = contextvars.ContextVar(
+    "ancestry", default=None
+)
 
 
 class Strands:
@@ -94,10 +102,19 @@ def owning(within: Try | None) -> contextlib.AbstractContextManager[None]:
 def following(strand: Strand) -> Iterator[None]:
     """Let a block belong to a strand."""
     outer = _current.set(strand)
+    outer_ancestry = _ancestry.set(strand.ancestry)
     try:
         yield
     finally:
+        _ancestry.reset(outer_ancestry)
         _current.reset(outer)
+
+
+def pass_on(step: Try) -> Mapping[Asker, int]:
+    """Return the ancestry of the caller's new step. Work that it starts later inherits that."""
+    ancestry = {**(_ancestry.get() or {}), step.asker: step.asked}
+    _ancestry.set(ancestry)
+    return ancestry
 
 
 def runner() -> object:
