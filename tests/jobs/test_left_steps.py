@@ -7,45 +7,22 @@ import contextlib
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import patch
 
 import pytest
 from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs import rehearsal, run
+from concoord._jobs import rehearsal
 
 
 def fail():
     raise ConnectionError
 
 
-def has_asked(job, name):
-    return any(it.name == name for it in job._run.ledger.tries[:])
-
-
-def outlast(job, name, effects, effect):
-    """Have an effect only after a step was asked for, and has either waited or run."""
-    until(lambda: has_asked(job, name))
-    until(lambda: name in effects or is_waiting.is_set())
+def outlast(name, effects, effect):
+    """Have an effect only after another step."""
+    until(lambda: name in effects)
     effects.append(effect)
-
-
-is_waiting = threading.Event()
-
-
-@pytest.fixture(autouse=True)
-def _note_waits():
-    plain = run.Run._wait_while
-
-    async def wait_while(self, condition, seconds):
-        if condition():
-            is_waiting.set()
-        await plain(self, condition, seconds)
-
-    is_waiting.clear()
-    with patch.object(run.Run, "_wait_while", wait_while):
-        yield
 
 
 def warnings_of(jobs, local, task):
@@ -56,9 +33,9 @@ def warnings_of(jobs, local, task):
     return list(jobs.show(handle.id)["warnings"])
 
 
-def check_named(warnings):
+def check_named(warnings, sibling="ship"):
     (warning,) = warnings
-    assert "'ship' has gone on although the task had turned to 'refund'" in warning
+    assert f"'{sibling}' has gone on although the task had turned to 'refund'" in warning
 
 
 def test_try_after_the_compensation_gives_a_warning_in_a_later_run(jobs, local):
@@ -75,10 +52,10 @@ def test_try_after_the_compensation_gives_a_warning_in_a_later_run(jobs, local):
 
 
 @pytest.mark.parametrize("place", ["handler", "later", "branch", "new tasks"])
-def test_compensation_waits_for_a_chain_that_gather_has_left(jobs, local, place):
+def test_compensation_warns_of_a_chain_that_gather_has_left(jobs, local, place):
     async def order(job):
         async def chain():
-            await job.step("label", asyncio.to_thread, outlast, job, "refund", effects, "label")
+            await job.step("label", asyncio.to_thread, outlast, "refund", effects, "label")
             await job.step("ship", effects.append, "ship")
 
         async def restock():
@@ -102,20 +79,19 @@ def test_compensation_waits_for_a_chain_that_gather_has_left(jobs, local, place)
         await asyncio.gather(order(job))
 
     effects = []
-    check_named(warnings_of(jobs, local, nested if place == "branch" else order))
-    assert effects == ["label", "ship", "refund"]
+    check_named(warnings_of(jobs, local, nested if place == "branch" else order), "label")
+    assert effects == ["refund", "label", "ship"]
 
 
 @pytest.mark.parametrize("place", ["handler", "pool"])
-def test_compensation_waits_for_a_step_in_a_pool_and_warns_of_the_next(jobs, local, place):
+def test_compensation_warns_of_a_step_that_runs_in_a_pool(jobs, local, place):
     def task(job):
         def label():
             has_begun.set()
-            outlast(job, "refund", effects, "label")
+            outlast("refund", effects, "label")
 
         def chain():
             job.step("label", label)
-            until(lambda: "refund" in effects)
             job.step("ship", effects.append, "ship")
 
         with ThreadPoolExecutor(2) as pool:
@@ -131,8 +107,8 @@ def test_compensation_waits_for_a_step_in_a_pool_and_warns_of_the_next(jobs, loc
 
     has_begun = threading.Event()
     effects = []
-    check_named(warnings_of(jobs, local, task))
-    assert effects == ["label", "refund", "ship"]
+    check_named(warnings_of(jobs, local, task), "label")
+    assert effects == ["refund", "label", "ship"]
 
 
 def test_sibling_that_waits_for_the_handler_still_finishes(jobs, local):
@@ -145,8 +121,7 @@ def test_sibling_that_waits_for_the_handler_still_finishes(jobs, local):
             await job.step("refund", has_refunded.set)
         await shipping
 
-    with patch.object(run, "SIBLING_SECONDS_MAX", 0.05):
-        check_named(warnings_of(jobs, local, task))
+    check_named(warnings_of(jobs, local, task))
 
 
 @pytest.mark.parametrize("has_child", [False, True])
@@ -169,7 +144,6 @@ def test_branch_that_handles_its_failure_leaves_other_branches_alone(jobs, local
         await job.step("report", int)
 
     assert warnings_of(jobs, local, task) == []
-    assert not is_waiting.is_set()
 
 
 def test_work_that_the_handler_starts_is_no_sibling(jobs, local):
@@ -187,17 +161,14 @@ def test_work_that_the_handler_starts_is_no_sibling(jobs, local):
 
 
 @pytest.mark.parametrize("way", ["group", "wait_for", "cancel"])
-@pytest.mark.parametrize("succeeds", [True, False])
-def test_next_step_waits_for_the_thread_of_a_cancelled_one(jobs, local, way, succeeds):
+def test_next_step_warns_of_the_thread_of_a_cancelled_one(jobs, local, way):
     if way == "group" and sys.version_info < (3, 11):
         pytest.skip("Python has no TaskGroup")
 
     async def task(job):
         def ship():
             has_begun.set()
-            outlast(job, "refund", effects, "ship")
-            if not succeeds:
-                raise OSError
+            outlast("refund", effects, "ship")
 
         async def mail():
             await asyncio.to_thread(has_begun.wait)
@@ -218,27 +189,34 @@ def test_next_step_waits_for_the_thread_of_a_cancelled_one(jobs, local, way, suc
 
     has_begun = threading.Event()
     effects = []
-    expected = ["the step 'ship' was cancelled, but its thread has succeeded"] * succeeds
+    expected = ["the step 'ship' was cancelled, but its thread still runs"]
     assert warnings_of(jobs, local, task) == expected
-    assert effects == ["ship", "refund"]
+    until(lambda: effects == ["refund", "ship"])
 
 
-def test_thread_of_a_cancelled_step_that_waits_for_the_task_still_ends(jobs, local):
+@pytest.mark.parametrize("succeeds", [True, False])
+def test_end_of_the_task_warns_if_the_thread_of_a_cancelled_step_has_succeeded(
+    jobs, local, succeeds
+):
     async def task(job):
-        def listen():
+        def ship():
             has_begun.set()
             may_end.wait()
+            if not succeeds:
+                raise OSError
 
-        pending = asyncio.create_task(job.step("listen", asyncio.to_thread, listen))
-        await asyncio.to_thread(has_begun.wait)
-        pending.cancel()
-        await job.step("stop", may_end.set)
+        with ThreadPoolExecutor(1) as pool:
+            in_pool = asyncio.get_running_loop().run_in_executor
+            pending = asyncio.create_task(job.step("ship", in_pool, pool, ship))
+            await asyncio.to_thread(has_begun.wait)
+            pending.cancel()
+            await asyncio.wait([pending])
+            may_end.set()
 
     has_begun = threading.Event()
     may_end = threading.Event()
-    with patch.object(run, "THREAD_SECONDS_MAX", 0.05):
-        warnings = warnings_of(jobs, local, task)
-    assert warnings == ["the step 'listen' was cancelled, but its thread still runs"]
+    expected = ["the step 'ship' was cancelled, but its thread has succeeded"] * succeeds
+    assert warnings_of(jobs, local, task) == expected
 
 
 def test_step_that_a_rehearsal_reaches_after_an_idle_wait_gives_a_warning(jobs, local):

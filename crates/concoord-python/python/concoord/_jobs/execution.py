@@ -155,7 +155,7 @@ async def _execute(run: Run, call_task: CallTask) -> None:
     outcome = await call_task(run)
     is_complete = run.end()
     await run.let_losers_end()
-    await run.let_cancelled_end()
+    run.warn_of_cancelled()
     unsent = run.ledger.unsent
     # The task has not gone on after these. But the next attempt begins its races anew.
     unsent[:] = [it for it in unsent if it.is_given_up and is_complete and not run.objection]

@@ -42,10 +42,6 @@ class Losers:
         """Note that a step has ended."""
         self._last.pop(step, None)
 
-    def have_threads(self) -> bool:
-        """Return whether a thread of a cancelled step runs."""
-        return any(not it.done() for futures in self.cancelled.copy().values() for it in futures)
-
     def take_warnings(self) -> list[str]:
         """Stop following the cancelled steps. Name those that have, or may have, an effect."""
         texts = []

@@ -36,7 +36,7 @@ class _Place:
         self.of = of
         self.block = block
         self.runner = id(strands.runner())
-        """These two are ids, since a reference could keep a generator from being finalized."""
+        """`block` and `runner` are ids, since a reference could keep a generator alive."""
         self.is_held = False
         """Whether a held step keeps it from being given back."""
         self._release = release

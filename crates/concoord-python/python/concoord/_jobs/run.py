@@ -66,12 +66,6 @@ SIBLING_LAG_SECONDS = 2
 LEAD_SECONDS_MAX = 10
 """How long a new step waits at most for the task to come back to the stored way."""
 
-SIBLING_SECONDS_MAX = 10
-"""How long the reaction to a failure waits at most for the steps of siblings."""
-
-THREAD_SECONDS_MAX = 300
-"""How long a job waits at most for the thread of a cancelled step, which may be waiting for it."""
-
 current: contextvars.ContextVar[Run | None] = contextvars.ContextVar("run", default=None)
 _running: contextvars.ContextVar[Try | None] = contextvars.ContextVar("step", default=None)
 
@@ -84,9 +78,8 @@ class Objection(NamedTuple):
     """Whether it concerns the code in the function of a step, which each offer would call."""
 
 
-def _is_in_function() -> bool:
-    step = _running.get()
-    return step is not None and step.kind == STEP
+def _is_in_function(step: Try) -> bool:
+    return step.within is not None and step.within.kind == STEP and not step.may_be_outside
 
 
 class Run:
@@ -213,41 +206,19 @@ class Run:
             self._leave_lost_race()
             await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
-    async def let_cancelled_end(self) -> None:
-        """Wait for the threads of cancelled steps, and show what has become of them."""
-        await self._wait_while(
-            lambda: self.losers.have_threads() and self.lease.phase is not Phase.LEFT,
-            THREAD_SECONDS_MAX,
-        )
+    def warn_of_cancelled(self) -> None:
+        """Show what has become of the threads of cancelled steps."""
         for text in self.losers.take_warnings():
             self.warn(text)
 
-    async def _let_siblings_end(self, step: Try) -> None:
-        """Keep a reaction to a failure from overtaking the steps that run beside it."""
-
-        def running() -> list[Try]:
-            steps = (it for it in self.losers.steps.copy() if reaction.is_beside(it))
-            # Two reactions must not wait for each other.
-            return [it for it in steps if it.has_begun or it not in self.siblings.reactions]
-
-        if step not in self.siblings.reactions:
+    def _warn_of_siblings(self, step: Try) -> None:
+        """Show it if a reaction to a failure overtakes a step that runs beside it."""
+        reaction = self.siblings.reactions.get(step)
+        if reaction is None or not (self.lease.phase is Phase.WORKING or self.is_in_step):
             return
-        reaction = self.siblings.reactions[step]
-        await self._wait_while(
-            lambda: bool(running()) and self.lease.phase is Phase.WORKING, SIBLING_SECONDS_MAX
-        )
-        if self.lease.phase is Phase.WORKING or self.is_in_step:
-            for each in running()[:1]:
+        for each in self.losers.steps.copy():
+            if reaction.is_beside(each) and (each.has_begun or each not in self.siblings.reactions):
                 self.siblings.warn(reaction, each)
-
-    async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Wait at most this long, and at most half of the time limit."""
-        most = min(seconds, (self.time_limit or math.inf) / 2)
-        for _ in range(math.ceil(most / GLANCE_SECONDS)):
-            if not condition():
-                return
-            self._leave_lost_race()
-            await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
     @property
     def is_working(self) -> bool:
@@ -331,7 +302,8 @@ class Run:
         try:
             error = await (self._replay(step, stored) if stored else produce(step))
             if error is None and step.outcome:
-                value, error = self._read(step.outcome, is_in_step=_is_in_function())
+                is_in_step = self.is_strict and _is_in_function(step)
+                value, error = self._read(step.outcome, is_in_step=is_in_step)
         except BaseException as raised:
             error = raised
             # This takes precedence over a result that the task has not seen.
@@ -409,7 +381,7 @@ class Run:
     async def admit(self, step: Try) -> None:
         """Wait until a new step may have an effect, or end the task."""
         lease = self.lease
-        await self._let_siblings_end(step)
+        self._warn_of_siblings(step)
         await self._prepare(step)
         if self.is_strict and not self._has_read_ahead:
             # If the code does not fit the inner steps of an earlier run, no function is called.
@@ -485,7 +457,7 @@ class Run:
             await self._prepare(step)
             pause = min(POLL_SECONDS, (wait.seconds or math.inf) + GLANCE_SECONDS)
             while not (is_over and await is_over()) and not await self._poll(step, wait):
-                await self.let_cancelled_end()
+                self.warn_of_cancelled()
                 for _ in range(round(pause / GLANCE_SECONDS)):
                     await self.lease.scheduler.sleep(GLANCE_SECONDS)
                     has_left = self.lease.phase >= Phase.INTERRUPTED or branches.has_lost()
@@ -542,7 +514,7 @@ class Run:
             await self._give_up_lead(step)
             await self._let_others_catch_up(step)
         # Only now, since a cancellation needs some turns of the loop to reach its step.
-        await self.let_cancelled_end()
+        self.warn_of_cancelled()
         self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
@@ -575,10 +547,10 @@ class Run:
             lead = SIBLING_LAG_SECONDS
         else:
             return
-        await self._wait_while(
-            lambda: bool(self.ledger.unused) and self.lease.phase is Phase.WORKING,
-            min(lead, LEAD_SECONDS_MAX),
-        )
+        most = min(LEAD_SECONDS_MAX, (self.time_limit or math.inf) / 2)
+        for _ in range(math.ceil(min(lead, most) / GLANCE_SECONDS)):
+            if self.ledger.unused and self.lease.phase is Phase.WORKING:
+                await self.lease.scheduler.sleep(GLANCE_SECONDS)
 
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""

@@ -1,7 +1,7 @@
 """The siblings that a strict task may have left behind when it reacts to the failure of a child.
 
 `gather` and pools let them run on. They can't be stopped like the losers of a race, since the task
-may still await them. So its step waits for theirs, and each that comes later gives a warning.
+may still await them. So one that is running, or comes later, gives a warning.
 """
 
 from __future__ import annotations

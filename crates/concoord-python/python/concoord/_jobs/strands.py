@@ -113,7 +113,9 @@ def following(strand: Strand) -> Iterator[None]:
 def pass_on(step: Try) -> Mapping[Asker, int]:
     """Return the ancestry of the caller's new step. Work that it starts later inherits that."""
     ancestry = {**(_ancestry.get() or {}), step.asker: step.asked}
-    _ancestry.set(ancestry)
+    # Nothing would reset it in a plain thread, which may serve many runs.
+    if _current.get() is not None:
+        _ancestry.set(ancestry)
     return ancestry
 
 
