@@ -555,7 +555,8 @@ class Run:
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""
         if self.is_strict:
-            self._decline(Objection(text, _is_in_function()))
+            step = _running.get()
+            self._decline(Objection(text, step is not None and step.kind == STEP))
         self.warn(text)
 
     def _decline(self, objection: Objection) -> NoReturn:
