@@ -76,13 +76,25 @@ fn release_lock(world: &mut World, client: ClientId) {
     assert_eq!(count(world, "session expired"), 0);
 }
 
-/// Returns the longest time since `start` in which no append has returned.
+/// Returns the longest time since `start` in which no call has returned, or in which an append has waited
+/// and none has returned. The clients may choose only reads for a while.
 fn longest_pause(world: &World, start: Time) -> Time {
-    let appends = world.history.iter().filter(|call| matches!(call.kind, Kind::Append(_)));
-    let ends = appends.filter_map(|call| Some(call.returned?.0)).filter(|end| *end > start);
+    let of_any = longest_wait(world, start, |_| true);
+    of_any.max(longest_wait(world, start, |kind| matches!(kind, Kind::Append(_))))
+}
+
+fn longest_wait(world: &World, start: Time, counts: fn(Kind) -> bool) -> Time {
+    let calls = Vec::from_iter(world.history.iter().filter(|call| counts(call.kind)));
+    let ends = calls.iter().filter_map(|call| Some(call.returned?.0)).filter(|end| *end > start);
     let mut times: Vec<_> = ends.chain([start, world.now]).collect();
     times.sort_unstable();
-    times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+    let waited = |from: Time, until: Time| {
+        let open = calls.iter().filter(|call| call.returned.is_none_or(|(end, _)| end >= until));
+        let first = open.map(|call| call.invoked).min().unwrap_or(until);
+        until.saturating_sub(first.max(from))
+    };
+    let long_gaps = times.windows(2).filter(|pair| pair[1] - pair[0] > SECOND);
+    long_gaps.map(|pair| waited(pair[0], pair[1])).max().unwrap_or(0)
 }
 
 fn names(world: &World, node: usize) -> Vec<&'static str> {
