@@ -8,6 +8,7 @@ were stored, `attempt_end` decides whether the queue forgets them.
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import dataclasses
 import enum
 import itertools
@@ -29,8 +30,6 @@ from concoord.object._jobterms import (
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
-
-    from concoord._jobs.strands import Asker
 
 RUNS_AGAIN = "runs again after "
 """The note of a failure begins so if the task needs more of its exception than is stored."""
@@ -68,6 +67,42 @@ class Role(enum.Enum):
     """The task, with a form whose failures are always stored: a race, or a step with retries."""
     IMPLIED = enum.auto()
     """Such a form, for a further try, a pause or a deadline. That is no decision of the task."""
+
+
+@dataclasses.dataclass(eq=False)
+class Strand:
+    """A call that asks for steps. `strands.py` tells which."""
+
+    within: Try | None
+    """The step in whose function it is."""
+    owner: object = None
+    """The thread or asyncio task that makes the call, unless that is one of a pool."""
+    is_guessed: bool = False
+    """Whether it stands for the plain threads that begin during that step, whoever starts them."""
+    is_pooled: bool = False
+    handled: BaseException | None = None
+    """The exception in whose handler it was given to its pool."""
+    ancestry: Mapping[Asker, int] = dataclasses.field(
+        default_factory=lambda: current_ancestry.get() or {}
+    )
+    """That of the code which has started it."""
+
+
+class Asker(NamedTuple):
+    """A thread or an asyncio task, while it works for a strand."""
+
+    strand: Strand
+    runner: object
+
+    @property
+    def is_owner(self) -> bool:
+        """Whether it is the function of the task, step or branch itself."""
+        return self.runner is self.strand.owner
+
+
+current_ancestry: contextvars.ContextVar[Mapping[Asker, int] | None] = contextvars.ContextVar(
+    "ancestry", default=None
+)
 
 
 @dataclasses.dataclass(eq=False)

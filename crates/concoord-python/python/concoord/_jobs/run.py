@@ -25,7 +25,7 @@ from concoord._client import tracing
 from concoord._jobs import branches, failures, step_threads, strands
 from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
-from concoord._jobs.ledger import Ledger, Role, Strictness, Try
+from concoord._jobs.ledger import Ledger, Role, Strand, Strictness, Try
 from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.siblings import Siblings
@@ -285,7 +285,7 @@ class Run:
 
         self._has_used_pool = True
         step = self.strands.enclosing_step
-        strand = strands.Strand(step, is_pooled=True, handled=sys.exc_info()[1])
+        strand = Strand(step, is_pooled=True, handled=sys.exc_info()[1])
         branch = branches.current.get()
         context = contextvars.copy_context()
         future = submit(functools.partial(context.run, follow) if branch else follow)

@@ -16,8 +16,7 @@ from concoord.object._jobterms import STEP
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from concoord._jobs.ledger import Try
-    from concoord._jobs.strands import Asker
+    from concoord._jobs.ledger import Asker, Try
 
 
 class Reaction(NamedTuple):

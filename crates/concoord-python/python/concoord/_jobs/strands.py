@@ -9,49 +9,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import dataclasses
 import threading
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+from concoord._jobs.ledger import Asker, Strand, current_ancestry
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from concoord._jobs.ledger import Try
 
-
-@dataclasses.dataclass(eq=False)
-class Strand:
-    """One such call."""
-
-    within: Try | None
-    """The step in whose function it is."""
-    owner: object = None
-    """The thread or asyncio task that makes the call, unless that is one of a pool."""
-    is_guessed: bool = False
-    """Whether it stands for the plain threads that begin during that step, whoever starts them."""
-    is_pooled: bool = False
-    handled: BaseException | None = None
-    """The exception in whose handler it was given to its pool."""
-    ancestry: Mapping[Asker, int] = dataclasses.field(default_factory=lambda: _ancestry.get() or {})
-    """That of the code which has started it."""
-
-
-class Asker(NamedTuple):
-    """A thread or an asyncio task, while it works for a strand."""
-
-    strand: Strand
-    runner: object
-
-    @property
-    def is_owner(self) -> bool:
-        """Whether it is the function of the task, step or branch itself."""
-        return self.runner is self.strand.owner
-
-
 _current: contextvars.ContextVar[Strand | None] = contextvars.ContextVar("strand", default=None)
-_ancestry: contextvars.ContextVar[Mapping[Asker, int] | None] = contextvars.ContextVar(
-    "ancestry", default=None
-)
 
 
 class Strands:
@@ -102,20 +70,20 @@ def owning(within: Try | None) -> contextlib.AbstractContextManager[None]:
 def following(strand: Strand) -> Iterator[None]:
     """Let a block belong to a strand."""
     outer = _current.set(strand)
-    outer_ancestry = _ancestry.set(strand.ancestry)
+    outer_ancestry = current_ancestry.set(strand.ancestry)
     try:
         yield
     finally:
-        _ancestry.reset(outer_ancestry)
+        current_ancestry.reset(outer_ancestry)
         _current.reset(outer)
 
 
 def pass_on(step: Try) -> Mapping[Asker, int]:
     """Return the ancestry of the caller's new step. Work that it starts later inherits that."""
-    ancestry = {**(_ancestry.get() or {}), step.asker: step.asked}
+    ancestry = {**(current_ancestry.get() or {}), step.asker: step.asked}
     # Nothing would reset it in a plain thread, which may serve many runs.
     if _current.get() is not None:
-        _ancestry.set(ancestry)
+        current_ancestry.set(ancestry)
     return ancestry
 
 
