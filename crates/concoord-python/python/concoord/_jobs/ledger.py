@@ -78,7 +78,7 @@ class Strand:
     owner: object = None
     """The thread or asyncio task that makes the call, unless that is one of a pool."""
     is_guessed: bool = False
-    """Whether it stands for the plain threads that begin during that step, whoever starts them."""
+    """Whether this strand groups all plain threads that start while the enclosing step runs."""
     is_pooled: bool = False
     handled: BaseException | None = None
     """The exception in whose handler it was given to its pool."""
