@@ -67,17 +67,23 @@ Wide.__module__ = __name__
 
 @pytest.mark.parametrize(
     ("stored", "present"),
-    [(older(Seat, row=1, block=2), Seat(1)), (older(Wide, a=1), Wide(1))],
-    ids=["lost a field", "gained five"],
+    [
+        (older(Seat, row=1, block=2), Seat(1)),
+        (older(Wide, a=1), Wide(1)),
+        (Wide(older(Seat, row=1, block=2)), Wide(Seat(1))),
+    ],
+    ids=["lost a field", "gained five", "inner class"],
 )
 def test_map_warns_if_a_change_of_its_class_may_hide_a_key(shared, stored, present):
     with Map(shared.bootstrap) as seats:
-        seats.put(stored, "first")
+        seats.update({"oldest": 0, Seat(9): 0, stored: "first", Wide(9): 0})
         with pytest.warns(ConcoordWarning, match="stored before the class"):
             assert seats.get(present) is None
         with pytest.warns(ConcoordWarning, match="stored before the class"):
             assert seats.put(key=present, value="second") is None
         assert seats[present] == "second"
+        seats.pop(stored)
+        assert seats.get(Seat(5)) is seats.get(Wide(5)) is None
 
 
 def test_named_tuple_does_not_find_a_shorter_plain_one(shared):

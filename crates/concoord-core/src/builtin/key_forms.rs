@@ -3,9 +3,9 @@
 //! Replicas lack the class. So a Python client lists the fields that have their defaults, in an uncompared
 //! attribute of each instance in a key. Python reads a stored instance without such a field as an equal one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_protocol::value::{DEFAULTS, Instance, InstanceKind, Value};
+use concoord_protocol::value::{DEFAULTS, Instance, InstanceKind, Value, may_have_instances};
 
 use super::stored_value::{Key, StoredValue};
 
@@ -27,6 +27,60 @@ struct Field {
     module: String,
     class: String,
     name: String,
+}
+
+/// A class as an instance shows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Shape {
+    class: String,
+    module: String,
+    fields: BTreeSet<String>,
+}
+
+impl Shape {
+    /// A named tuple has none, since it equals any tuple with its items.
+    fn of(instance: &Instance) -> Option<Self> {
+        (instance.kind != InstanceKind::NamedTuple).then(|| Self {
+            class: instance.name.clone(),
+            module: instance.module.clone(),
+            fields: instance.fields.iter().map(|(name, _)| name.clone()).collect(),
+        })
+    }
+
+    fn all_in(key: &StoredValue) -> BTreeSet<Self> {
+        let mut shapes = BTreeSet::new();
+        if may_have_instances(key.bytes()) {
+            each_instance(&mut key.value(), &mut |instance| shapes.extend(Self::of(instance)));
+        }
+        shapes
+    }
+}
+
+/// How many keys of a table have each shape.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct StoredShapes(BTreeMap<Shape, usize>);
+
+impl StoredShapes {
+    pub(super) fn add(&mut self, key: &StoredValue) {
+        for shape in Shape::all_in(key) {
+            *self.0.entry(shape).or_default() += 1;
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &StoredValue) {
+        for shape in Shape::all_in(key) {
+            if let Some(count @ 2..) = self.0.remove(&shape) {
+                self.0.insert(shape, count - 1);
+            }
+        }
+    }
+
+    /// Returns at most one more than a search can try.
+    fn of_class(&self, class: &str) -> impl Iterator<Item = &Shape> {
+        let from_first = self.0.range(Shape { class: class.into(), ..Shape::default() }..);
+        let shapes = from_first.map(|(shape, _)| shape).take_while(move |it| it.class == class);
+        shapes.take((1 << FIELDS_MAX) + 1)
+    }
 }
 
 impl KeyForms {
@@ -57,24 +111,27 @@ impl KeyForms {
         })
     }
 
-    /// Returns a class of this key that has changed since another key was stored, so that none of the
-    /// forms would find such a key. It compares the first instance in each.
-    pub(super) fn class_changed_since(&self, stored: &StoredValue) -> Option<&str> {
-        let stored = stored.value();
-        let old = first_instance(&stored)?;
-        let new = first_instance(&self.value)?;
-        if old.name != new.name || new.kind == InstanceKind::NamedTuple {
-            return None;
-        }
-        let old_fields = BTreeSet::from_iter(old.fields.iter().map(|(name, _)| name));
-        let new_fields = BTreeSet::from_iter(new.fields.iter().map(|(name, _)| name));
-        let is_missed = |name: &String| {
-            !old_fields.contains(name) && self.defaulted.iter().all(|it| it.name != *name)
+    /// Returns a class of this key that has changed since some key was stored, so that none of the forms
+    /// would find that one.
+    pub(super) fn changed_class(mut self, stored: &StoredShapes) -> Option<String> {
+        let mut present = BTreeMap::new();
+        each_instance(&mut self.value, &mut |instance| {
+            if let Some(shape) = Shape::of(instance) {
+                present.entry(shape).or_insert_with(|| names_of_defaulted(instance));
+            }
+        });
+        let is_tried = |class: &str, name: &String| {
+            self.defaulted.iter().any(|it| it.class == class && it.name == *name)
         };
-        let has_changed = old.module != new.module
-            || !old_fields.is_subset(&new_fields)
-            || names_of_defaulted(new).iter().any(is_missed);
-        has_changed.then_some(&new.name)
+        let has_changed = |old: &Shape, new: &Shape, defaulted: &[String]| {
+            old.module != new.module
+                || !old.fields.is_subset(&new.fields)
+                || defaulted.iter().any(|it| !old.fields.contains(it) && !is_tried(&new.class, it))
+        };
+        let changed = present.into_iter().find(|(new, defaulted)| {
+            stored.of_class(&new.class).any(|old| has_changed(old, new, defaulted))
+        });
+        changed.map(|(new, _)| new.class)
     }
 
     fn without(&self, omitted: &[&Field]) -> Key {
@@ -119,13 +176,6 @@ fn names_of_defaulted(instance: &Instance) -> Vec<String> {
     let listed = instance.uncompared.iter().find(|(name, _)| name == DEFAULTS);
     let Some((_, Value::List(names))) = listed else { return Vec::new() };
     names.iter().filter_map(Value::to::<String>).collect()
-}
-
-fn first_instance(value: &Value) -> Option<&Instance> {
-    if let Value::Tuple(items) = value {
-        return items.iter().find_map(first_instance);
-    }
-    if let Value::Instance(instance) = value { Some(instance) } else { None }
 }
 
 fn each_instance(value: &mut Value, visit: &mut dyn FnMut(&mut Instance)) {

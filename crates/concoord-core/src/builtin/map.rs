@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::key_filter::{KeyFilter, topics_of};
 use super::interface_of;
-use super::key_forms::KeyForms;
 use super::page;
 use super::repr;
 use super::stored_value::{Key, StoredValue, key_error};
@@ -247,7 +246,7 @@ impl Object for Map {
         Some(&self.entries)
     }
 
-    /// Warns if a key is missing, and the oldest one has an earlier form of its class.
+    /// Warns if a key is missing, and a stored one has an earlier form of its class.
     fn warning(&self, call: &Call) -> Option<Warning> {
         let first_parameter = INTERFACE.method(&call.method)?.parameters.first()?;
         if first_parameter.name != "key" {
@@ -260,8 +259,7 @@ impl Object for Map {
             return None;
         }
         let key = Key::of(&Value::decode(sent).ok()?).ok()?;
-        let (oldest, _) = self.entries.iter().next()?;
-        let class = KeyForms::of(&key).class_changed_since(oldest)?.to_owned();
+        let class = self.entries.changed_class(&key)?;
         if self.entries.get(&self.entries.resolve(key, Version::V4)).is_some() {
             return None;
         }

@@ -15,7 +15,7 @@ use concoord_protocol::version::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::key_forms::{KeyForms, have_same_fields};
+use super::key_forms::{KeyForms, StoredShapes, have_same_fields};
 use super::stored_value::{Key, StoredValue};
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
@@ -57,6 +57,9 @@ pub(crate) struct Table<T: TableItem> {
     /// follows from the entries alone, in any version.
     #[serde(skip)]
     respelled: BTreeSet<(StoredValue, u64)>,
+    /// This follows from the entries, too.
+    #[serde(skip)]
+    shapes: StoredShapes,
     #[serde(skip)]
     tracker: Tracker<Part<T::Detail>>,
 }
@@ -87,7 +90,9 @@ impl<T: TableItem> From<SavedTable<T>> for Table<T> {
             .iter()
             .filter_map(|(id, entry)| Some((entry.key(id).normal_id()?, entry.number)))
             .collect();
-        Self { entries, order, owned, inserted, respelled, tracker: Tracker::default() }
+        let mut shapes = StoredShapes::default();
+        entries.iter().for_each(|(id, entry)| shapes.add(entry.key(id)));
+        Self { entries, order, owned, inserted, respelled, shapes, tracker: Tracker::default() }
     }
 }
 
@@ -140,6 +145,7 @@ impl<T: TableItem> Default for Table<T> {
             owned: BTreeSet::new(),
             inserted: 0,
             respelled: BTreeSet::new(),
+            shapes: StoredShapes::default(),
             tracker: Tracker::default(),
         }
     }
@@ -240,6 +246,11 @@ impl<T: TableItem> Table<T> {
         self.iter().map(|(key, _)| key)
     }
 
+    /// Returns a class of this key that had other fields, or another module, when some key was stored.
+    pub(crate) fn changed_class(&self, key: &Key) -> Option<String> {
+        KeyForms::of(key).changed_class(&self.shapes)
+    }
+
     /// Sets the item of a key, and returns the old one. The entry now belongs to `owner`, or to no
     /// session. An existing key keeps its position and its original form, as in a `dict`.
     pub(crate) fn put(
@@ -298,6 +309,7 @@ impl<T: TableItem> Table<T> {
         self.entries.clear();
         self.order.clear();
         self.respelled.clear();
+        self.shapes = StoredShapes::default();
         self.tracker.clear();
     }
 
@@ -345,6 +357,7 @@ impl<T: TableItem> Table<T> {
 
     fn insert(&mut self, id: StoredValue, entry: Entry<T>) {
         self.respelled.extend(entry.key(&id).normal_id().map(|normal| (normal, entry.number)));
+        self.shapes.add(entry.key(&id));
         self.order.insert(entry.number, id.clone());
         entry.parts(&id).for_each(|(part, value)| self.tracker.add(part, value));
         self.entries.insert(id, entry);
@@ -389,9 +402,10 @@ impl<T: TableItem> Table<T> {
         Some((entry.original.clone().unwrap_or(id), entry))
     }
 
-    /// Handles the removal of an entry: its saved parts and its spelling go too.
+    /// Handles the removal of an entry: its saved parts, its shapes and its spelling go too.
     fn forget(&mut self, id: &StoredValue, entry: &Entry<T>) {
         entry.parts(id).for_each(|(part, _)| self.tracker.remove(part));
+        self.shapes.remove(entry.key(id));
         if !self.respelled.is_empty()
             && let Some(normal) = entry.key(id).normal_id()
         {
