@@ -476,7 +476,7 @@ impl Journal {
             WorkId::Read(read) => {
                 self.requests.refuse_reads(|call| call.id == read);
                 self.record.borrow_mut().forget_read(read);
-                Some(Event::ReadFailed(culprit))
+                Some(Event::ReadFailed(read, culprit))
             }
             WorkId::Step(attempt) => {
                 if self.progress.reported == Some(attempt) {

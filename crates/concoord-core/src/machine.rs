@@ -345,6 +345,9 @@ impl Machine {
             Command::SkipUnit(attempt, culprit) => steps.skip_unit(at, attempt, &culprit),
             Command::Keep(attempt) => at.state.containment.keep(attempt),
             Command::Penalize(it) => steps.restrict(at, |state, now| state.penalize(&it, now)),
+            Command::PenalizeRead(read, it) => {
+                steps.restrict(at, |state, now| state.penalize_read(read, &it, now));
+            }
             // Several leaders may have decided. The first decision in the log counts.
             Command::EndUpgrade(id, _)
             | Command::CommitSparing(id, _)

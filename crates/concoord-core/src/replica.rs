@@ -194,9 +194,9 @@ impl Replica {
                 self.perform(recovery);
             }
             Event::Abstained(report) => Verdicts::report_abstention(report, base.facts(), actions),
-            Event::ReadFailed(culprit) => {
-                if base.machine.state().has_containment() {
-                    requests.enqueue(Command::Penalize(culprit));
+            Event::ReadFailed(read, culprit) => {
+                if let Some(penalty) = base.machine.state().penalty_for(read, culprit) {
+                    requests.enqueue(penalty);
                 }
             }
             Event::WorkerStuck => health.handle_stuck_worker(base.now()),

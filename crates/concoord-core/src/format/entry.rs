@@ -72,8 +72,10 @@ pub enum Command {
     /// Drop the events that are too old at the time of the entry. Any other step would do so, too.
     DropOldEvents,
     /// Create a checkpoint after this entry, at which the followers compare their copies with the
-    /// leader's. This and the following command need version 4.
+    /// leader's. This and the following commands need version 4.
     Compare,
+    /// As [`Command::Penalize`]. A client may repeat a read at each replica, but it counts once.
+    PenalizeRead(CallId, Culprit),
     /// End this attempt, which has exceeded a short time limit. The next one has the full limit.
     Retry(Attempt),
 }
@@ -143,6 +145,7 @@ impl Command {
             | Self::SkipUnit(..)
             | Self::Keep(_)
             | Self::Penalize(_)
+            | Self::PenalizeRead(..)
             | Self::Refuse(_)
             | Self::DropOldEvents
             | Self::Compare
@@ -180,7 +183,7 @@ impl fmt::Display for Command {
             Self::DropOldEvents => f.write_str("drop old events"),
             Self::Compare => f.write_str("compare the copies"),
             Self::Retry(attempt) => write!(f, "retry step {}", attempt.step),
-            Self::Penalize(_) => f.write_str("penalize a method"),
+            Self::Penalize(_) | Self::PenalizeRead(..) => f.write_str("penalize a method"),
             Self::PauseForUpgrade(_) => f.write_str("pause for the upgrade"),
             Self::EndUpgrade(_, Ok(())) | Self::CommitSparing(..) => {
                 f.write_str("commit the upgrade")

@@ -8,6 +8,9 @@
 //!
 //! A penalty ends after [`PROBATION_MS`] without a further skip, or with an upgrade.
 
+use std::collections::VecDeque;
+
+use concoord_protocol::call::CallId;
 use concoord_protocol::unit::{Attempt, Block, Culprit, Penalty, Restrictions};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +25,9 @@ const PROBATION_MS: u64 = 600_000;
 const REST_MS: u64 = 10_000;
 const REST_AFTER_TIMEOUT_MS: u64 = 120_000;
 
+/// So many reads are remembered, so that their repetitions don't count.
+const READS_MAX: usize = 16;
+
 /// The limit for the blocks of operators. Each call is compared with them.
 pub(super) const BLOCKS_MAX: usize = 100;
 
@@ -32,6 +38,9 @@ pub(crate) struct Containment {
     pub(crate) restrictions: Restrictions,
     /// The log time before which the leader gives timers no turn.
     pub(super) rest_until_ms: u64,
+    /// The latest reads that have caused a penalty. Only version 4 encodes them.
+    #[serde(skip)]
+    pub(super) counted_reads: VecDeque<CallId>,
 }
 
 impl Containment {
@@ -76,6 +85,14 @@ impl Containment {
             is_blocked: doublings.is_some(),
             until_ms: clock_ms + doublings.map_or(PROBATION_MS, |it| FIRST_BLOCK_MS << it),
         });
+    }
+
+    pub(super) fn penalize_read(&mut self, read: CallId, culprit: &Culprit, clock_ms: u64) {
+        if !self.counted_reads.contains(&read) {
+            self.counted_reads.push_front(read);
+            self.counted_reads.truncate(READS_MAX);
+            self.penalize(culprit, clock_ms);
+        }
     }
 
     /// Returns the log time at which the next penalty changes.
@@ -140,6 +157,16 @@ mod tests {
         state.keep(attempt(5, 2));
         assert!(!state.skip(attempt(5, 2), &culprit(), 0));
         assert!(!state.skip(attempt(4, 0), &culprit(), 0));
+    }
+
+    #[test]
+    fn read_that_hangs_at_each_replica_counts_once() {
+        let mut state = Containment::default();
+        for sequence in [1, 1, 2, 1, 2, 2, 3] {
+            assert_eq!(state.restrictions.all_blocks(), []);
+            state.penalize_read(CallId { sequence, ..CallId::default() }, &culprit(), 0);
+        }
+        assert!(state.restrictions.is_blocked("shop.Cart", "a", "reprice"));
     }
 
     #[test]

@@ -1,15 +1,17 @@
 //! The state as the bytes of a snapshot, in the format of its cluster version.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use concoord_protocol::builtin;
+use concoord_protocol::call::CallId;
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::{Version, Versions};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::directory::{EncodedObjects, ObjectId};
 use super::hosted_steps::StepResult;
@@ -75,6 +77,13 @@ pub(crate) struct CapturedState {
     pub(crate) late: Vec<StepResult>,
 }
 
+/// What version 4 encodes after the fields of version 3.
+#[derive(Default, Serialize, Deserialize)]
+struct Version4 {
+    rewound_ms: u64,
+    counted_reads: VecDeque<CallId>,
+}
+
 impl CapturedState {
     /// Decodes [`Snapshot::state`]. A state of version 1 may need the default class.
     pub(super) fn decode(encoded: &Bytes, default_class: &str) -> Result<Self, RestoreError> {
@@ -87,16 +96,17 @@ impl CapturedState {
             let ((state, sessions, late), objects) = decode(encoded)?;
             return Ok(Self { state, sessions, objects, late });
         }
-        let (version3, rewound_ms, objects) = if encoded.first() == Some(&Version::V3.0) {
+        let ((version3, version4), objects) = if encoded.first() == Some(&Version::V3.0) {
             let (version3, objects) = decode(encoded)?;
-            (version3, 0, objects)
+            ((version3, Version4::default()), objects)
         } else {
-            let ((version3, rewound_ms), objects) = decode(encoded)?;
-            (version3, rewound_ms, objects)
+            decode(encoded)?
         };
+        let Version4 { rewound_ms, counted_reads } = version4;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
             version3;
         let mut state = State { containment, previous_code, erasures, rewound_ms, ..state };
+        state.containment.counted_reads = counted_reads;
         if let Some(upgrade) = &mut state.upgrade {
             upgrade.migration.rewound_ms = rewound_ms;
         }
@@ -126,7 +136,9 @@ impl CapturedState {
             if state.view.version == Version::V3 {
                 return encode(&version3, objects);
             }
-            return encode(&(version3, state.rewound_ms), objects);
+            let counted_reads = containment.counted_reads.clone();
+            let version4 = Version4 { rewound_ms: state.rewound_ms, counted_reads };
+            return encode(&(version3, version4), objects);
         }
         if state.has_store() {
             return encode(&(state, sessions, late), objects);

@@ -153,7 +153,7 @@ pub enum Event {
     /// The answer to [`WorkerAction::Abstain`]. It has no culprit if this replica has run the step.
     Abstained(StepReport),
     /// A read is refused, since it has hung or has crashed workers.
-    ReadFailed(Culprit),
+    ReadFailed(CallId, Culprit),
     /// Workers fail at a step that can't be skipped any more. Only another state helps.
     WorkerStuck,
     /// A new worker has repeated this step, with another result than the first time.

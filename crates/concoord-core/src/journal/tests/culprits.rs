@@ -81,7 +81,7 @@ impl Replica {
             if self.journal.send(&mut to) == NextMessage::Nothing {
                 return match self.journal.report_quarantined() {
                     Some(Event::VerdictNeeded(_, report)) => End::Quarantined(report.attempt.step),
-                    Some(Event::ReadFailed(_)) => End::ReadRefused,
+                    Some(Event::ReadFailed(..)) => End::ReadRefused,
                     _ => End::Idle,
                 };
             }

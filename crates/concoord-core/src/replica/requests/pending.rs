@@ -51,6 +51,7 @@ impl RequestKey {
             | Command::SkipUnit(..)
             | Command::Keep(_)
             | Command::Penalize(_)
+            | Command::PenalizeRead(..)
             | Command::Fire(_)
             | Command::Wake
             | Command::Compare

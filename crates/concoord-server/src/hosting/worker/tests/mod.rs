@@ -36,6 +36,7 @@ fn spec(class: &str) -> WorkerSpec {
         packages: None,
         cache: CacheLimit::default(),
         is_renewed: false,
+        spool_folder: None,
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),
@@ -112,7 +113,7 @@ impl Hosted {
         while all.len() < count {
             let event = self.event().await;
             let Event::Done(done, _) = event else {
-                assert!(matches!(event, Event::ReadFailed(_)), "{event:?}");
+                assert!(matches!(event, Event::ReadFailed(..)), "{event:?}");
                 continue;
             };
             let ended = done.into_iter().map(|done| match done {
