@@ -5,7 +5,6 @@
 import asyncio
 import contextlib
 import contextvars
-import itertools
 import threading
 from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +12,7 @@ from unittest.mock import patch
 
 import anyio
 import pytest
-from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
+from support.local_tasks import deploy, done, either, flaky, jobs, local, raise_all  # noqa: F401
 from support.waiting import until
 
 from concoord._jobs import ledger, rehearsal, run
@@ -39,13 +38,6 @@ def is_rehearsal(job):
     return isinstance(job._run, rehearsal.Rehearsal)
 
 
-def raise_all(errors):
-    for each, cause in itertools.pairwise(errors):
-        each.__cause__ = cause
-    if errors:
-        raise errors[0]
-
-
 def in_threads(*functions):
     threads = [threading.Thread(target=it) for it in functions]
     for each in threads:
@@ -68,23 +60,26 @@ def refunding(ship, scope=contextlib.nullcontext):
     return task
 
 
+async def refund_behind(lock, job, ship):
+    async def send():
+        async with lock:
+            shipped.append(await job.step("ship", ship))
+
+    async def undo():
+        async with lock:
+            if not shipped:
+                await job.step("refund", int)
+
+    shipped = []
+    error, _ = await asyncio.gather(send(), undo(), return_exceptions=True)
+    if error:
+        raise error
+
+
 @pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
 def test_step_behind_a_lock_of_asyncio_depends_on_its_holder(jobs, kind):
     async def task(job):
-        async def send():
-            async with lock:
-                shipped.append(await job.step("ship", ship))
-
-        async def undo():
-            async with lock:
-                if not shipped:
-                    await job.step("refund", int)
-
-        lock = kind()
-        shipped = []
-        error, _ = await asyncio.gather(send(), undo(), return_exceptions=True)
-        if error:
-            raise error
+        await refund_behind(kind(), job, ship)
 
     ship = flaky(OSError())
     check_final(jobs, task)
@@ -386,22 +381,10 @@ def test_generator_that_ends_in_another_task_gives_its_place_back_once(jobs, gen
 @pytest.mark.parametrize("generate", [with_block, with_stack])
 def test_generator_that_was_left_is_no_second_holder_of_a_lock(jobs, generate):
     async def task(job):
-        async def send():
-            async with lock:
-                shipped.append(await job.step("ship", ship))
-
-        async def undo():
-            async with lock:
-                if not shipped:
-                    await job.step("refund", int)
-
         lock = asyncio.Semaphore()
-        shipped = []
         async for _ in generate(lock):
             break
-        error, _ = await asyncio.gather(send(), undo(), return_exceptions=True)
-        if error:
-            raise error
+        await refund_behind(lock, job, ship)
 
     ship = flaky(OSError())
     check_final(jobs, task)

@@ -1,6 +1,7 @@
 """For tests of tasks that need no cluster."""
 
 import inspect
+import itertools
 from unittest.mock import Mock
 
 import pytest
@@ -41,3 +42,11 @@ def deploy(jobs, function, **options):
 
 def flaky(*failures):
     return Mock(side_effect=[*failures, "paid"])
+
+
+def raise_all(errors):
+    """Raise the first of these exceptions, with the others as its causes."""
+    for each, cause in itertools.pairwise(errors):
+        each.__cause__ = cause
+    if errors:
+        raise errors[0]

@@ -5,7 +5,8 @@ reaction to a failure, the job has taken the way of that failure. With `strict_s
 is then *final*. Otherwise the job gets a warning.
 
 A step in the handler of a failure is a reaction. For any other later step, a `Rehearsal` decides.
-That calls no step's function, so among inner steps only the strand tells.
+That calls no step's function, so among inner steps only the strand tells. The further items of a
+batch are no reaction, but they give a warning, since nothing proves that.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import asyncio
 import enum
 from typing import TYPE_CHECKING, NamedTuple
 
-from concoord._jobs import failures
+from concoord._jobs import batches, failures
 from concoord._jobs.ledger import Ledger, Role, Strictness, Try
 from concoord.exception import FatalJobError
 from concoord.object._jobterms import CANCELLATION, FAILURE, STEP
@@ -75,6 +76,8 @@ class _Link(enum.Enum):
     LIKELY = enum.auto()
     """The code that has asked for it has got the failure, or has started the failed work."""
     POSSIBLE = enum.auto()
+    TURN = enum.auto()
+    """It is in a later turn of the loop that has asked for the failed step."""
     SKIPPED = enum.auto()
     """It is from an earlier run, and this one has not reached it."""
 
@@ -89,6 +92,12 @@ class _Sequel(NamedTuple):
     races: set[str]
     within: Try | None = None
     """The step whose function has asked for it, if the failure is inside of that, too."""
+    batch_item: Ask | None = None
+    """The first step of its item, if that may have waited for the failure as a part of a batch."""
+
+    def is_in_batch(self, reached: set[Ask] | None) -> bool:
+        """Return whether its item has waited. Otherwise the step has waited for another reason."""
+        return self.batch_item is not None and self.batch_item not in (reached or ())
 
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
@@ -97,7 +106,7 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
         return None
     causes = failures.causes(error, is_strict=True)
     candidates = _candidates(ledger, causes)
-    sequels = list(_sequels(ledger, candidates))
+    sequels = [it for it in _sequels(ledger, candidates) if it.link is not _Link.TURN]
     final = {it.failure for it in sequels if it.link is _Link.CERTAIN}
     doubts = [it for it in sequels if it.failure not in final and it.within is None]
     if not doubts or any(id(it.error) in causes for it in final):
@@ -132,7 +141,9 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
         return AttemptEnd(keys, is_fatal=True, advice=reason)
     advice = None
     doubts = [it for it in sequels if it.failure in retried] if is_strict else []
-    warning = _timed(doubts, answer.delayed) or _unproven(doubts)
+    warning = (
+        _timed(doubts, answer.delayed) or _unproven(doubts) or _batched(doubts, answer.reached)
+    )
     if not is_fatal and not culprits:
         advice = _advice(ledger, [it for it in failed if it not in retried])
     if reactions and ledger.strictness is Strictness.WARNING:
@@ -154,7 +165,8 @@ def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
     sequels = list(_sequels(ledger, candidates)) if is_strict else []
     retried = _without(candidates, set(_reactions(sequels, None)))
     repeated = [it for it in inner if it in retried]
-    return TryEnd(repeated, _unproven(it for it in sequels if it.failure in repeated))
+    doubts = [it for it in sequels if it.failure in repeated]
+    return TryEnd(repeated, _unproven(doubts) or _batched(doubts, None))
 
 
 def passed_over(ledger: Ledger, reached: set[Ask]) -> list[Step]:
@@ -197,6 +209,10 @@ def _candidates(ledger: Ledger, causes: set[int]) -> set[Try]:
 
 def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
     """Yield the steps that may be reactions to these failures."""
+
+    def ask_of(step: Try) -> Ask:
+        return Ask(step.name, first[step.name] if step in candidates else step.nth)
+
     begun = [it for it in ledger.tries if it.has_begun and it.role is not Role.IMPLIED]
     skipped = ledger.skipped()
     # A rehearsal holds the first of the tries that would run again, so it reaches no later one.
@@ -205,11 +221,17 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
         outcome = failure.outcome
         if failure not in candidates or failure.is_hidden or not outcome:
             continue
+        batch = batches.after(failure, ledger) if outcome.kind == FAILURE else {}
         for step in begun:
             is_repetition = step.name == failure.name and step in candidates
-            if not is_repetition and (link := _link(step, failure)):
-                ask = Ask(step.name, first[step.name] if step in candidates else step.nth)
-                yield _Sequel(failure, ask, step.kind, link, step.races, _around(step, failure))
+            if is_repetition or not (link := _link(step, failure)):
+                continue
+            item = None if failure in step.handles else batch.get(step)
+            if item and step.asker == failure.asker:
+                link = _Link.TURN
+            within = _around(step, failure)
+            first_ask = ask_of(item) if item else None
+            yield _Sequel(failure, ask_of(step), step.kind, link, step.races, within, first_ask)
         for stored in skipped if failure.may_be_outside else ():
             if stored.number > outcome.number:
                 ask = Ask(stored.name, stored.failed_try or 0)
@@ -248,7 +270,9 @@ def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, st
     """Return each failure that has a reaction, with the name of that step."""
     found: dict[Try, str] = {}
     for each in sorted(sequels, key=lambda it: it.link.value):
-        if reached is None or each.within:
+        if each.is_in_batch(reached):
+            is_reaction = False
+        elif reached is None or each.within:
             is_reaction = each.link in (_Link.CERTAIN, _Link.LIKELY)
         else:
             is_reaction = each.link is _Link.CERTAIN or each.step not in reached
@@ -272,11 +296,28 @@ def _timed(sequels: list[_Sequel], delayed: set[Ask]) -> str | None:
 def _unproven(sequels: Iterable[_Sequel]) -> str | None:
     """Return the warning for inner failures that run again without a rehearsal."""
     for each in sequels:
-        if each.within and (outer := each.failure.within) and each.kind == STEP:
+        if (
+            each.within
+            and not each.batch_item
+            and (outer := each.failure.within)
+            and each.kind == STEP
+        ):
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
                 "begun beside it after its failure. To let strict_steps check that this is no "
                 f"reaction, move both out of the step {outer.name!r}"
+            )
+    return None
+
+
+def _batched(sequels: list[_Sequel], reached: set[Ask] | None) -> str | None:
+    """Return the warning for a failure that runs again, although its batch has gone on."""
+    for each in sequels:
+        if each.is_in_batch(reached) and each.kind == STEP:
+            return (
+                f"the step {each.failure.name!r} will run again, since {each.step.name!r} looks like "
+                "the next item of a batch. If it is a reaction to the failure, ask for it in the "
+                "except block, or the job may take both ways"
             )
     return None
 

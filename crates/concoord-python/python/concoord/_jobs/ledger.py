@@ -31,6 +31,8 @@ from concoord.object._jobterms import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from concoord._jobs.sites import Site
+
 RUNS_AGAIN = "runs again after "
 """The note of a failure begins so if the task needs more of its exception than is stored."""
 
@@ -80,6 +82,8 @@ class Strand:
     is_guessed: bool = False
     """Whether this strand groups all plain threads that start while the enclosing step runs."""
     is_pooled: bool = False
+    site: Site | None = None
+    """Where it was given to its pool."""
     handled: BaseException | None = None
     """The exception in whose handler it was given to its pool."""
     ancestry: Mapping[Asker, int] = dataclasses.field(
@@ -123,6 +127,9 @@ class Try:
     """The failures in whose `except` or `finally` block it was asked for."""
     ancestry: Mapping[Asker, int] = dataclasses.field(default_factory=dict)
     """For its asker, and for those that have started it, the last `asked` that has led here."""
+    site: Site = ()
+    peers: frozenset[object] = frozenset()
+    """The threads and asyncio tasks that existed when it failed."""
     nth: int = 0
     """How many tries with this name have failed before."""
     repeats: Try | None = None

@@ -1,0 +1,177 @@
+"""A strict job that works through items, collects their errors and raises one runs them again."""
+
+# ruff: noqa: F811 - fixtures
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
+
+import pytest
+from support.local_tasks import deploy, done, either, flaky, jobs, local, raise_all  # noqa: F401
+
+from concoord._client.blocking import finish
+from concoord._jobs import rehearsal
+from concoord.exception import JobFailedError
+
+ITEMS = "abc"
+STEPS = [f"{verb} {item}" for item in ITEMS for verb in ("fetch", "store")]
+
+
+@pytest.fixture(autouse=True)
+def _impatient():
+    with patch.object(rehearsal, "PATIENCE_SECONDS", 0.2):
+        yield
+
+
+class Work:
+    def __init__(self, failing):
+        self.failing = failing
+        self.functions = {it: flaky(OSError()) if it in failing else flaky() for it in STEPS}
+
+    async def on(self, job, item):
+        await done(job.step(f"fetch {item}", self.functions[f"fetch {item}"]))
+        await done(job.step(f"store {item}", self.functions[f"store {item}"]))
+
+    def check_finishes(self, jobs, task):
+        handle = deploy(jobs, task, strict_steps=True).start()
+        handle.result()
+        counts = {name: it.call_count for name, it in self.functions.items()}
+        assert counts == {it: 1 + (it in self.failing) for it in STEPS}
+        return list(jobs.show(handle.id)["warnings"])
+
+
+def check_dies(jobs, task):
+    with pytest.raises(JobFailedError, match="is final, since 'refund"):
+        deploy(jobs, task, strict_steps=True).start().result()
+
+
+@pytest.mark.parametrize(
+    "failing", [[it] for it in STEPS[:4]] + [STEPS[::2], STEPS[1:4:2]], ids=str
+)
+def test_loop_goes_on_after_a_failure(jobs, either, failing):
+    async def task(job):
+        errors = []
+        for item in ITEMS:
+            try:
+                await work.on(job, item)
+            except OSError as error:
+                errors.append(error)
+        raise_all(errors)
+
+    work = Work(failing)
+    (warning,) = work.check_finishes(jobs, either(task))
+    assert "the next item of a batch" in warning
+
+
+@pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
+@pytest.mark.parametrize("failing", STEPS[:4])
+def test_items_queue_behind_a_lock_of_asyncio(jobs, kind, failing):
+    async def task(job):
+        async def one(item):
+            async with lock:
+                await work.on(job, item)
+
+        lock = kind()
+        outcomes = await asyncio.gather(*map(one, ITEMS), return_exceptions=True)
+        raise_all([it for it in outcomes if it])
+
+    work = Work([failing])
+    work.check_finishes(jobs, task)
+
+
+@pytest.mark.parametrize("threads", [1, 3], ids=["pool", "lock"])
+@pytest.mark.parametrize("failing", STEPS[:2])
+def test_items_queue_for_one_thread_or_a_lock(jobs, threads, failing):
+    def task(job):
+        def one(item):
+            with lock:
+                finish(work.on(job, item))
+
+        lock = threading.Lock()
+        with ThreadPoolExecutor(threads) as pool:
+            pending = [pool.submit(one, it) for it in ITEMS]
+        raise_all([it.exception() for it in pending if it.exception()])
+
+    work = Work([failing])
+    work.check_finishes(jobs, task)
+
+
+@pytest.mark.parametrize("place", ["handler", "same turn", "next turn", "after the loop"])
+def test_refund_in_or_after_a_loop_makes_the_failure_final(jobs, either, place):
+    async def task(job):
+        async def call(name, function=int):
+            await done(job.step(name, function))
+
+        errors = []
+        for item in ITEMS:
+            if errors and place == "next turn":
+                await call(f"refund {item}")
+            try:
+                await call(f"ship {item}", ship)
+            except OSError as error:
+                errors.append(error)
+                if place == "handler":
+                    await call(f"refund {item}")
+            if errors and place == "same turn":
+                await call(f"refund {item}")
+        if errors:
+            await call("refund")
+        raise_all(errors)
+
+    ship = flaky(OSError())
+    check_dies(jobs, either(task))
+
+
+def test_state_machine_is_no_batch(jobs):
+    def task(job):
+        state = "ship"
+        errors = []
+        while state:
+            try:
+                job.step(state, functions[state])
+                state = None
+            except OSError as error:
+                errors.append(error)
+                state = "refund"
+        raise_all(errors)
+
+    functions = {"ship": flaky(OSError()), "refund": int}
+    check_dies(jobs, task)
+
+
+def test_later_task_with_the_same_code_is_no_item(jobs):
+    async def task(job):
+        async def call(name, function):
+            await job.step(name, function)
+
+        (error,) = await asyncio.gather(call("ship", ship), return_exceptions=True)
+        await asyncio.gather(call("refund", int))
+        raise error
+
+    ship = flaky(OSError())
+    check_dies(jobs, task)
+
+
+def test_item_that_waits_for_the_outcomes_of_all_reacts_to_them(jobs):
+    async def task(job):
+        async def one(item):
+            await asyncio.sleep(0.02 * ITEMS.index(item))
+            try:
+                await job.step(f"ship {item}", ship)
+            except OSError as error:
+                errors.append(error)
+                return
+            finally:
+                ended[item].set()
+            await ended["a"].wait()
+            if errors:
+                await job.step(f"refund {item}", int)
+
+        errors = []
+        ended = {it: asyncio.Event() for it in ITEMS}
+        await asyncio.gather(*map(one, ITEMS))
+        raise_all(errors)
+
+    ship = flaky(OSError())
+    check_dies(jobs, task)
