@@ -35,6 +35,7 @@ def test_objects_come_back_on_all_replicas_and_others_keep_their_changes(tmp_pat
 
         done = bank.repair(*selection)
         assert (done.returncode, "is not undone" in done.stderr) == (0, True), done
+        assert "Restored leases are valid again" in done.stderr
         assert "restore" in bank.ask("objects", "history", "Account", "a1")
         bank["a1"].book(0)
         bank.compare()
@@ -120,7 +121,8 @@ def test_large_object_comes_back_in_parts(bank, damage):
     assert bank["a"].keep(b"") == 6 * 900_000
 
 
-def test_parts_of_a_restore_that_has_failed_stay_hidden_and_go_with_an_erasure(bank):
+def fail_to_restore_in_parts(bank):
+    """Return a function that tells whether the cluster still stores the parts."""
     marker = "only in the backup"
     bank["a"].set_email("a")
     for _ in range(5):
@@ -138,8 +140,30 @@ def test_parts_of_a_restore_that_has_failed_stay_hidden_and_go_with_an_erasure(b
         return bool(bank.files_with(marker, "now"))
 
     assert is_stored()
+    return is_stored
+
+
+def test_parts_of_a_restore_that_has_failed_stay_hidden_and_go_with_an_erasure(bank):
+    is_stored = fail_to_restore_in_parts(bank)
     bank.ask("objects", "remove", "Account", "a", "--erase")
     bank.until(lambda: not is_stored())
+
+
+def test_parts_of_a_restore_that_has_failed_expire_after_an_hour(tmp_path):
+    def set_clock(minutes):
+        (tmp_path / "later").write_text(str(minutes * 60_000))
+        (tmp_path / "later").replace(tmp_path / "clock")
+
+    set_clock(0)
+    with Bank(tmp_path / "bank", interval=None) as bank:
+        bank.environment["CONCOORD_TEST_CLOCK"] = str(tmp_path / "clock")
+        bank.open()
+        is_stored = fail_to_restore_in_parts(bank)
+        set_clock(55)
+        bank.ask("call", "--class=Account", "--name=b", "book", "[1]")
+        assert is_stored()
+        set_clock(61)
+        bank.until(lambda: not is_stored())
 
 
 def test_restored_object_has_no_holders_and_no_waiters(bank):

@@ -27,7 +27,8 @@ def test_class_changes_under_load_without_a_failed_call(site: Site) -> None:
         assert ledger.fee() == 1
 
         # A new method. `all` is no longer read-only.
-        site.upgrade(with_method("new(self)", "return 2").replace("@concoord.readonly", ""))
+        source = with_method("new(self)", "return 2").replace("@concoord.readonly", "")
+        assert "ledger.Ledger.all is no longer read-only" in site.upgrade(source)
         with concoord.connect(site.address()) as new:
             assert new.new() == 2
 

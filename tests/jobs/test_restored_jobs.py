@@ -60,5 +60,6 @@ def test_jobs_of_timers_schedules_and_steps_keep_their_keys(tmp_path, monkeypatc
         cluster.environment["CONCOORD_KEY_FILE"] = str(tmp_path / "key")
         cluster.environment["CONCOORD_TEST_CLOCK"] = str(clock)
         cluster.restore(tmp_path / "backup", None, tmp_path / "new")
+        assert "Leases that have ended since then are valid again" in cluster.logs()
         jobs = queue_of(cluster, keys := [])
         assert run_all(cluster, jobs, keys) == before

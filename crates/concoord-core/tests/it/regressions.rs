@@ -545,3 +545,34 @@ fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
         check_calls(&mut world);
     }
 }
+
+/// The leader applies the removal of a member and is cut off. The two others elect a leader, whose empty
+/// entry is the last one. When that leader dies, the first one continues alone, with calls at that index.
+#[test]
+fn reader_of_the_history_passes_no_empty_entry_that_gets_calls_later() {
+    let mut refilled = 0;
+    for seed in seeds(20) {
+        let mut world = World::new(seed);
+        world.same_host = true;
+        cluster(&mut world, 3);
+        check_calls(&mut world);
+        world.end_clients();
+        world.run_for(SECOND);
+        let survivor = world.leader();
+        let elected = (survivor + 1) % 3;
+        let removed = (survivor + 2) % 3;
+        world.sever(survivor, removed);
+        world.remove(removed, survivor);
+        world.run_until(5 * SECOND, |world| world.role(survivor, removed).is_none());
+        world.partition(survivor, elected);
+        world.partition(survivor, removed);
+        world.break_stream(survivor, elected);
+        world.run_for(3 * SECOND);
+        world.add_client(5);
+        world.crash(elected, End::Killed);
+        world.heal();
+        recover_and_check(&mut world);
+        refilled += world.counts().get("record in the place of an empty entry").unwrap_or(&0);
+    }
+    assert!(refilled > 0, "no seed has reached the situation");
+}

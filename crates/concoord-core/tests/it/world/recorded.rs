@@ -26,6 +26,8 @@ pub(super) struct Produced {
     records: BTreeMap<Position, Bytes>,
     /// The ranges that each incarnation of a node has covered, in order.
     ranges: BTreeMap<(usize, u64), Vec<Range<Position>>>,
+    /// No replica has told a reader a position from here on.
+    settled: Option<Position>,
     /// The position of each call, by its session and its number.
     calls: BTreeMap<(SessionId, u64), Position>,
 }
@@ -55,14 +57,19 @@ impl World {
                 continue;
             }
             // A replica that continues alone may lack empty entries at the end of the others' log.
-            let is_newest = known.records.range(position..).next().is_none();
+            let is_open = known.settled.is_none_or(|settled| settled <= position);
             let view = || replica?.status_without_digest().view;
-            let is_covered = known.ranges.iter().any(|(other, ranges)| {
-                ranges.iter().any(|it| it.contains(&position))
-                    && !(is_newest
-                        && view().is_some_and(|it| self.checks.has_earlier_epoch(*other, &it)))
-            });
-            assert!(!is_covered, "histories differ: only node {node} has {record:?}");
+            for (other, ranges) in &known.ranges {
+                if ranges.iter().any(|it| it.contains(&position)) {
+                    let is_alone =
+                        view().is_some_and(|it| self.checks.has_earlier_epoch(*other, &it));
+                    assert!(
+                        is_open && is_alone,
+                        "histories differ: only node {node} has {record:?}"
+                    );
+                    events.push("record in the place of an empty entry");
+                }
+            }
             known.records.insert(position, batch.records.slice_ref(bytes));
             // The calls of a transaction share its number.
             if let (Kind::Call, Some(caller), None) = (act.kind, act.caller, record.parent) {
@@ -72,6 +79,8 @@ impl World {
         }
         let all = known.records.range(range.clone()).count();
         assert_eq!(own, all, "histories differ: node {node} lacks records of {range:?}");
+        let settled = replica.map(|it| it.history_settled().min(range.end));
+        known.settled = known.settled.max(settled);
         let ranges = known.ranges.entry(process).or_default();
         match ranges.last_mut() {
             Some(last) if last.end == range.start => last.end = range.end,
