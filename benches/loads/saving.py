@@ -1,8 +1,9 @@
 """Memory for saving what one call has stored, in five shapes.
 
-One durable replica runs the call, and then makes a backup. Each figure is the growth of the peak
-resident memory of one process, in MiB: of the worker when the method returns, of the worker after
-the backup, and of the replica.
+One durable replica runs the call, and makes a backup. Then a second call changes the object, and
+another backup follows. Each figure is in MiB: how much the worker has grown at the end of the first
+call, and how much more the replica, the worker and its forks together have needed at most for each
+backup. That is sampled, and omits pages of files, which the system can take back.
 """
 
 import json
@@ -13,7 +14,7 @@ from runner import builds, servers
 from runner.builds import PYTHON
 from runner.tables import Row, Rows
 from support.cluster import DURABLE, Cluster
-from support.processes import MIB, children_of, status_mib
+from support.processes import MIB, children_of, memory_samples, status_mib
 
 SHAPES = {
     "items": "items of a SortedDict",
@@ -38,14 +39,17 @@ def run(options: Namespace) -> Rows:
 
 
 def measure(cluster: Cluster, shape: str, size: int) -> Row:
-    """Make the call and the backup."""
+    """Make the calls and the backups."""
     (replica,) = servers.pids(cluster)
     (worker,) = children_of(replica)
-    worker_before = status_mib(worker, "VmHWM")
-    replica_before = status_mib(replica, "VmHWM")
-    arguments = json.dumps([shape, size])
-    call = float(cluster.ask("call", "--class=Heavy", "store", arguments)) - worker_before
-    cluster.ask("snapshot", "save", "backup")
-    saved = status_mib(worker, "VmHWM") - worker_before
-    in_replica = status_mib(replica, "VmHWM") - replica_before
-    return {"call": call, "saved": saved, "ratio": saved / call, "replica": in_replica}
+    before = status_mib(worker, "VmHWM")
+    with memory_samples(replica) as samples:
+        arguments = json.dumps([shape, size])
+        call = float(cluster.ask("call", "--class=Heavy", "store", arguments)) - before
+        cluster.ask("snapshot", "save", "backup")
+        first = max(samples) / MIB - call
+        samples.clear()
+        cluster.ask("call", "--class=Heavy", "touch")
+        cluster.ask("snapshot", "save", "backup")
+        later = max(samples) / MIB - call
+    return {"call": call, "first": first, "later": later, "ratio": max(first, later) / call}

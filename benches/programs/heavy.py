@@ -50,6 +50,10 @@ class Heavy:
             self.data = [{"id": it, "name": str(it)} for it in range(size // ROW_BYTES)]
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
 
+    def touch(self) -> None:
+        """Change the object a little."""
+        self.is_touched = True
+
 
 def text(number: int) -> str:
     """Return a text that shares no memory with others."""

@@ -14,11 +14,12 @@ FEW_AND_MANY = [
 ]
 
 GENERAL_PATH = """
-from concoord._host.state.records import RecordFormat
+from concoord._host.state.records import Apart, RecordFormat, Separate, pickling
 copies, load = {}, RecordFormat.load
 
 def dump(self, contents):
-    pickled = self.dump_marked("", contents, b"")
+    with Apart(), Separate(""):
+        pickled = pickling.dumps(self.to_value(contents))
     copies[pickled] = load(self, "", pickled)
     return pickled
 

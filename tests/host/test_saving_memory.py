@@ -1,10 +1,11 @@
 """A checkpoint takes about the memory that its calls have needed."""
 
-import re
+import shutil
 from pathlib import Path
 
 import pytest
 from support.ledger_site import Site, with_method
+from support.processes import memory_samples
 
 import concoord
 
@@ -22,30 +23,27 @@ GROWING = with_method(
     f"self.blobs = [bytes([it % 256]) * 100_000 for it in range({MEGABYTES * 10})]",
 )
 
-# An object that stays in memory is there beside its record. One with a lock needs a trial load.
-COPIES = [
-    pytest.param(FILLING, 1, id="items"),
-    pytest.param(GROWING.replace("DLock()", "None"), 2, id="plain object"),
-    pytest.param(GROWING, 3, id="other object"),
-]
-
-
-def peak_megabytes(process):
-    return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{process}/status").read_text())[1]) / 1000
+SHAPES = {
+    "items": FILLING,
+    "plain object": GROWING.replace("DLock()", "None"),
+    # The lock makes a trial load necessary.
+    "other object": GROWING,
+}
 
 
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs the figures of Linux")
-@pytest.mark.parametrize(("source", "copies"), COPIES)
-def test_worker_and_replica_make_no_needless_copy_of_the_changes(site: Site, source, copies):
-    site.write(0, with_method("pid(self)", "return os.getpid()", source=source))
+@pytest.mark.parametrize("shape", SHAPES)
+def test_replica_and_worker_together_make_one_copy_of_the_changes(site: Site, shape):
+    if shutil.disk_usage(site.folder).free < 2 << 30:
+        pytest.skip("large records stay in memory on a disk that is nearly full")
+    site.write(0, with_method("size(self)", "return len(self.blobs)", source=SHAPES[shape]))
     site.start(0, "-o", "ledger.Ledger")
-    replica = site.cluster.replicas[0].pid
     with concoord.connect(site.address()) as ledger:
-        worker = ledger.pid()
-        before = peak_megabytes(worker), peak_megabytes(replica)
-        ledger.fill()
-        site.cluster.ask("snapshot", "save", site.folder / "backup")
-        assert ledger.pid() == worker
-    grown = peak_megabytes(worker) - before[0], peak_megabytes(replica) - before[1]
-    print(grown)
-    assert max(grown) < (copies + 0.6) * MEGABYTES
+        with memory_samples(site.cluster.replicas[0].pid) as samples:
+            for method in ledger.fill, ledger.size:
+                method()
+                site.cluster.ask("snapshot", "save", site.folder / "backup")
+        assert max(samples) < 2.5 * MEGABYTES * 1e6
+        site.kill()
+        site.start(0)
+        assert ledger.size() == MEGABYTES * 10

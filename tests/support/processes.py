@@ -47,14 +47,34 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     return seconds
 
 
-def memory_of(pid: int) -> int:
-    """Return the proportional set size of a process and its descendants."""
+def memory_of(pid: int, field: str = "Pss") -> int:
+    """Return the proportional set size of a process and its descendants, or a part of it."""
     try:
         lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
     except OSError:
         return 0
-    own = sum(int(line.split()[1]) << 10 for line in lines if line.startswith("Pss:"))
-    return own + sum(map(memory_of, children_of(pid)))
+    own = sum(int(line.split()[1]) << 10 for line in lines if line.startswith(f"{field}:"))
+    return own + sum(memory_of(it, field) for it in children_of(pid))
+
+
+@contextlib.contextmanager
+def memory_samples(pid: int) -> Iterator[list[int]]:
+    """Sample how much a process and its descendants have grown in memory that no file backs."""
+    is_over = threading.Event()
+    before = memory_of(pid, "Pss_Anon")
+    samples = [0]
+
+    def sample() -> None:
+        while not is_over.wait(0.005):
+            samples.append(memory_of(pid, "Pss_Anon") - before)
+
+    thread = threading.Thread(target=sample)
+    thread.start()
+    try:
+        yield samples
+    finally:
+        is_over.set()
+        thread.join()
 
 
 def status_mib(pid: int, *fields: str) -> float:

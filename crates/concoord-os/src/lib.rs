@@ -14,6 +14,7 @@
 //! | [`is_from_terminal`] | the kernel is the sender | the process is in the foreground, and the sender outside its session |
 //! | [`Event`] | an eventfd | a pipe |
 //! | [`anonymous_file`] | a memfd | a temporary file |
+//! | [`Spool`] | `O_TMPFILE` | a file that is deleted at once |
 //! | [`resident_bytes`] | `/proc` | the process table |
 //! | [`memory_limit`] | the host, control groups and resource limits | the host and `RLIMIT_DATA` |
 //! | [`open_direct`] | `O_DIRECT` and `O_DSYNC` | fails, so the caller writes and syncs |
@@ -44,6 +45,7 @@ mod polled_socket;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
 mod shared_page;
+mod spool;
 mod user_durations;
 mod user_text;
 
@@ -55,6 +57,7 @@ pub use self::polled_socket::PolledSocket;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 use self::portable as system;
 pub use self::shared_page::SharedPage;
+pub use self::spool::Spool;
 pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
     descendants, descendants_of_thread, disable_address_randomization, is_from_terminal,

@@ -320,6 +320,11 @@ pub fn anonymous_file() -> io::Result<File> {
     Ok(rustix::fs::memfd_create("concoord", rustix::fs::MemfdFlags::CLOEXEC)?.into())
 }
 
+pub(crate) fn unnamed_file_in(folder: &Path) -> io::Result<File> {
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(folder, flags, rustix::fs::Mode::RUSR)?.into())
+}
+
 /// Returns the ids of the processes that a thread has started, and of their descendants.
 #[must_use]
 pub fn descendants_of_thread(thread: u32) -> Vec<u32> {

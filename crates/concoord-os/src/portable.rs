@@ -162,6 +162,10 @@ pub fn anonymous_file() -> io::Result<File> {
     tempfile::tempfile()
 }
 
+pub(crate) fn unnamed_file_in(folder: &Path) -> io::Result<File> {
+    tempfile::tempfile_in(folder)
+}
+
 /// Returns no process: only Linux knows which thread has started one.
 #[must_use]
 pub const fn descendants_of_thread(_thread: u32) -> Vec<u32> {

@@ -46,6 +46,7 @@ mod object;
 pub(crate) mod objects;
 mod partly_run;
 pub(crate) mod parts;
+pub(crate) mod pickles;
 pub(crate) mod python;
 pub(crate) mod queries;
 pub(crate) mod record_range;

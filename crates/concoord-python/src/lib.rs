@@ -58,6 +58,8 @@ mod _concoord {
     #[pymodule_export]
     use super::driver::items::StoredItems;
     #[pymodule_export]
+    use super::driver::pickles::PickleSpool;
+    #[pymodule_export]
     use super::driver::record_range::RecordRange;
     #[pymodule_export]
     use super::driver::runner::KeptParts;

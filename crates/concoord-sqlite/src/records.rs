@@ -5,7 +5,10 @@
 //! the row of the record. Only if that one is full can there be others.
 
 use std::ops::ControlFlow;
+use std::path::Path;
 
+use bytes::Bytes;
+use concoord_os::Spool;
 use concoord_store::backend::{Record, TableId};
 use rusqlite::{Connection, Row, params};
 
@@ -131,20 +134,24 @@ fn put(to: &Connection, id: Option<i64>, table: TableId, key: &[u8], new: &Recor
 
 /// Reads a row that begins with the id, the version, the checksum and the value.
 fn record(from: &Connection, row: &Row<'_>) -> Result<Record> {
-    let mut value = row.get_ref(3)?.as_blob()?.to_vec();
-    if value.len() == PART_BYTES {
-        let id: i64 = row.get(0)?;
-        let mut sum =
-            from.prepare_cached("SELECT sum(length(value)) FROM parts WHERE record = ?")?;
-        let bytes: Option<u32> = sum.query_row([id], |row| row.get(0))?;
-        value.reserve_exact(bytes.unwrap_or(0) as usize);
-        let mut select =
-            from.prepare_cached("SELECT value FROM parts WHERE record = ? ORDER BY number")?;
-        let mut parts = select.query([id])?;
-        while let Some(part) = parts.next()? {
-            value.extend_from_slice(part.get_ref(0)?.as_blob()?);
-        }
-    }
+    let first = row.get_ref(3)?.as_blob()?;
+    let value = if first.len() == PART_BYTES {
+        with_other_parts(from, row.get(0)?, first)?
+    } else {
+        Bytes::copy_from_slice(first)
+    };
     let version = row.get(1).map(i64::cast_unsigned)?;
-    Ok(Record { version, checksum: row.get(2)?, value: value.into() })
+    Ok(Record { version, checksum: row.get(2)?, value })
+}
+
+fn with_other_parts(from: &Connection, id: i64, first: &[u8]) -> Result<Bytes> {
+    let mut value = Spool::new(from.path().and_then(|file| Path::new(file).parent()));
+    value.append(first)?;
+    let mut select =
+        from.prepare_cached("SELECT value FROM parts WHERE record = ? ORDER BY number")?;
+    let mut parts = select.query([id])?;
+    while let Some(part) = parts.next()? {
+        value.append(part.get_ref(0)?.as_blob()?)?;
+    }
+    Ok(value.finish()?)
 }

@@ -1,6 +1,7 @@
 //! Changes of records that are on their way to the store.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -94,12 +95,63 @@ impl NamedChanges {
         postcard::from_bytes(bytes).ok()
     }
 
+    /// Decodes the result of [`NamedChanges::encode`] as it arrives. Unlike postcard, this copies no
+    /// value, and needs no buffer for all of them.
+    ///
+    /// # Errors
+    /// If the bytes end early, or are something else.
+    pub fn read(from: &mut impl Read) -> io::Result<Self> {
+        let mut all = Self::default();
+        for _ in 0..read_number(from)? {
+            let table = String::from_utf8(read_bytes(from)?).map_err(io::Error::other)?;
+            let changes = all.0.entry(table).or_default();
+            for _ in 0..read_number(from)? {
+                changes.cleared.insert(read_bytes(from)?.into());
+            }
+            for _ in 0..read_number(from)? {
+                let key = read_bytes(from)?;
+                match read_number(from)? {
+                    0 => changes.delete(key),
+                    1 => changes.put(key, read_number(from)?, read_bytes(from)?),
+                    _ => return Err(io::ErrorKind::InvalidData.into()),
+                }
+            }
+        }
+        Ok(all)
+    }
+
     /// Returns the approximate memory of each changed record.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
         self.0.values().flat_map(Changes::iter).map(|(key, record)| {
             RECORD_BYTES + key.len() + record.map_or(0, |record| record.value.len())
         })
     }
+}
+
+/// Reads seven bits from each byte, the lowest first.
+fn read_number(from: &mut impl Read) -> io::Result<u64> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let mut byte = [0];
+        from.read_exact(&mut byte)?;
+        let byte = u8::from_le_bytes(byte);
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Ok(number);
+        }
+    }
+    Err(io::ErrorKind::InvalidData.into())
+}
+
+fn read_bytes(from: &mut impl Read) -> io::Result<Vec<u8>> {
+    let length = u32::try_from(read_number(from)?).map_err(io::Error::other)?;
+    // The system provides a page only when its bytes arrive.
+    let mut bytes = Vec::new();
+    bytes.try_reserve_exact(length as usize)?;
+    if from.take(length.into()).read_to_end(&mut bytes)? < length as usize {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes)
 }
 
 /// Takes a store from its last head to a new one.
@@ -133,5 +185,25 @@ impl Checkpoint {
         self.changes = NamedChanges(renamed.collect());
         self.changes.merge(later.changes);
         Self { changes: self.changes, ..later }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_read_as_they_were_encoded_and_never_in_part() {
+        let mut changes = NamedChanges::default();
+        changes.of("empty");
+        changes.of("shop.Cart").clear("prefix");
+        changes.of("shop.Cart").delete("gone");
+        changes.of("shop.Cart").put("", u64::MAX, vec![7; 300]);
+        changes.of("shop.Café").put("key", 128, "");
+        let encoded = changes.encode();
+        assert_eq!(NamedChanges::read(&mut &*encoded).unwrap(), changes);
+        for length in 0..encoded.len() {
+            assert!(NamedChanges::read(&mut encoded.split_at(length).0).is_err());
+        }
     }
 }

@@ -6,7 +6,6 @@
 use std::io::{self, BufReader, Read, Write};
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::backend::StoreError;
@@ -41,7 +40,7 @@ impl Request {
     /// # Errors
     /// If the reader has gone, or sent something else.
     pub fn receive(from: &mut impl Read) -> io::Result<Self> {
-        receive(from)
+        decode(&receive(from, read_into_memory)?)
     }
 
     /// Returns the answer to send.
@@ -68,33 +67,61 @@ impl Request {
     }
 }
 
+/// Returns the next so many bytes of a socket.
+pub type ReadBytes = fn(&mut dyn Read, u64) -> io::Result<Bytes>;
+
 /// The reader's end of the socket.
-pub struct Remote<S>(BufReader<S>);
+pub struct Remote<S> {
+    socket: BufReader<S>,
+    read_answer: ReadBytes,
+}
 
 impl<S: Read + Write> Remote<S> {
     /// Takes the socket.
     pub fn new(socket: S) -> Self {
-        Self(BufReader::new(socket))
+        Self { socket: BufReader::new(socket), read_answer: read_into_memory }
+    }
+
+    /// Lets a function decide where the answers are kept. A large value remains a part of its answer.
+    #[must_use]
+    pub fn reading_with(self, read_answer: ReadBytes) -> Self {
+        Self { read_answer, ..self }
     }
 
     /// Reports that a record can't be used. Returns only when the other end has gone.
     pub fn fail(&mut self, reason: String) {
-        drop(self.ask::<()>("", Query::Fail(reason)));
+        drop(self.ask("", Query::Fail(reason)));
     }
 
-    fn ask<T: DeserializeOwned>(&mut self, table: &str, query: Query) -> io::Result<T> {
-        self.0.get_mut().write_all(&encode(&Request { table: table.into(), query }))?;
-        receive(&mut self.0)
+    fn ask(&mut self, table: &str, query: Query) -> io::Result<Bytes> {
+        self.socket.get_mut().write_all(&encode(&Request { table: table.into(), query }))?;
+        receive(&mut self.socket, self.read_answer)
     }
+}
+
+/// A [`Versioned`] within an answer.
+#[derive(Deserialize)]
+struct Borrowed<'a> {
+    version: u64,
+    value: &'a [u8],
 }
 
 impl<S: Read + Write> Source for Remote<S> {
     fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>> {
-        self.ask(table, Query::Get(keys.to_vec()))
+        let answer = self.ask(table, Query::Get(keys.to_vec()))?;
+        let to_owned = |Borrowed { version, value }: Borrowed<'_>| {
+            // A small value must not keep the whole answer.
+            let is_large = value.len() > ANSWER_BYTES;
+            let value =
+                if is_large { answer.slice_ref(value) } else { Bytes::copy_from_slice(value) };
+            Versioned { version, value }
+        };
+        let records: Vec<Option<Borrowed<'_>>> = decode(&answer)?;
+        Ok(records.into_iter().map(|record| record.map(to_owned)).collect())
     }
 
     fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
-        self.ask(table, Query::Keys(range.clone(), count))
+        decode(&self.ask(table, Query::Keys(range.clone(), count))?)
     }
 }
 
@@ -105,11 +132,19 @@ fn encode(message: &impl Serialize) -> Vec<u8> {
     encoded
 }
 
-fn receive<T: DeserializeOwned>(from: &mut impl Read) -> io::Result<T> {
+fn decode<'a, T: Deserialize<'a>>(encoded: &'a [u8]) -> io::Result<T> {
+    postcard::from_bytes(encoded).map_err(io::Error::other)
+}
+
+fn receive(from: &mut impl Read, read: ReadBytes) -> io::Result<Bytes> {
     let mut length = [0; 8];
     from.read_exact(&mut length)?;
+    read(from, u64::from_le_bytes(length))
+}
+
+fn read_into_memory(from: &mut dyn Read, length: u64) -> io::Result<Bytes> {
     // Memory is taken for the bytes that arrive, not for the announced length.
     let mut encoded = Vec::new();
-    from.take(u64::from_le_bytes(length)).read_to_end(&mut encoded)?;
-    postcard::from_bytes(&encoded).map_err(io::Error::other)
+    from.take(length).read_to_end(&mut encoded)?;
+    Ok(encoded.into())
 }

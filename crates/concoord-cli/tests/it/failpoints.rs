@@ -113,6 +113,7 @@ fn replica_process() {
         packages: None,
         cache: CacheLimit::default(),
         is_renewed: false,
+        spool_folder: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: SOON,

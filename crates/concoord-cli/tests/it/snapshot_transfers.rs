@@ -78,6 +78,7 @@ fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
         packages: None,
         cache: CacheLimit::default(),
         is_renewed: false,
+        spool_folder: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_secs(5),

@@ -29,6 +29,7 @@ __all__ = [
     "LoopCalls",
     "NativeMethod",
     "OtherReplicas",
+    "PickleSpool",
     "RecordRange",
     "Running",
     "SentCalls",
@@ -287,6 +288,12 @@ class Worker:
         """Make all clients of this process call `check` before they connect or send."""
     def serve(self, host: Host, /) -> None:
         """Execute the requests of the replica with `host` until the connection is closed."""
+
+@final
+class PickleSpool:
+    """Collects a pickle. A large one is kept in the data folder."""
+
+    def append(self, bytes: bytes, /) -> None: ...
 
 @final
 class Contents:

@@ -137,7 +137,7 @@ python_class! {
     RecordFormat {
         fn load(name: &str, pickled: impl IntoPyObject<'py>) -> Bound<'py, Contents>;
         fn dump(contents: &Bound<'py, Contents>) -> PyBackedBytes;
-        fn dump_marked(name: &str, contents: &Bound<'py, Contents>, mark: &[u8]) -> Bound<'py, PyBytes>;
+        fn dump_any(name: &str, contents: &Bound<'py, Contents>) -> Any<'py>;
         fn is_stored_as_it_is(contents: &Bound<'py, Contents>) -> bool;
         fn check_arguments(name: &str, instance: &Any<'py>, args: &Bound<'py, PyTuple>, kwargs: &Bound<'py, PyDict>);
         fn find_mappings(name: &str, contents: &Bound<'py, Contents>) -> BTreeMap<u64, String>;

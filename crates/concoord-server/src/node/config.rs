@@ -202,9 +202,14 @@ pub struct WorkerSpec {
     pub cache: CacheLimit,
     /// Whether to replace the process now and then, so that tests find state outside of the objects.
     pub is_renewed: bool,
+    /// Where it may keep large records for a moment, in files without names.
+    pub spool_folder: Option<PathBuf>,
 }
 
 impl WorkerSpec {
+    /// The environment variable that tells the process its [`WorkerSpec::spool_folder`].
+    pub const SPOOL_VARIABLE: &str = "CONCOORD_SPOOL";
+
     /// How long it may take until a unit at which workers hang is skipped, with a margin.
     pub(crate) fn diagnosis_timeout(&self) -> Duration {
         4 * self.apply_timeout
@@ -224,6 +229,7 @@ impl WorkerSpec {
             slow_call: Duration::from_secs(1),
             cache: CacheLimit::default(),
             is_renewed: false,
+            spool_folder: None,
         }
     }
 }

@@ -16,6 +16,7 @@ use super::keys;
 use super::record_cache::RecordCache;
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::Class;
+use crate::driver::pickles;
 
 const PAGE_KEYS: usize = 4096;
 
@@ -74,7 +75,8 @@ impl Default for Records {
 impl Records {
     /// Continues with the store behind this socket.
     pub(crate) fn connect(&self, socket: UnixStream, limit: CacheLimit) {
-        let store = Store(Some(Remote::new(PolledSocket(socket))));
+        let store =
+            Store(Some(Remote::new(PolledSocket(socket)).reading_with(pickles::read_answer)));
         self.0.with(|state| *state = State::new(store, limit));
     }
 

@@ -19,9 +19,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use concoord_protocol::unit::UnitKind;
 use foldhash::HashSet;
-use pyo3::exceptions::{PyMemoryError, PyRecursionError};
+use pyo3::exceptions::{PyMemoryError, PyOverflowError, PyRecursionError};
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedBytes;
 
 use super::backlog::Surroundings;
 use super::instance_cache::RESIDENT_BYTES;
@@ -32,13 +31,14 @@ use crate::driver::classes::Key;
 use crate::driver::contents::Contents;
 use crate::driver::errors::describe;
 use crate::driver::object::{Object, RecordSize};
-use crate::driver::parts::{CHARACTERS_PER_VALUE, Parts, Wanted};
-use crate::driver::python::Rules;
+use crate::driver::parts::{Parts, Wanted};
+use crate::driver::pickles::{self, PickleSpool};
+use crate::driver::python::{Any, Rules};
 
 /// An object with more values than this is not saved early. This is a rule of the cluster version.
 const EARLY_VALUES_MAX: usize = 4096;
 
-/// An object with more values than this is not taken apart at all, to save memory.
+/// An object with more values than this is saved like one that is not data-only.
 const VALUES_MAX: usize = 1 << 18;
 
 /// An object stays large while its record is longer than this. The memory quota counts records from
@@ -71,6 +71,16 @@ struct RoundTrip<'py> {
 struct Pickled(Bytes);
 
 impl Pickled {
+    fn of(spool: &Any<'_>) -> PyResult<Self> {
+        let mut spool = spool.cast::<PickleSpool>()?.borrow_mut();
+        spool.append(LARGE)?;
+        let pickled = Self(spool.take()?);
+        if pickled.len() >= u32::MAX as usize {
+            return Err(PyOverflowError::new_err("it has more than 4 GiB"));
+        }
+        Ok(pickled)
+    }
+
     fn len(&self) -> usize {
         self.0.len() - LARGE.len()
     }
@@ -339,11 +349,10 @@ fn round_trip<'py>(
 ) -> PyResult<RoundTrip<'py>> {
     let Key { class, name } = &object.key;
     let contents = object.contents(py)?.expect("an absent object counts as data-only");
-    let marked = class.format.dump_marked(py, name, &contents, LARGE)?;
-    let pickled = Pickled(Bytes::from_owner(PyBackedBytes::from(marked.clone())));
-    let values_max = VALUES_MAX + pickled.len() / CHARACTERS_PER_VALUE;
+    let pickled = Pickled::of(&class.format.dump_any(py, name, &contents)?)?;
+    let marked = pickles::for_loading(py, &pickled.0)?;
     let is_sure_to_load = pickled.len() > RESIDENT_BYTES
-        && matches!(data_only_parts(py, objects, object, values_max), Ok(Some(_)))
+        && matches!(data_only_parts(py, objects, object, usize::MAX), Ok(Some(_)))
         && class.format.is_stored_as_it_is(py, &contents)?;
     if !is_sure_to_load {
         return Ok(RoundTrip { pickled, copy: class.format.load(py, name, marked)? });

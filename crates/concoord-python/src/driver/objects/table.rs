@@ -25,6 +25,7 @@ use crate::driver::errors::{describe, exit_if_out_of_memory};
 use crate::driver::frames::Frames;
 use crate::driver::object::{Object, RecordSize};
 use crate::driver::parts::{Layouts, Parts, Wanted};
+use crate::driver::pickles;
 use crate::driver::python::{Host, Rules};
 
 /// Follows the pickle of a large object. A pickle itself ends with a dot.
@@ -390,7 +391,8 @@ impl Objects {
             return object;
         };
         let load = || {
-            object.set_contents(&key.class.format.load(py, &key.name, &*record.value)?)?;
+            let pickled = pickles::for_loading(py, &record.value)?;
+            object.set_contents(&key.class.format.load(py, &key.name, pickled)?)?;
             WaitIndexes::note_stored(py, &object)
         };
         let loaded = self.activity.while_loading(|| self.frames.isolate(key, load));

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as Socket;
+use std::path::Path;
 use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
@@ -312,13 +313,13 @@ async fn start(
     command: &[OsString],
     (classes, sources): (Vec<String>, Option<Sources>),
     default_class: &str,
-    &WorkerSpec { load_timeout: limit, cache, .. }: &WorkerSpec,
+    &WorkerSpec { load_timeout: limit, cache, ref spool_folder, .. }: &WorkerSpec,
     tables: &WorkerTables,
 ) -> Result<(Process, Code), LoadError> {
     let class = classes.join(" and ");
-    let mut process = spawn(command).map_err(|error| {
+    let mut process = spawn(command, spool_folder.as_deref()).map_err(|error| {
         let program = program(command);
-        let is_folder = std::path::Path::new(&program).is_dir();
+        let is_folder = Path::new(&program).is_dir();
         let advice = if is_folder { "; it is a folder: append /bin/python" } else { "" };
         LoadError(format!("{program} can't be started to host {class}: {error}{advice}"))
     })?;
@@ -367,7 +368,7 @@ fn program(command: &[OsString]) -> String {
     command.first().map(|program| program.display().to_string()).unwrap_or_default()
 }
 
-fn spawn(command: &[OsString]) -> io::Result<Process> {
+fn spawn(command: &[OsString], spool_folder: Option<&Path>) -> io::Result<Process> {
     let (ours, theirs) = Socket::pair()?;
     ours.set_nonblocking(true)?;
     let (reader, writer) = UnixStream::from_std(ours)?.into_split();
@@ -383,6 +384,7 @@ fn spawn(command: &[OsString]) -> io::Result<Process> {
         .env("LC_ALL", "C.UTF-8")
         .env("TZ", "UTC")
         .env(TUNABLES, tunables())
+        .env(WorkerSpec::SPOOL_VARIABLE, spool_folder.unwrap_or(Path::new("")))
         .stdin(Stdio::from(OwnedFd::from(theirs)))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -16,11 +16,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use concoord_core::journal::SavedState;
 use concoord_protocol::message::{SnapshotId, Written};
 use concoord_store::NamedChanges;
-use postcard::de_flavors::Flavor;
 use rustix::cmsg_space;
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use serde::Deserialize;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
@@ -162,13 +160,11 @@ impl StateReader {
 }
 
 fn read_changes(from: PipeReader, received: &AtomicUsize) -> io::Result<NamedChanges> {
-    let from = BufReader::new(Counted { from, received });
-    let mut decoder = postcard::Deserializer::from_flavor(Pieces { from, piece: Vec::new() });
-    let changes = NamedChanges::deserialize(&mut decoder);
+    let mut from = BufReader::new(Counted { from, received });
+    let changes = NamedChanges::read(&mut from);
     // The worker waits until all that it writes is read.
-    let mut rest = decoder.finalize().map_err(io::Error::other)?;
-    io::copy(&mut rest, &mut io::sink())?;
-    changes.map_err(|_| io::Error::other("the records are invalid"))
+    io::copy(&mut from, &mut io::sink())?;
+    changes.map_err(|error| io::Error::other(format!("the records are invalid: {error}")))
 }
 
 /// Counts the bytes that are read from a pipe.
@@ -182,44 +178,6 @@ impl Read for Counted<'_> {
         let count = self.from.read(to)?;
         self.received.fetch_add(count, Ordering::Relaxed);
         Ok(count)
-    }
-}
-
-/// Gives postcard one key or value at a time. Its own reader needs a buffer for all of them.
-struct Pieces<R> {
-    from: R,
-    piece: Vec<u8>,
-}
-
-impl<'de, R: Read + 'de> Flavor<'de> for Pieces<R> {
-    type Remainder = R;
-    type Source = R;
-
-    fn pop(&mut self) -> postcard::Result<u8> {
-        let mut byte = [0];
-        self.from.read_exact(&mut byte).map_err(|_| postcard::Error::DeserializeUnexpectedEnd)?;
-        Ok(u8::from_le_bytes(byte))
-    }
-
-    fn try_take_n(&mut self, _: usize) -> postcard::Result<&'de [u8]> {
-        // Changes borrow nothing from their encoding.
-        Err(postcard::Error::WontImplement)
-    }
-
-    fn try_take_n_temp<'a>(&'a mut self, count: usize) -> postcard::Result<&'a [u8]>
-    where
-        'de: 'a,
-    {
-        self.piece.clear();
-        // Memory is taken for the bytes that arrive, not for the announced length.
-        match self.from.by_ref().take(count as u64).read_to_end(&mut self.piece) {
-            Ok(arrived) if arrived == count => Ok(&self.piece),
-            Ok(_) | Err(_) => Err(postcard::Error::DeserializeUnexpectedEnd),
-        }
-    }
-
-    fn finalize(self) -> postcard::Result<R> {
-        Ok(self.from)
     }
 }
 

@@ -11,7 +11,7 @@ import io
 import pickle
 import sys
 import threading
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from concoord._host.runtime.determinism import stores_functions
 from concoord._host.state import functions
@@ -40,25 +40,43 @@ _NO_NAME = pickle.PicklingError, AttributeError, NonDeterministicError
 reducers: dict[type, Callable[[Any], Any]] = {}
 """Like those of `copyreg`, but the module `copy` and the pickles of users don't see these."""
 
+Result = TypeVar("Result")
+Result_co = TypeVar("Result_co", covariant=True)
+
+
+class File(Protocol[Result_co]):
+    """Takes a pickle, like `io.BytesIO`."""
+
+    def write(self, data: Any, /) -> object:
+        """Add the bytes of a buffer."""
+
+    def getvalue(self) -> Result_co:
+        """Return all that was written."""
+
 
 def dumps(value: Any, **hooks: Hook) -> bytes:
     """Pickle a value, however deep it is. `hooks` replace attributes of `pickle.Pickler`."""
+    return collect(value, io.BytesIO, hooks)
+
+
+def collect(value: Any, new_file: Callable[[], File[Result]], hooks: dict[str, Hook]) -> Result:
+    """Pickle a value as `dumps` does. Each attempt gets a new file."""
     if reducers:
         hooks.setdefault("dispatch_table", {**copyreg.dispatch_table, **reducers})
     try:
         try:
-            return (
-                _dumps(_compiled_pickler, value, hooks) if hooks else pickle.dumps(value, PROTOCOL)
-            )
+            if new_file is io.BytesIO and not hooks:
+                return pickle.dumps(value, PROTOCOL)  # type: ignore[return-value]
+            return _dump(_compiled_pickler, value, new_file(), hooks)
         except RecursionError:
             pass
-        return _dumps_deep(value, hooks)
+        return _dump_deep(value, new_file, hooks)
     except _NO_NAME:
         if not stores_functions() or type(hooks.get("reducer_override")) is _WithFunctions:
             raise
     # Only now, since this hook slows the pickling of each instance.
     hooks["reducer_override"] = _WithFunctions(hooks.get("reducer_override"))
-    return dumps(value, **hooks)
+    return collect(value, new_file, hooks)
 
 
 class _WithFunctions:
@@ -72,11 +90,11 @@ class _WithFunctions:
         return functions.reduce(value) if reduced is NotImplemented else reduced
 
 
-def _dumps_deep(value: Any, hooks: dict[str, Hook]) -> bytes:
+def _dump_deep(value: Any, new_file: Callable[[], File[Result]], hooks: dict[str, Hook]) -> Result:
     create = _interpreted_pickler if HAS_FIXED_C_RECURSION_LIMIT else _compiled_pickler
     for size in STACK_BYTES:
         try:
-            return _with_stack(size, lambda: _dumps(create, value, hooks))
+            return _with_stack(size, lambda: _dump(create, value, new_file(), hooks))
         except NoStackError:
             raise
         except RecursionError:
@@ -84,8 +102,9 @@ def _dumps_deep(value: Any, hooks: dict[str, Hook]) -> bytes:
     raise RecursionError(f"its objects are nested too deeply: {DEPTH_ADVICE}")
 
 
-def _dumps(create: Callable[..., pickle.Pickler], value: Any, hooks: dict[str, Hook]) -> bytes:
-    file = io.BytesIO()
+def _dump(
+    create: Callable[..., pickle.Pickler], value: Any, file: File[Result], hooks: dict[str, Hook]
+) -> Result:
     pickler: Any = create(file)
     for name, hook in hooks.items():
         setattr(pickler, name, hook)
@@ -101,11 +120,11 @@ class _Pickler(pickle.Pickler):
     """Unlike its base, accepts hooks as attributes."""
 
 
-def _compiled_pickler(file: io.BytesIO) -> pickle.Pickler:
+def _compiled_pickler(file: File[Any]) -> pickle.Pickler:
     return _Pickler(file, PROTOCOL)
 
 
-def _interpreted_pickler(file: io.BytesIO) -> Any:
+def _interpreted_pickler(file: File[Any]) -> Any:
     """Return the pickler that is written in Python. It is slow, but does not recurse in C."""
     cls: Any = pickle._Pickler  # noqa: SLF001 - documented as the pure-Python version
     pickler = cls(file, PROTOCOL)
@@ -114,9 +133,9 @@ def _interpreted_pickler(file: io.BytesIO) -> Any:
     return pickler
 
 
-def _with_stack(size: int, function: Callable[[], bytes]) -> bytes:
+def _with_stack(size: int, function: Callable[[], Result]) -> Result:
     """Call a function in a thread with that stack, and a recursion limit that fits it."""
-    outcome: list[bytes | BaseException] = []
+    outcome: list[Result | BaseException] = []
 
     def run() -> None:
         try:

@@ -7,12 +7,11 @@ it has seen. One with entries in indexes or with mappings has a fourth part, whi
 
 from __future__ import annotations
 
-import io
 import pickle
 from types import FunctionType, ModuleType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
-from concoord._concoord import Contents
+from concoord._concoord import Contents, PickleSpool
 from concoord._host import rules
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
@@ -23,7 +22,7 @@ from concoord._host.waits import ObjectWaits
 if TYPE_CHECKING:
     from concoord._host.state.serializer import ObjectSerializer
 
-RECORD_BYTES_MAX = (1 << 32) - 1
+PIECE_BYTES = 1 << 20
 
 
 class Unstored(NamedTuple):
@@ -49,6 +48,24 @@ class Undone(NamedTuple):
     arguments: Any
 
 
+class _SpoolFile:
+    """Passes a pickle on to a spool. It copies a large buffer only piece by piece."""
+
+    def __init__(self) -> None:
+        self._spool = PickleSpool()
+
+    def write(self, data: Any, /) -> None:
+        if type(data) is bytes and len(data) <= PIECE_BYTES:
+            self._spool.append(data)
+            return
+        with pickle.PickleBuffer(data).raw() as view:
+            for start in range(0, len(view), PIECE_BYTES):
+                self._spool.append(view[start : start + PIECE_BYTES].tobytes())
+
+    def getvalue(self) -> PickleSpool:
+        return self._spool
+
+
 class RecordFormat:
     """Converts between the objects of one class and their records."""
 
@@ -69,10 +86,12 @@ class RecordFormat:
         waits = loaded[1]
         return Contents(instance, waits and ObjectWaits(waits), *loaded[2:])
 
-    def load(self, name: str, pickled: bytes) -> Contents:
+    def load(self, name: str, pickled: bytes | BinaryIO) -> Contents:
         """Return the contents of a record, so that no step can notice it."""
         with Apart(), Separate(name):
-            return self.from_value(name, pickle.loads(pickled))  # noqa: S301 - from a replica
+            if isinstance(pickled, bytes):
+                return self.from_value(name, pickle.loads(pickled))  # noqa: S301 - from a replica
+            return self.from_value(name, pickle.load(pickled))  # noqa: S301 - from a replica
 
     def dump(self, contents: Contents) -> bytes:
         """Return the record of a data-only object. Raise an error if its class has changed."""
@@ -82,15 +101,10 @@ class RecordFormat:
             return pickling.dumps(self.to_value(contents))
         return pickling.dumps((instance, None, contents.sessions_seen))
 
-    def dump_marked(self, name: str, contents: Contents, mark: bytes) -> bytes:
-        """Return the pickle of any object, followed by a mark."""
+    def dump_any(self, name: str, contents: Contents) -> PickleSpool:
+        """Return the pickle of any object."""
         with Apart(), Separate(name):
-            # The file has the only reference to the pickle, and so extends it in place.
-            file = io.BytesIO(pickling.dumps(self.to_value(contents)))
-        if file.seek(0, io.SEEK_END) >= RECORD_BYTES_MAX:
-            raise OverflowError("it has more than 4 GiB")
-        file.write(mark)
-        return file.getvalue()
+            return pickling.collect(self.to_value(contents), _SpoolFile, {})
 
     def is_stored_as_it_is(self, contents: Contents) -> bool:
         """Return whether an instance has its hosted class, and that has no hooks for its record."""
