@@ -108,7 +108,7 @@ def test_refund_in_or_after_a_loop_makes_the_failure_final(jobs, either, place):
             if errors and place == "next turn":
                 await call(f"refund {item}")
             try:
-                await call(f"ship {item}", ship)
+                await call(f"ship {item}", ship if item == "a" else int)
             except OSError as error:
                 errors.append(error)
                 if place == "handler":
@@ -158,7 +158,7 @@ def test_item_that_waits_for_the_outcomes_of_all_reacts_to_them(jobs):
         async def one(item):
             await asyncio.sleep(0.02 * ITEMS.index(item))
             try:
-                await job.step(f"ship {item}", ship)
+                await job.step(f"ship {item}", ship if item == "a" else int)
             except OSError as error:
                 errors.append(error)
                 return

@@ -315,9 +315,9 @@ def _batched(sequels: list[_Sequel], reached: set[Ask] | None) -> str | None:
     for each in sequels:
         if each.is_in_batch(reached) and each.kind == STEP:
             return (
-                f"the step {each.failure.name!r} will run again, since {each.step.name!r} looks like "
-                "the next item of a batch. If it is a reaction to the failure, ask for it in the "
-                "except block, or the job may take both ways"
+                f"the step {each.failure.name!r} will run again, since {each.step.name!r} looks "
+                "like the next item of a batch. If it is a reaction to the failure, ask for it in "
+                "the except block, or the job may take both ways"
             )
     return None
 

@@ -1,7 +1,7 @@
 """Finds the steps that follow a failed one as further items of its *batch*.
 
-They begin only after it has ended, as a reaction would. But they are the same code for other items: in
-later turns of a `for` loop, or in siblings that have queued behind it.
+They begin only after it has ended, as a reaction would. But they are the same code for other
+items: in later turns of a `for` loop, or in siblings that have queued behind it.
 """
 
 from __future__ import annotations
