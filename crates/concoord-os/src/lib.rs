@@ -20,6 +20,7 @@
 //! | [`open_direct`] | `O_DIRECT` and `O_DSYNC` | fails, so the caller writes and syncs |
 //! | [`abstract_address`] | an abstract socket address | fails |
 //! | [`preallocate`] | `fallocate` | does nothing |
+//! | [`release_free_memory`] | `malloc_trim` | does nothing |
 //! | [`set_pipe_size`] | `F_SETPIPE_SZ` | does nothing |
 //! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing; a replica probes its peers instead |
 //! | [`limit_unsent`] | `TCP_NOTSENT_LOWAT` | does nothing |
@@ -62,9 +63,9 @@ pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
     descendants, descendants_of_thread, disable_address_randomization, is_from_terminal,
     kill_first_without_memory, limit_unsent, listen_locally, memory_limit, open_direct,
-    overwrite_in_place, own_identity, preallocate, resident_bytes, set_pipe_size,
-    set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death, track_descendants,
-    watch_exit, without_address_randomization,
+    overwrite_in_place, own_identity, preallocate, release_free_memory, resident_bytes,
+    set_pipe_size, set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death,
+    track_descendants, watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};

@@ -320,6 +320,16 @@ pub fn anonymous_file() -> io::Result<File> {
     Ok(rustix::fs::memfd_create("concoord", rustix::fs::MemfdFlags::CLOEXEC)?.into())
 }
 
+/// Returns freed memory to the system. By itself, the C library does that only at the end of the heap.
+#[cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "no crate wraps this function safely"))]
+pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it may be called at any time, and changes no memory that is in use.
+    unsafe {
+        nix::libc::malloc_trim(0);
+    }
+}
+
 pub(crate) fn unnamed_file_in(folder: &Path) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     Ok(rustix::fs::open(folder, flags, rustix::fs::Mode::RUSR)?.into())

@@ -15,7 +15,7 @@ use std::io::{self, Read};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::backend::StoreError;
+use crate::backend::{Record, StoreError};
 use crate::changes::NamedChanges;
 use crate::key_range::after;
 use crate::reader::View;
@@ -28,13 +28,13 @@ const ITEM_BYTES: usize = 16;
 /// Bytes of records after which an import writes them.
 const BATCH_BYTES: usize = 2 << 20;
 
-fn put_item(key: &[u8], version: u64, value: &[u8], to: &mut Vec<u8>) {
+/// Writes all of an item but its value.
+fn put_head(key: &[u8], version: u64, value: &[u8], to: &mut Vec<u8>) {
     for part in [key, value] {
         to.put_u32_le(u32::try_from(part.len()).expect("a record has less than 4 GiB"));
     }
     to.put_u64_le(version);
     to.put_slice(key);
-    to.put_slice(value);
 }
 
 /// Reads the stream of a view.
@@ -56,13 +56,41 @@ struct Position {
     found: Summary,
 }
 
+/// Some items of the stream.
+#[derive(Default)]
+struct Page {
+    copied: Vec<u8>,
+    /// The value of the last item, if that is too large to copy.
+    large_value: Bytes,
+}
+
+impl Page {
+    fn add(&mut self, key: &[u8], record: &Record) {
+        self.copied.put_slice(&std::mem::take(&mut self.large_value));
+        put_head(key, record.version, &record.value, &mut self.copied);
+        if record.value.len() > BATCH_BYTES {
+            self.large_value = record.value.clone();
+        } else {
+            self.copied.put_slice(&record.value);
+        }
+    }
+
+    fn part_at(self, offset: usize) -> Bytes {
+        match offset.checked_sub(self.copied.len()) {
+            Some(offset) => self.large_value.slice(offset..),
+            None => Bytes::from(self.copied).slice(offset..),
+        }
+    }
+}
+
 impl Export {
     /// Starts an export.
     #[must_use]
     pub fn new(view: View) -> Self {
         let summaries = postcard::to_stdvec(&view.summaries).expect("a summary can be encoded");
         let mut start = Vec::new();
-        put_item(&[], xxh3_64(&summaries), &summaries, &mut start);
+        put_head(&[], xxh3_64(&summaries), &summaries, &mut start);
+        start.put_slice(&summaries);
         let first = Position { offset: start.len() as u64, ..Position::default() };
         Self { view, start: start.into(), positions: vec![first] }
     }
@@ -89,7 +117,7 @@ impl Export {
         while let Some((page, next)) = self.page(&at)? {
             self.positions.push(next.clone());
             if next.offset > offset {
-                return Ok(Bytes::from(page).slice((offset - at.offset) as usize..));
+                return Ok(page.part_at((offset - at.offset) as usize));
             }
             at = next;
         }
@@ -97,19 +125,20 @@ impl Export {
     }
 
     /// Returns the page at a position, and the position after it.
-    fn page(&self, at: &Position) -> Result<Option<(Vec<u8>, Position)>, StoreError> {
+    fn page(&self, at: &Position) -> Result<Option<(Page, Position)>, StoreError> {
         let View { reader, tables, summaries } = &self.view;
         let Some(((name, table), summary)) = tables.iter().zip(summaries.values()).nth(at.table)
         else {
             return Ok(None);
         };
         let records = reader.page(table, &[], &at.key)?;
-        let (mut page, mut next) = (Vec::new(), at.clone());
+        let mut page = Page::default();
+        let mut next = at.clone();
         for (key, record) in &records {
-            put_item(key, record.version, &record.value, &mut page);
+            page.add(key, record);
             next.found.add(key, record);
         }
-        next.offset += page.len() as u64;
+        next.offset += (page.copied.len() + page.large_value.len()) as u64;
         match records.last() {
             Some((key, _)) if next.found.records < summary.records => next.key = after(key),
             _ if next.found == *summary => {

@@ -41,9 +41,9 @@ impl PickleSpool {
         Self(Spool::new(spool_folder()))
     }
 
-    #[pyo3(signature = (bytes, /))]
-    pub(super) fn append(&mut self, bytes: &[u8]) -> PyResult<()> {
-        self.0.append(bytes).map_err(|error| lack_of_memory(&error))
+    #[pyo3(signature = (piece, /))]
+    pub(super) fn append(&mut self, piece: &[u8]) -> PyResult<()> {
+        self.0.append(piece).map_err(|error| lack_of_memory(&error))
     }
 }
 

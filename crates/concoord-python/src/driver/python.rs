@@ -9,7 +9,7 @@ use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::version::Version;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple};
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
 use super::contents::Contents;
 use crate::sort_key::Clash;

@@ -33,7 +33,7 @@ use crate::driver::errors::describe;
 use crate::driver::object::{Object, RecordSize};
 use crate::driver::parts::{Parts, Wanted};
 use crate::driver::pickles::{self, PickleSpool};
-use crate::driver::python::{Any, Rules};
+use crate::driver::python::Rules;
 
 /// An object with more values than this is not saved early. This is a rule of the cluster version.
 const EARLY_VALUES_MAX: usize = 4096;
@@ -47,6 +47,9 @@ const STILL_LARGE_BYTES: usize = 896 << 10;
 
 /// Loading an object of this size takes about 0.1 s. The log names one with sets that exceeds it.
 const PAUSE_BYTES: usize = 2 << 20;
+
+/// The system gets the memory back when a copy has replaced an object of this size.
+const RELEASED_BYTES: usize = 8 << 20;
 
 /// After the saving of an object has hung, it is not tried again for this long.
 const HUNG_MS: u64 = 300_000;
@@ -71,7 +74,9 @@ struct RoundTrip<'py> {
 struct Pickled(Bytes);
 
 impl Pickled {
-    fn of(spool: &Any<'_>) -> PyResult<Self> {
+    fn of(py: Python<'_>, object: &Object) -> PyResult<Self> {
+        let Key { class, name } = &object.key;
+        let spool = class.format.dump_any(py, name, &contents_of(py, object)?)?;
         let mut spool = spool.cast::<PickleSpool>()?.borrow_mut();
         spool.append(LARGE)?;
         let pickled = Self(spool.take()?);
@@ -79,6 +84,22 @@ impl Pickled {
             return Err(PyOverflowError::new_err("it has more than 4 GiB"));
         }
         Ok(pickled)
+    }
+
+    /// Whether it is large, and loads without code of a user.
+    fn is_sure_to_load(
+        &self,
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Object,
+    ) -> PyResult<bool> {
+        Ok(self.len() > RESIDENT_BYTES
+            && matches!(data_only_parts(py, objects, object, usize::MAX), Ok(Some(_)))
+            && object.key.class.format.is_stored_as_it_is(py, &contents_of(py, object)?)?)
+    }
+
+    fn load<'py>(&self, py: Python<'py>, key: &Key) -> PyResult<Bound<'py, Contents>> {
+        key.class.format.load(py, &key.name, pickles::for_loading(py, &self.0)?)
     }
 
     fn len(&self) -> usize {
@@ -233,6 +254,10 @@ impl Saver {
             first_failure = first_failure.and(Err(unsaved));
             self.unsaved.push(Arc::clone(object));
         }
+        if self.has_large() {
+            // The replica is about to need the memory of the trial copies.
+            concoord_os::release_free_memory();
+        }
         first_failure
     }
 
@@ -316,6 +341,9 @@ impl Saver {
         object.set_size(RecordSize { bytes, is_large });
         objects.cache().drop_changed(key, bytes);
         objects.keep(py, object);
+        if bytes > RELEASED_BYTES {
+            concoord_os::release_free_memory();
+        }
         Ok(())
     }
 }
@@ -347,24 +375,21 @@ fn round_trip<'py>(
     objects: &Objects,
     object: &Object,
 ) -> PyResult<RoundTrip<'py>> {
-    let Key { class, name } = &object.key;
-    let contents = object.contents(py)?.expect("an absent object counts as data-only");
-    let pickled = Pickled::of(&class.format.dump_any(py, name, &contents)?)?;
-    let marked = pickles::for_loading(py, &pickled.0)?;
-    let is_sure_to_load = pickled.len() > RESIDENT_BYTES
-        && matches!(data_only_parts(py, objects, object, usize::MAX), Ok(Some(_)))
-        && class.format.is_stored_as_it_is(py, &contents)?;
-    if !is_sure_to_load {
-        return Ok(RoundTrip { pickled, copy: class.format.load(py, name, marked)? });
+    let pickled = Pickled::of(py, object)?;
+    if !pickled.is_sure_to_load(py, objects, object)? {
+        return Ok(RoundTrip { copy: pickled.load(py, &object.key)?, pickled });
     }
     // The copy can use the memory of the instance.
-    drop(contents);
     object.set_instance(Some(py.None()));
     // Only the memory can run out now. That ends this process, and the next one has the object again.
-    let copy = class.format.load(py, name, marked);
+    let copy = pickled.load(py, &object.key);
     let copy = copy.map_err(|error| PyMemoryError::new_err(describe(py, &error)))?;
     object.set_contents(&copy)?;
     Ok(RoundTrip { pickled, copy })
+}
+
+fn contents_of<'py>(py: Python<'py>, object: &Object) -> PyResult<Bound<'py, Contents>> {
+    Ok(object.contents(py)?.expect("an absent object counts as data-only"))
 }
 
 /// Saves an object if it is absent, or data-only with few enough values. Returns the size of its record.
@@ -438,7 +463,12 @@ fn data_only_parts(
 
 /// Pickles an object that was large. Returns `None` if it no longer is.
 fn large_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Option<Bytes>> {
-    let RoundTrip { pickled, copy } = round_trip(py, objects, object)?;
+    let pickled = Pickled::of(py, object)?;
+    let copy = if pickled.is_sure_to_load(py, objects, object)? {
+        contents_of(py, object)?
+    } else {
+        pickled.load(py, &object.key)?
+    };
     if pickled.len() <= STILL_LARGE_BYTES
         || object.key.class.format.has_sets(py, &copy)?
         || !index_entries::agree(objects, object, copy.get().instance.bind(py))
