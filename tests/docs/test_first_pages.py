@@ -185,9 +185,8 @@ def test_service_is_deployed_blocked_and_repaired(web: httpx.Client) -> None:
     shell(commands("--rollback"))
     assert "EUR" not in shell(f"{show} -b $CLUSTER")
 
-    migration = textwrap.indent(*blocks(PRODUCTION, "python"), "    ")
     discount = "def discount(self):\n        self.data.cents = 0\n"
-    edit("shop.py", "offer.stock\n", f"offer.stock\n        self.tags = []\n{migration}")
+    edit("shop.py", "offer.stock\n", "offer.stock\n        self.tags = []\n")
     edit("shop.py", "def mark_paid", f"{discount}    def mark_paid")
     shell(commands("--rehearse"))
 

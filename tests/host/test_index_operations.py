@@ -49,7 +49,9 @@ def test_upgrade_builds_an_index_or_names_the_duplicates(forum):
     concoord.remove(forum.get("User", "cy"))
     assert forum.upgrade(edit) is None
     assert forum.names("User.by_age") == ["bob", "ann"]
-    new_attribute = {"self.email, self.profile": "self.city = ''\n        self.email, self.profile"}
+    new_attribute = {
+        "self.email, self.profile": "self.city = email.upper()\n        self.email, self.profile"
+    }
     assert "lack the attribute 'city'" in forum.upgrade(new_attribute)
 
 

@@ -100,7 +100,10 @@ def test_failed_upgrades_leave_the_old_class_running(site: Site) -> None:
             (with_migration("os._exit(1)"), "crashed during the migration"),
             (with_migration("self.items = lambda: self"), "can't be saved"),
             (with_migration("open('file', 'w')"), "NonDeterministicError"),
-            (FIXED.replace("DLock()", "DLock(); self.new = 1"), "lack the attribute 'new'"),
+            (
+                FIXED.replace("DLock()", "DLock(); self.new = len(self.items)"),
+                "lack the attribute 'new'",
+            ),
         ]:
             assert reason in site.upgrade(source, code=8)
         with pytest.raises(ZeroDivisionError):

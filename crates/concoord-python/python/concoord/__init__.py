@@ -52,6 +52,7 @@ from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._index import Index, Row
 from concoord._jobs.start import start_job
 from concoord._mark import internal, readonly
+from concoord._numbered import migration
 from concoord._unrecorded import unrecorded
 from concoord._waits import call_at, call_later, cancel_later, log_time, wake
 
@@ -100,6 +101,7 @@ __all__ = [
     "holders",
     "internal",
     "log_time",
+    "migration",
     "object_name",
     "proxy_for",
     "readonly",

@@ -293,7 +293,7 @@ class Worker:
 class PickleSpool:
     """Collects a pickle. A large one is kept in the data folder."""
 
-    def append(self, bytes: bytes, /) -> None: ...
+    def append(self, piece: bytes, /) -> None: ...
 
 @final
 class Contents:
@@ -315,7 +315,7 @@ class Contents:
         """For how many ended sessions `__concoord_lost__` was called."""
     @property
     def extra_records(self) -> Any:
-        """A dict that lists its entries in indexes and its mappings; `None` if it has none."""
+        """A dict with its entries in indexes, its mappings and its last migration, or `None`."""
 
 @type_check_only
 class _CallerFields(TypedDict):

@@ -64,6 +64,8 @@ pub(crate) struct Class {
     pub(crate) methods: HashMap<String, Method>,
     pub(crate) indexes: Vec<Index>,
     pub(crate) is_explicit: bool,
+    /// The highest number of its migrations, or 0.
+    pub(crate) last_migration: u64,
     pub(crate) has_lost_hook: bool,
     pub(crate) lost_hook_replacement: Option<String>,
     pub(crate) format: RecordFormat,
@@ -83,6 +85,7 @@ impl Class {
                 .map(|it| Index::new(it?))
                 .collect::<PyResult<_>>()?,
             is_explicit: hosted.getattr("is_explicit")?.extract()?,
+            last_migration: hosted.getattr("last_migration")?.extract()?,
             has_lost_hook: hosted.getattr("has_lost_hook")?.extract()?,
             lost_hook_replacement: hosted.getattr("lost_hook_replacement")?.extract()?,
             format: hosted.getattr("format")?.extract()?,

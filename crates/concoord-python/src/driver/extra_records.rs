@@ -1,4 +1,5 @@
-//! Lists the records that belong to an object besides its own: entries of indexes, and items.
+//! Lists the records that belong to an object besides its own: entries of indexes, and items. Also
+//! has the number of its last migration.
 //!
 //! The object's own record contains this list, so the names of the fields are a stored format.
 
@@ -6,21 +7,35 @@ use std::collections::BTreeMap;
 
 use concoord_store::KeyRange;
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 
 /// Each `SortedDict` of an object, by the number that the value in Python has.
 pub(crate) type Mappings = BTreeMap<u64, Mapping>;
 
-#[derive(Clone, Default, FromPyObject, IntoPyObject)]
+#[derive(Clone, Default, FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct ExtraRecords {
     /// The sort key of the object in each index that has it, by the name of the index.
     keys: BTreeMap<String, Vec<u8>>,
     mappings: Mappings,
+    /// The record omits 0, so that of a class without numbered migrations is as in release 2.2.
+    #[pyo3(default)]
+    pub(crate) migration: u64,
 }
 
 impl ExtraRecords {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.mappings.is_empty()
+    /// Returns the dict for the record, unless there is nothing to list.
+    pub(crate) fn into_dict(self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        if self.keys.is_empty() && self.mappings.is_empty() && self.migration == 0 {
+            return Ok(None);
+        }
+        let dict = PyDict::new(py);
+        dict.set_item("keys", self.keys)?;
+        dict.set_item("mappings", self.mappings)?;
+        if self.migration > 0 {
+            dict.set_item("migration", self.migration)?;
+        }
+        Ok(Some(dict.into_any().unbind()))
     }
 
     pub(crate) fn index_key(&self, index: &str) -> Option<&[u8]> {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
@@ -145,8 +144,7 @@ impl Object {
     /// Returns what its record must contain; `None` if it does not exist.
     pub(crate) fn contents<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, Contents>>> {
         let Some(instance) = self.instance(py) else { return Ok(None) };
-        let listed = self.with_extra_records(|extra| extra.clone());
-        let extra_records = if listed.is_empty() { None } else { Some(listed.into_py_any(py)?) };
+        let extra_records = self.with_extra_records(|extra| extra.clone()).into_dict(py)?;
         let contents = Contents {
             instance: instance.unbind(),
             waits: self.waits.get(py).map(Bound::unbind),
@@ -182,6 +180,10 @@ impl Object {
         code: impl FnOnce(&mut ExtraRecords) -> T + Send,
     ) -> T {
         self.state.with(|state| code(&mut state.extra_records))
+    }
+
+    pub(crate) fn set_migration(&self, number: u64) {
+        self.with_extra_records(|extra| extra.migration = number);
     }
 
     pub(crate) fn has_mappings(&self) -> bool {

@@ -148,7 +148,8 @@ fn restore(
     if runner.rules().restores_in_parts {
         index_entries::check_free(objects, object, saved.instance.bind(py))?;
     }
-    let mut restored = saved.read_extra_records(py)?.take_mappings();
+    let mut listed = saved.read_extra_records(py)?;
+    let mut restored = listed.take_mappings();
     let mut new_items = Vec::new();
     for (number, mapping) in &mut restored {
         // The items under the old id may still be there, until they are freed.
@@ -160,6 +161,7 @@ fn restore(
     mappings::drop_all(objects, object);
     objects.replace(object, Some(saved.instance.clone_ref(py)));
     object.with_extra_records(|extra| extra.set_mappings(restored));
+    object.set_migration(listed.migration);
     object.unset_large();
     for NewItem { key: item, record } in new_items {
         objects.add_record(&key.class, item, object.version(), record);

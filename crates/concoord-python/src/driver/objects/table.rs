@@ -285,6 +285,7 @@ impl Objects {
             // A new object gets no hook for the sessions that have ended before.
             object.set_sessions_seen(self.headers.sweep(class, |sweep| sweep.ended_count()));
         }
+        object.set_migration(class.last_migration);
         object.set_instance(instance);
     }
 
@@ -292,6 +293,7 @@ impl Objects {
     pub(crate) fn adopt(&self, key: &Key, contents: &Bound<'_, Contents>) -> PyResult<Arc<Object>> {
         let object = self.keep_changed_with(key, || Object::absent(key.clone()));
         self.overwrite(&object, 0, contents)?;
+        object.set_migration(key.class.last_migration);
         Ok(object)
     }
 

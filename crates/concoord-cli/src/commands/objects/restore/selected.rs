@@ -60,7 +60,7 @@ impl Selected {
         let (mut tables, names) = copy(saved, old_class, is_wanted, &scratch.store)?;
         if *old.code != code && !names.is_empty() {
             note(
-                "Migrating the objects to the cluster's code. Only its present __concoord_migrate__ runs.",
+                "Migrating the objects to the cluster's code. Only the migrations that it still has can run.",
             );
             let migration = Migration {
                 id: UpgradeId(backup.snapshot.index),

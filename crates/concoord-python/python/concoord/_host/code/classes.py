@@ -34,6 +34,7 @@ from concoord._interface import (
     needed_by,
     wants_command,
 )
+from concoord._numbered import migrations_of
 from concoord._values.instances import find_only_in
 from concoord.exception import NonDeterministicError
 
@@ -129,6 +130,8 @@ class HostedClass:
             raise LoadError(f"{name}.{shared[0]} would not be stored: create it in __init__")
         self.is_explicit = is_explicit(cls)
         self.key_readers = [KeyReader(*each) for each in indexes_of(cls).items()]
+        self.migrations = migrations_of(cls)
+        self.last_migration = max(self.migrations, default=0)
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
         self.lost_hook_replacement = lost_hook_replacement(cls)
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
@@ -271,6 +274,8 @@ class Classes(dict[str, HostedClass]):
         for name, hosted in self.items():
             if hosted.key_readers or hosted.is_explicit:
                 determinism.check_version_3(f"{name} has indexes or explicit creation, which")
+            if hosted.migrations:
+                determinism.check_version_3(f"{name} has numbered migrations, which")
 
     def can_wake(self) -> bool:
         """Return whether any method gets its `Command`, and so could wake a parked call."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 from types import FunctionType
@@ -14,7 +15,7 @@ from concoord._host.runtime.functions import without_atomic
 from concoord._interface import signature_of
 
 if TYPE_CHECKING:
-    from collections.abc import Container
+    from collections.abc import Container, Iterator
 
     from concoord._host.waits import ObjectWaits, Timer
 
@@ -39,10 +40,17 @@ def is_ready_made(definition: object) -> bool:
 
 
 def migrate(instance: Any, name: str) -> None:
-    """Call the migration of the object with that name, if its class has one."""
-    try:
-        if hasattr(type(instance), MIGRATE):
+    """Call the hook of the object with that name, if its class has one."""
+    if hasattr(type(instance), MIGRATE):
+        with migrating(instance, name):
             getattr(instance, MIGRATE)()
+
+
+@contextlib.contextmanager
+def migrating(instance: Any, name: str) -> Iterator[None]:
+    """Name the object if a block raises an exception."""
+    try:
+        yield
     except BaseException as error:
         which = f"the {type(instance).__name__} object" + (f" {name!r}" if name else "")
         message = f"{which} can't be migrated:\n{_traceback.user_text(error)}"
@@ -69,8 +77,13 @@ def check_assigned(old: Any, lacked_before: set[Any]) -> None:
 @functools.cache
 def lacked_by_class(cls: Any) -> set[str]:
     """Return the attributes that the constructor may set, and for which the class has no value."""
-    assigned = {name for base in cls.__mro__ for name in assigned_in(vars(base).get("__init__"))}
-    return {name for name in assigned if not hasattr(cls, name)}
+    return {name for name in assigned_by_class(cls) if not hasattr(cls, name)}
+
+
+@functools.cache
+def assigned_by_class(cls: Any) -> set[str]:
+    """Return the attributes that the constructor may set."""
+    return {name for base in cls.__mro__ for name in assigned_in(vars(base).get("__init__"))}
 
 
 @functools.lru_cache(maxsize=1024)
@@ -102,7 +115,7 @@ def _refuse_missing(old: Any, missing: list[str]) -> None:
     if missing:
         message = (
             f"existing objects of {type(old).__name__} lack the attribute '{missing[0]}', which "
-            f"__init__ now sets: set it in a method {MIGRATE}(self), too"
+            f"__init__ now sets: set it in a method with @concoord.migration or in {MIGRATE}, too"
         )
         raise MigrationError(message)
 

@@ -22,6 +22,7 @@ from concoord._host.migration.checks import (
     migrate,
     misfit_timers,
 )
+from concoord._host.migration.edits import Earlier, Edit
 from concoord._host.migration.export import Export
 from concoord._host.migration.procedure import migrate_all, open_pipe, restore_error
 from concoord._host.migration.rollback import Direction
@@ -112,6 +113,17 @@ class Upgrade(TypedDict):
     """The log time."""
 
 
+class _Exported(NamedTuple):
+    """An object on its way to the new worker."""
+
+    version: int
+    pickled: bytes
+    lacked: set[Any]
+    """The attributes and the timers that did not fit the old class either."""
+    number: int
+    """That of its last migration."""
+
+
 def export_page(
     classes: Classes, page: StoredPage, renamed: dict[str, str], direction: Direction
 ) -> bytes:
@@ -120,14 +132,15 @@ def export_page(
     hosted = classes[class_name]
     export = Export({classes[old].cls: new for old, new in renamed.items()}, direction)
 
-    def exported(name: str, record: StoredRecord) -> tuple[int, bytes, set[Any]]:
+    def exported(name: str, record: StoredRecord) -> _Exported:
         with determinism.Apart(), Separate(name):
             contents = hosted.format.from_value(name, pickle.loads(record["value"]))  # noqa: S301 - from a replica
             pickled = export.dumps_record(hosted.format.to_value(contents))
             lacked: set[Any] = lacked_attributes(contents.instance)
             if contents.waits:
                 lacked = lacked | misfit_timers(contents.instance, contents.waits)
-            return record["version"], pickled, lacked
+            number = (contents.extra_records or {}).get("migration", 0)
+            return _Exported(record["version"], pickled, lacked, number)
 
     def exported_item(item: StoredItem) -> tuple[int, str, bytes] | None:
         if item["record"] is None or item["attribute"] is None:
@@ -141,30 +154,32 @@ def export_page(
     ]
     items = [(it["name"], it["head"], it["sort_key"], exported_item(it)) for it in page["items"]]
     parts = renamed.get(class_name, class_name), page["header"], objects, items, page["is_last"]
-    hook = rollback.irreversible_hook(hosted.cls, direction)
-    return pickle.dumps((parts, export.definitions(), direction, hook))
+    return pickle.dumps((parts, export.definitions(), direction, Earlier.of(hosted)))
 
 
 def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:
     """Read what `export_page` has returned, and adapt its objects to this code."""
     with open_pipe(pipe) as file:
-        page, definitions, direction, hook = pickle.load(file)  # noqa: S301 - from this replica
+        page, definitions, direction, earlier = pickle.load(file)  # noqa: S301 - from this replica
     class_name, header, objects, items, is_last = page
     classes.check_version()
-    if hook and objects:
+    edit = Edit(earlier, classes[class_name], direction)
+    edit.check_numbers()
+    if edit.irreversible and objects:
         raise MigrationError(
-            f"{class_name} has {hook}, which may have changed the meaning of "
+            f"{class_name} has {edit.irreversible}, which may have changed the meaning of "
             f"values, and a rollback does not undo that. {rollback.FORCE}"
         )
     rollback.check_losses(is_last=is_last)
-    migration = _Migration(classes, class_name, upgrade, direction, definitions)
+    migration = _Migration(classes, class_name, upgrade, direction, definitions, edit)
     # Each result replaces its pickle in the list, to save memory.
     for at, (name, exported) in enumerate(objects):
         if exported is None:
             objects[at] = MigratedObject(name)
         else:
-            version, pickled, lacked = exported
-            objects[at] = MigratedObject(name, version, migration.of_object(name, pickled, lacked))
+            objects[at] = MigratedObject(
+                name, exported.version, migration.of_object(name, exported)
+            )
         rollback.end_record((class_name, name), direction)
     for at, (name, head, key, exported) in enumerate(items):
         if exported is None:
@@ -187,7 +202,9 @@ class _Migration:
         upgrade: Upgrade,
         direction: Direction,
         definitions: list[tuple[str, bytes]],
+        edit: Edit,
     ) -> None:
+        self._edit = edit
         self._hosted = hosted = classes[class_name]
         self._upgrade = upgrade
         self._can_wake = classes.can_wake()
@@ -197,12 +214,15 @@ class _Migration:
         self._item_hook = getattr(hosted.cls, MIGRATE_ITEM, None) if is_forward else None
         self._unpickler = _unpickler(definitions, direction)
 
-    def of_object(self, name: str, pickled: bytes, lacked: set[Any]) -> Unstored:
+    def of_object(self, name: str, exported: _Exported) -> Unstored:
+        number = exported.number
+        lacked = exported.lacked
         with sorted_dict.collecting() as created:
-            loaded = self._load(name, pickled)
+            loaded = self._load(name, exported.pickled, number)
             instance = loaded.instance
             waits = loaded.waits
-            extra = loaded.extra_records
+            extra = loaded.extra_records or {"keys": {}, "mappings": {}}
+            extra["migration"] = self._edit.number_after(number)
             key = self._hosted.name, name
             if waits and not self._is_forward:
                 new = misfit_timers(instance, waits) - lacked
@@ -214,12 +234,11 @@ class _Migration:
             scope.sees_session_ends = True
             if rules.current.has_unique_timer_numbers:
                 scope.first_timer_number = lambda: _random_timer_number(self._upgrade, key)
-            if extra:
-                scope.lengths = {number: it["length"] for number, it in extra["mappings"].items()}
+            scope.lengths = {each: it["length"] for each, it in extra["mappings"].items()}
             contents = Contents(instance, scope.waits, loaded.sessions_seen, extra)
             self._begin()
             state = functools.partial(self._hosted.format.to_value, contents)
-            hook = functools.partial(self._run_hooks, created)
+            hook = functools.partial(self._run_hooks, created, number)
             with scope:
                 migrate_all(
                     scope,
@@ -263,12 +282,12 @@ class _Migration:
     def _begin(self) -> None:
         determinism.begin(self._upgrade["id"], self._upgrade["time_ms"])
 
-    def _load(self, name: str, pickled: bytes) -> Contents:
+    def _load(self, name: str, pickled: bytes, number: int) -> Contents:
         # The defaults of new fields may use the time and random numbers.
         self._begin()
         determinism.end()
         determinism.draws.step = ("loading", (self._hosted.name, name))
-        by_name.begin(has_hook=self._has_hook)
+        by_name.begin(has_hook=self._has_hook or self._edit.is_due(number))
         try:
             with Separate(name, UNCHANGEABLE):
                 return self._hosted.format.from_value(
@@ -277,17 +296,19 @@ class _Migration:
         except BaseException as error:
             raise restore_error(error, self._described(name)) from None
 
-    def _run_hooks(self, created: list[Any], instance: Any, name: str) -> None:
-        """Run the hook of an object, and that for the items of the dicts which it has converted."""
+    def _run_hooks(self, created: list[Any], number: int, instance: Any, name: str) -> None:
+        """Run the migrations of an object, and the hook for the items of its converted dicts."""
         if self._has_hook:
             migrate(instance, name)
+        self._edit.run_migrations(instance, name, number)
+        self._edit.add_attributes(instance, name)
         if self._item_hook and created:
             with sorted_dict.as_if_stored(created) as numbered:
                 attributes = mappings.paths(instance, set(numbered))
-            for number, attribute in attributes.items():
+            for each, attribute in attributes.items():
                 with _naming(f"an item in '{attribute}' of {self._described(name)}"):
-                    for key, value in numbered[number].items():
-                        numbered[number][key] = self._item_value(attribute, key, value)
+                    for key, value in numbered[each].items():
+                        numbered[each][key] = self._item_value(attribute, key, value)
 
     def _item_value(self, attribute: str, key: Any, value: Any) -> Any:
         replacement = self._item_hook and self._item_hook(attribute, key, value)

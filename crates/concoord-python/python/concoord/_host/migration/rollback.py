@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord._host.migration import by_name
 from concoord._host.migration.by_name import Format, Names, Values
-from concoord._host.migration.checks import MigrationError, hook_of
+from concoord._host.migration.checks import MigrationError
 from concoord._host.state.model_state import FIELDS_SET
 from concoord._values import changed_models, instances
 from concoord._values.kinds import fields_of, has_default_value, is_model
@@ -59,11 +59,6 @@ def load_renamed(names: list[Name]) -> type:
         if (cls := instances.find(*name)) is not None:
             return cls
     raise AttributeError(names[0].path)
-
-
-def irreversible_hook(cls: type, direction: Direction) -> str | None:
-    """Return the migration of a class of the newer code, if it forbids this upgrade."""
-    return hook_of(cls) if direction is Direction.ROLLBACK else None
 
 
 def with_defaults(value: Any, reduced: Any) -> Any:

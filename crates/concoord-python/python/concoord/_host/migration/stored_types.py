@@ -17,12 +17,11 @@ from typing import TYPE_CHECKING, Any
 from concoord._host.migration.checks import (
     MigrationError,
     accepts,
-    hook_of,
     is_ready_made,
     lacked_by_class,
 )
+from concoord._host.migration.edits import Earlier, Edit
 from concoord._host.migration.procedure import open_pipe
-from concoord._host.migration.rollback import Direction, irreversible_hook
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import layouts, sentinels
@@ -33,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from concoord._host.code.classes import Classes, HostedClass
+    from concoord._host.migration.rollback import Direction
 
 Fact = tuple[str, object]
 UNKNOWN = "unknown"
@@ -49,17 +49,15 @@ def describe(
         reason = "they are from release 2.1, are large, or run code when they are loaded"
     elif any(f"{line}.".startswith(moved) for line in lines):
         reason = "they refer to a renamed class"
-    elif hook := irreversible_hook(classes[name].cls, direction):
-        reason = f"it has {hook}"
-    return pickle.dumps((name, lines, direction, reason, facts))
+    return pickle.dumps((name, lines, direction, reason, facts, Earlier.of(classes[name])))
 
 
 def compare(classes: Classes, pipe: int) -> None:
     """Read what `describe` has returned. Raise `MigrationError` with a reason to migrate."""
     with open_pipe(pipe) as file:
-        name, lines, direction, reason, old = pickle.load(file)  # noqa: S301 - from this replica
-    if direction is Direction.FORWARD and (hook := hook_of(classes[name].cls)):
-        raise MigrationError(f"it has {hook}")
+        name, lines, direction, reason, old, earlier = pickle.load(file)  # noqa: S301 - from this replica
+    if reasons := Edit(earlier, classes[name], direction).reasons():
+        raise MigrationError(", and ".join(reasons))
     if reason:
         raise MigrationError(reason)
     if lost := old - _facts(classes, name, lines):

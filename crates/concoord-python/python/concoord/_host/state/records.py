@@ -1,7 +1,7 @@
 """The records of hosted objects. `src/driver/objects/keys.rs` has their keys.
 
 A record is the pickle of a tuple: the object, the state of its waits, and how many ends of sessions
-it has seen. One with entries in indexes or with mappings has a fourth part, which
+it has seen. One with entries in indexes, mappings or a numbered migration has a fourth part, which
 `src/driver/extra_records.rs` describes. Bytes after the pickle are ignored.
 """
 

@@ -1,0 +1,171 @@
+"""Finds the attributes that a constructor sets to a constant or to an empty container.
+
+It reads the source, since a constructor may need arguments, and since a sample would not show
+whether a value is the same for all objects.
+"""
+
+from __future__ import annotations
+
+import ast
+import collections
+import datetime
+import decimal
+import enum
+import functools
+import inspect
+import sys
+from types import CodeType, FunctionType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._host.runtime.sorted_dict import SortedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+VALUES = (
+    *(type(None), bool, int, float, complex, str, bytes),
+    *(decimal.Decimal, datetime.timedelta, datetime.date, datetime.time, datetime.datetime),
+)
+CONTAINERS = (
+    *(list, dict, set, frozenset, tuple, bytearray, SortedDict),
+    *(collections.deque, collections.Counter, collections.OrderedDict, collections.defaultdict),
+)
+
+
+class Constant(NamedTuple):
+    """An expression of a constructor."""
+
+    text: str
+    code: CodeType
+    constructor: FunctionType
+
+    def create(self) -> Any:
+        """Return a value that no other object has."""
+        return eval(self.code, self.constructor.__globals__)  # noqa: S307 - of the hosted class
+
+
+@functools.cache
+def constants_of(cls: type) -> dict[str, Constant]:
+    """Return those of the constructors of a class and its bases, by their attributes."""
+    found = {}
+    mentions: collections.Counter[str] = collections.Counter()
+    for base in cls.__mro__:
+        constructor = inspect.unwrap(vars(base).get("__init__", object))
+        if (definition := _definition_of(constructor)) is None:
+            continue
+        own = [it for it in ast.walk(definition) if _is_attribute_of(definition, it)]
+        names = [_mangled(base, it.attr) for it in own]  # type: ignore[attr-defined]
+        mentions.update(names)
+        mentions.update(_used_by_methods(cls, names))
+        for target, value in _assignments(definition):
+            if _is_attribute_of(definition, target) and _is_constant(value, constructor):
+                code = compile(ast.Expression(value), constructor.__code__.co_filename, "eval")
+                name = _mangled(base, target.attr)
+                found[name] = Constant(ast.unparse(value), code, constructor)
+    # Any other use may change the value.
+    return {name: it for name, it in found.items() if mentions[name] == 1}
+
+
+def _definition_of(function: Any) -> ast.FunctionDef | None:
+    if type(function) is not FunctionType:
+        return None
+    # Not `inspect.getsource`, which prefers a file of this host to the cluster's.
+    name = function.__globals__.get("__name__")
+    loader = getattr(sys.modules.get(name), "__loader__", None)
+    try:
+        source = loader.get_source(name) or ""  # type: ignore[union-attr]
+    except (AttributeError, ImportError):
+        return None
+    code = function.__code__
+    if code.co_filename.startswith("<"):  # generated, as that of a dataclass is
+        return None
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.FunctionDef) and node.name == code.co_name:
+            first_line = min(it.lineno for it in (node, *node.decorator_list))
+            if first_line == code.co_firstlineno and code.co_argcount:
+                return node
+    return None
+
+
+def _is_attribute_of(method: ast.FunctionDef, node: ast.AST) -> bool:
+    own = [*method.args.posonlyargs, *method.args.args][0].arg
+    return isinstance(node, ast.Attribute) and getattr(node.value, "id", None) == own
+
+
+def _mangled(cls: type, name: str) -> str:
+    is_private = name.startswith("__") and not name.endswith("__")
+    return f"_{cls.__name__.lstrip('_')}{name}" if is_private else name
+
+
+def _used_by_methods(cls: type, names: list[str]) -> set[str]:
+    """Return all names in the methods that have these names, and in those that they call."""
+    used: set[str] = set()
+    left: list[Any] = [inspect.getattr_static(cls, it, None) for it in names]
+    while left:
+        each = left.pop()
+        if type(each) is property:
+            left += each.fget, each.fset
+        elif type(each) is FunctionType:
+            left.append(getattr(inspect.unwrap(each), "__code__", None))
+        elif type(each) is CodeType:
+            left += each.co_consts
+            left += (inspect.getattr_static(cls, it, None) for it in set(each.co_names) - used)
+            used.update(each.co_names)
+    return used
+
+
+def _assignments(method: ast.FunctionDef) -> Iterator[tuple[Any, ast.expr]]:
+    """Yield the targets and values of those that run in each call."""
+    for statement in method.body:
+        if any(isinstance(it, ast.Return) for it in ast.walk(statement)):
+            return
+        match statement:
+            case ast.Assign([ast.Tuple(targets)], ast.Tuple(values)) if len(targets) == len(values):
+                yield from zip(targets, values, strict=True)
+            case ast.Assign([target], value) | ast.AnnAssign(target, _, ast.expr() as value):
+                yield target, value
+            case ast.Assign(targets, ast.Constant() as value):
+                yield from ((it, value) for it in targets)
+
+
+def _is_constant(node: ast.expr, constructor: FunctionType) -> bool:
+    def are_constant(parts: list[Any]) -> bool:
+        return all(part is not None and _is_constant(part, constructor) for part in parts)
+
+    match node:
+        case ast.Constant():
+            return True
+        case ast.Tuple(parts) | ast.List(parts) | ast.Set(parts):
+            return are_constant(parts)
+        case ast.Dict(keys, values):
+            return are_constant([*keys, *values])
+        case ast.UnaryOp(_, operand):
+            return are_constant([operand])
+        case ast.BinOp(left, _, right):
+            return are_constant([left, right])
+        case ast.Call(function, arguments, keywords):
+            cls = _named(function, constructor)
+            if cls is collections.defaultdict and len(arguments) == 1 and not keywords:
+                return _is_known(_named(arguments[0], constructor))
+            return _is_known(cls) and are_constant([*arguments, *(it.value for it in keywords)])
+    value = _named(node, constructor)
+    return type(value) in VALUES or isinstance(value, enum.Enum)
+
+
+def _is_known(cls: object) -> bool:
+    return any(cls is it for it in (*VALUES, *CONTAINERS))
+
+
+def _named(node: ast.expr, constructor: FunctionType) -> object:
+    """Return what a dotted name outside of the constructor means, or else the node."""
+    code = constructor.__code__
+    match node:
+        case ast.Name(name) if name not in (
+            *code.co_varnames,
+            *code.co_cellvars,
+            *code.co_freevars,
+        ):
+            return constructor.__globals__.get(name, constructor.__builtins__.get(name, node))
+        case ast.Attribute(owner, name) if (found := _named(owner, constructor)) is not owner:
+            return getattr(found, name, node)
+    return node

@@ -1,0 +1,116 @@
+"""What an edit of a hosted class means for its objects: numbered migrations, and new attributes."""
+
+from __future__ import annotations
+
+import inspect
+from types import MemberDescriptorType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._host.migration.checks import MigrationError, assigned_by_class, hook_of, migrating
+from concoord._host.migration.constants import Constant, constants_of
+from concoord._host.migration.rollback import Direction
+
+if TYPE_CHECKING:
+    from concoord._host.code.classes import HostedClass
+
+SHOWN_CHARS_MAX = 40
+
+
+class Earlier(NamedTuple):
+    """What the old worker tells of its class."""
+
+    numbers: set[int]
+    attributes: set[str]
+    """Those that its constructor may set."""
+    hook: str | None
+
+    @classmethod
+    def of(cls, hosted: HostedClass) -> Earlier:
+        """Describe a class."""
+        return cls(set(hosted.migrations), assigned_by_class(hosted.cls), hook_of(hosted.cls))
+
+
+class Edit:
+    """The difference between an earlier class and that of this worker."""
+
+    def __init__(self, earlier: Earlier, hosted: HostedClass, direction: Direction) -> None:
+        """Compare them. A rollback runs no migration, and adds no attribute."""
+        self._earlier = earlier
+        self._hosted = hosted
+        self._direction = direction
+        is_forward = direction is Direction.FORWARD
+        self._migrations = hosted.migrations if is_forward else {}
+        self._new_numbers = sorted(self._migrations.keys() - earlier.numbers)
+        self._gone = sorted(earlier.attributes - assigned_by_class(hosted.cls))
+        self._added: dict[str, Constant] = {
+            name: constant
+            for name, constant in (constants_of(hosted.cls) if is_forward else {}).items()
+            if name not in earlier.attributes and not _has_default(hosted.cls, name)
+        }
+
+    @property
+    def irreversible(self) -> str | None:
+        """The migration of the newer code because of which a rollback needs `--force`."""
+        if self._direction is not Direction.ROLLBACK:
+            return None
+        if self._earlier.hook:
+            return self._earlier.hook
+        later = [it for it in self._earlier.numbers if it > self._hosted.last_migration]
+        return f"the migration {min(later)}" if later else None
+
+    def reasons(self) -> list[str]:
+        """Return why the objects must be migrated."""
+        reasons = []
+        if self.irreversible:
+            reasons.append(f"it has {self.irreversible}")
+        if self._direction is Direction.FORWARD and (hook := hook_of(self._hosted.cls)):
+            reasons.append(f"it has {hook}")
+        reasons += (f"it has the new migration {it}" for it in self._new_numbers)
+        if self._added:
+            listed = (f"{name} = {it.text:.{SHOWN_CHARS_MAX}}" for name, it in self._added.items())
+            reasons.append(f"objects get the new attributes that they lack ({', '.join(listed)})")
+        return reasons
+
+    def check_numbers(self) -> None:
+        """Raise `MigrationError` if existing objects would skip a new migration."""
+        installed = max(self._earlier.numbers, default=0)
+        if self._new_numbers and self._new_numbers[0] < installed:
+            raise MigrationError(
+                f"the migration {self._new_numbers[0]} of {self._hosted.name} is new, but its "
+                f"objects have had migration {installed}: give it a higher number"
+            )
+
+    def is_due(self, number: int) -> bool:
+        """Return whether an object with this number lacks a migration."""
+        return number < self.number_after(number)
+
+    def number_after(self, number: int) -> int:
+        """Return the number that such an object gets."""
+        return max(number, *self._migrations, 0)
+
+    def run_migrations(self, instance: Any, name: str, number: int) -> None:
+        """Run those that an object with this number lacks."""
+        for each, method in self._migrations.items():
+            if each > number:
+                with migrating(instance, name):
+                    method(instance)
+
+    def add_attributes(self, instance: Any, name: str) -> None:
+        """Give an object the new constants that it lacks, unless one may be a renamed attribute."""
+        missing = [it for it in self._added if not hasattr(instance, it)]
+        left = [it for it in self._gone if it in getattr(instance, "__dict__", ())]
+        if missing and left:
+            raise MigrationError(
+                f"existing objects of {type(instance).__name__} lack the attribute '{missing[0]}', "
+                f"and have '{left[0]}', which __init__ no longer sets. If that is its old name, "
+                "move the value in a method with @concoord.migration. Otherwise delete it there"
+            )
+        with migrating(instance, name):
+            for each in missing:
+                setattr(instance, each, self._added[each].create())
+
+
+def _has_default(cls: type, name: str) -> bool:
+    return (
+        hasattr(cls, name) and type(inspect.getattr_static(cls, name)) is not MemberDescriptorType
+    )
