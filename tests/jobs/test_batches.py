@@ -3,6 +3,7 @@
 # ruff: noqa: F811 - fixtures
 
 import asyncio
+import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
@@ -95,6 +96,88 @@ def test_items_queue_for_one_thread_or_a_lock(jobs, threads, failing):
 
     work = Work([failing])
     work.check_finishes(jobs, task)
+
+
+async def with_time_outs(job, attempt):
+    for item in ITEMS:
+        await asyncio.wait_for(attempt(item), 60)
+
+
+async def in_chunks(job, attempt):
+    for chunk in ITEMS[:2], ITEMS[2:]:
+        await asyncio.gather(*map(attempt, chunk))
+
+
+async def in_pages(job, attempt):
+    for page in ITEMS:
+        for item in await job.step(f"page {page}", list, page):
+            await attempt(item)
+
+
+async def with_pauses(job, attempt):
+    for item in ITEMS:
+        await attempt(item)
+        await job.sleep(f"pause {item}", 0)
+
+
+async def from_a_queue(job, attempt):
+    queue = list(ITEMS)
+    while queue:
+        await attempt(queue.pop(0))
+
+
+@pytest.mark.parametrize("shape", [with_time_outs, in_chunks, in_pages, with_pauses, from_a_queue])
+@pytest.mark.parametrize("failing", STEPS[:4])
+def test_other_shapes_of_a_batch_go_on(jobs, shape, failing):
+    async def task(job):
+        async def attempt(item):
+            try:
+                await work.on(job, item)
+            except OSError as error:
+                errors.append(error)
+
+        errors = []
+        await shape(job, attempt)
+        raise_all(errors)
+
+    work = Work([failing])
+    work.check_finishes(jobs, task)
+
+
+def test_plain_threads_that_run_in_turn_are_a_batch(jobs):
+    def task(job):
+        def one(item):
+            try:
+                finish(work.on(job, item))
+            except OSError as error:
+                errors.append(error)
+
+        errors = []
+        for item in ITEMS:
+            (thread := threading.Thread(target=one, args=(item,))).start()
+            thread.join()
+        raise_all(errors)
+
+    work = Work(STEPS[:1])
+    work.check_finishes(jobs, task)
+
+
+def test_wait_that_looks_like_the_next_item_gives_a_warning(jobs, local):
+    def task(job):
+        errors = []
+        for item in "ab":
+            try:
+                job.step(f"ship {item}", ship if item == "b" else int)
+            except OSError as error:
+                errors.append(error)
+            with contextlib.suppress(TimeoutError):
+                job.wait_for(f"{'refunded' if errors else 'delivered'} {item}", 0)
+        raise_all(errors)
+
+    ship = flaky(OSError())
+    handle = deploy(jobs, task, strict_steps=True).start()
+    local.run()
+    assert "'refunded b' looks like" in jobs.show(handle.id)["warnings"][0]
 
 
 @pytest.mark.parametrize("place", ["handler", "same turn", "next turn", "after the loop"])

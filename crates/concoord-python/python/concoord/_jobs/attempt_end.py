@@ -15,10 +15,11 @@ import asyncio
 import enum
 from typing import TYPE_CHECKING, NamedTuple
 
-from concoord._jobs import batches, failures
+from concoord._jobs import failures
+from concoord._jobs.batches import Batch, Batches
 from concoord._jobs.ledger import Ledger, Role, Strictness, Try
 from concoord.exception import FatalJobError
-from concoord.object._jobterms import CANCELLATION, FAILURE, STEP
+from concoord.object._jobterms import CANCELLATION, FAILURE, SLEEP, STEP
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -215,20 +216,29 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
 
     begun = [it for it in ledger.tries if it.has_begun and it.role is not Role.IMPLIED]
     skipped = ledger.skipped()
+    is_strict = ledger.strictness is Strictness.STRICT
+    batches = Batches(ledger)
     # A rehearsal holds the first of the tries that would run again, so it reaches no later one.
     first = {it.name: it.nth for it in sorted(candidates, key=lambda it: -it.nth)}
     for failure in ledger.failed[:]:
         outcome = failure.outcome
         if failure not in candidates or failure.is_hidden or not outcome:
             continue
-        batch = batches.after(failure, ledger) if outcome.kind == FAILURE else {}
+        batch = Batch(failure, batches)
+        turns: set[tuple[int, object]] = set()
         for step in begun:
+            is_handler = failure in step.handles
+            work = id(step.site), step.function
+            if work in turns and step.asker == failure.asker and not is_handler:
+                continue  # one sequel stands for all turns
             is_repetition = step.name == failure.name and step in candidates
             if is_repetition or not (link := _link(step, failure)):
                 continue
-            item = None if failure in step.handles else batch.get(step)
+            may_be_item = is_strict and outcome.kind == FAILURE and not is_handler
+            item = batch.item_of(step) if may_be_item else None
             if item and step.asker == failure.asker:
                 link = _Link.TURN
+                turns.add(work)
             within = _around(step, failure)
             first_ask = ask_of(item) if item else None
             yield _Sequel(failure, ask_of(step), step.kind, link, step.races, within, first_ask)
@@ -313,7 +323,7 @@ def _unproven(sequels: Iterable[_Sequel]) -> str | None:
 def _batched(sequels: list[_Sequel], reached: set[Ask] | None) -> str | None:
     """Return the warning for a failure that runs again, although its batch has gone on."""
     for each in sequels:
-        if each.is_in_batch(reached) and each.kind == STEP:
+        if each.is_in_batch(reached) and each.kind != SLEEP:
             return (
                 f"the step {each.failure.name!r} will run again, since {each.step.name!r} looks "
                 "like the next item of a batch. If it is a reaction to the failure, ask for it in "

@@ -82,7 +82,7 @@ class Strand:
     is_guessed: bool = False
     """Whether this strand groups all plain threads that start while the enclosing step runs."""
     is_pooled: bool = False
-    site: Site | None = None
+    site: Site = ()
     """Where it was given to its pool."""
     handled: BaseException | None = None
     """The exception in whose handler it was given to its pool."""
@@ -128,8 +128,9 @@ class Try:
     ancestry: Mapping[Asker, int] = dataclasses.field(default_factory=dict)
     """For its asker, and for those that have started it, the last `asked` that has led here."""
     site: Site = ()
-    peers: frozenset[object] = frozenset()
-    """The threads and asyncio tasks that existed when it failed."""
+    """It continues that of the code which has started its asker, as far as that is known."""
+    function: object = None
+    """See `sites.identity`."""
     nth: int = 0
     """How many tries with this name have failed before."""
     repeats: Try | None = None

@@ -10,7 +10,7 @@ import dataclasses
 import random
 from typing import TYPE_CHECKING, Any
 
-from concoord._jobs import attempt_end
+from concoord._jobs import attempt_end, sites
 from concoord._jobs.ledger import Role
 from concoord.exception import FatalJobError
 from concoord.object._jobterms import FAILURE, SLEEP, STEP, STEPS_MAX, Wait, check_number
@@ -46,6 +46,7 @@ class Retries:
         while True:
             run.lease.require_new_class("job.step_with")
             step = await run.begin(name, STEP, former_name, role)
+            step.function = sites.identity(function)
             ending = await run.perform(step, lambda it: run.work(it, function))
             used += 1
             failure = step.outcome

@@ -22,7 +22,7 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import batches, branches, failures, sites, step_threads, strands
+from concoord._jobs import branches, failures, sites, step_threads, strands
 from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
 from concoord._jobs.ledger import Ledger, Role, Strand, Strictness, Try
@@ -141,6 +141,7 @@ class Run:
     async def step(self, name: str, former_name: str | None, function: Callable[[], Any]) -> Ending:
         """Call a function, unless the step has an outcome."""
         step = await self.begin(name, STEP, former_name)
+        step.function = sites.identity(function)
         return await self.perform(step, lambda it: self.work(it, function))
 
     async def wait(self, wait: Wait, role: Role = Role.PLAIN) -> Ending:
@@ -268,7 +269,7 @@ class Run:
         return step
 
     def _note_kin(self, step: Try) -> None:
-        step.site = self._sites.setdefault(site := sites.current(), site)
+        step.site = self._sites.setdefault(site := strands.site_of(step.asker), site)
         step.ancestry = strands.pass_on(step)
         reaction = self.siblings.note(step, self.ledger.failed[:])
         if reaction and step.outcome:
@@ -288,7 +289,8 @@ class Run:
 
         self._has_used_pool = True
         step = self.strands.enclosing_step
-        strand = Strand(step, is_pooled=True, site=sites.current(), handled=sys.exc_info()[1])
+        site = strands.site_of(self.strands.asker()) if self.is_strict else ()
+        strand = Strand(step, is_pooled=True, site=site, handled=sys.exc_info()[1])
         branch = branches.current.get()
         context = contextvars.copy_context()
         future = submit(functools.partial(context.run, follow) if branch else follow)
@@ -318,8 +320,6 @@ class Run:
         self.losers.forget(step)
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
-        if self.is_strict and error is not None and not has_ended:
-            batches.note_peers(step, self.ledger.failed)
         self.ledger.end(step, None if has_ended else error)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import ast
 import functools
+import inspect
 import linecache
 import sys
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Iterable
     from types import FrameType
 
 STARTERS = {"concoord._jobs.execution", "asyncio.events", "concurrent.futures.thread", "threading"}
 """The modules that call a task, or a part of it that runs beside others."""
+
+LIBRARIES = "concoord.", "asyncio."
 
 
 class Position(NamedTuple):
@@ -25,15 +30,17 @@ class Position(NamedTuple):
 
 
 Site = tuple[Position, ...]
-"""A stack without the frames of this package. The outermost call comes first."""
+"""A stack without the frames of the `LIBRARIES`. The outermost call comes first."""
 
 
 class Loop(NamedTuple):
-    """A `for` statement or a comprehension."""
+    """A `for` or `while` statement, or a comprehension."""
 
     callers: Site
     file: str
     lines: range
+    has_items: bool
+    """False for `while`."""
 
     def has(self, site: Site) -> bool:
         """Return whether a site is inside of the loop."""
@@ -44,37 +51,68 @@ class Loop(NamedTuple):
 
 
 def current() -> Site:
-    """Return the site of the caller."""
-    positions = []
+    """Return the site of the caller, within its thread or asyncio task."""
+    frames = []
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - `inspect.stack` would read files
-    while frame and (module := str(frame.f_globals.get("__name__"))) not in STARTERS:
-        if not module.startswith("concoord."):
-            code = frame.f_code
-            line = frame.f_lineno
-            positions.append(Position(code.co_filename, code.co_firstlineno, line, frame.f_lasti))
+    while frame and frame.f_globals.get("__name__") not in STARTERS:
+        frames.append(frame)
         frame = frame.f_back
-    return tuple(reversed(positions))
+    return _site_of(reversed(frames))
 
 
-def loop_around(site: Site) -> Loop | None:
-    """Return the innermost loop."""
+def of_waiting(task: asyncio.Task[Any]) -> Site:
+    """Return where another task is suspended."""
+    frames = []
+    awaited: Any = task.get_coro()
+    while getattr(awaited, "cr_frame", None):
+        frames.append(awaited.cr_frame)
+        awaited = awaited.cr_await
+    return _site_of(frames)
+
+
+def _site_of(frames: Iterable[FrameType]) -> Site:
+    return tuple(
+        Position(it.f_code.co_filename, it.f_code.co_firstlineno, it.f_lineno, it.f_lasti)
+        for it in frames
+        if not str(it.f_globals.get("__name__")).startswith(LIBRARIES)
+    )
+
+
+def identity(function: Any) -> object:
+    """Return what is equal for the function of each item, such as a lambda in a loop."""
+    while type(function) is functools.partial:
+        function = function.func
+    if inspect.isroutine(function) or inspect.isclass(function):
+        return getattr(function, "__code__", None) or function.__qualname__
+    return type(function).__qualname__
+
+
+@functools.lru_cache(maxsize=1024)
+def loop_around(site: Site, other: Site) -> Loop | None:
+    """Return the innermost loop that has both sites."""
     for depth, call in reversed(list(enumerate(site))):
-        own = (it for it in _loops_in(call.file) if it.start >= call.function_line)
-        if around := [it for it in own if call.line in it]:
-            return Loop(site[:depth], call.file, min(around, key=len))
+        for each in _loops_in(call.file):
+            loop = each._replace(callers=site[:depth])
+            if loop.lines.start >= call.function_line and loop.has(site) and loop.has(other):
+                return loop
     return None
 
 
 @functools.lru_cache(maxsize=64)
-def _loops_in(file: str) -> list[range]:
+def _loops_in(file: str) -> list[Loop]:
+    """Return them without callers, the shortest first."""
     try:
         tree = ast.parse("".join(linecache.getlines(file)))
     except (SyntaxError, ValueError):  # the file has changed
         return []
     loops = []
     for node in ast.walk(tree):
-        if isinstance(node, ast.For | ast.AsyncFor):
-            loops.append(range(node.lineno, (node.body[-1].end_lineno or 0) + 1))
+        if isinstance(node, ast.For | ast.AsyncFor | ast.While):
+            last_line = node.body[-1].end_lineno
         elif isinstance(node, ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp):
-            loops.append(range(node.lineno, (node.end_lineno or 0) + 1))
-    return loops
+            last_line = node.end_lineno
+        else:
+            continue
+        lines = range(node.lineno, (last_line or 0) + 1)
+        loops.append(Loop((), file, lines, has_items=not isinstance(node, ast.While)))
+    return sorted(loops, key=lambda it: len(it.lines))

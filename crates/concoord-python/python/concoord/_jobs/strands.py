@@ -12,6 +12,7 @@ import contextvars
 import threading
 from typing import TYPE_CHECKING
 
+from concoord._jobs import sites
 from concoord._jobs.ledger import Asker, Strand, current_ancestry
 
 if TYPE_CHECKING:
@@ -85,6 +86,14 @@ def pass_on(step: Try) -> Mapping[Asker, int]:
     if _current.get() is not None:
         current_ancestry.set(ancestry)
     return ancestry
+
+
+def site_of(caller: Asker) -> sites.Site:
+    """Return the site of the caller, after that of the code which has started it."""
+    owner = caller.strand.owner
+    if isinstance(owner, asyncio.Task) and not caller.is_owner:
+        return sites.of_waiting(owner) + sites.current()
+    return caller.strand.site + sites.current()
 
 
 def runner() -> object:
