@@ -70,7 +70,9 @@ def test_old_objects_get_new_constants_after_the_migrations(wiki):
 
 def test_attribute_that_may_be_a_renamed_one_needs_a_migration(wiki):
     renamed = "self.total = 0; self.views = 0"
-    assert "have 'count', which __init__ no longer" in wiki.upgrade(attributes=renamed, code=8)
+    in_helper = "\n    def reset(self):\n        self.count = 0"
+    wiki.upgrade(in_helper, attributes="self.reset()")
+    assert "have 'count', which the class no longer" in wiki.upgrade(attributes=renamed, code=8)
     wiki.upgrade(numbered(1, "self.total = vars(self).pop('count') + 5"), attributes=renamed)
     assert wiki.state("old") == {"log": [], "total": 5, "views": 0}
 
@@ -80,6 +82,7 @@ def test_each_migration_runs_once_for_each_object_in_order(wiki):
     wiki.state("middle")
     assert "No object needed" in wiki.upgrade(numbered(20), numbered(10), "\n    # an edit")
     assert "higher number" in wiki.upgrade(numbered(15), numbered(20), code=8)
+    assert "lost its migration 20" in wiki.upgrade(numbered(10), code=8)
     wiki.kill(0)
     wiki.serve([0])
     assert "the new migration 30" in wiki.upgrade(numbered(10), numbered(20), numbered(30))
@@ -155,6 +158,7 @@ OTHERS = [
     "self.x = self.y = []",
     "self.x = []; self.x.append(name)",
     "self.x = 0; self.fill()",
+    "self.x = 0; print(self)",
     "if name: self.x = 0",
     "if name: return\n        self.x = 0",
 ]

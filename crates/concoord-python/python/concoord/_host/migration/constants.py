@@ -50,9 +50,13 @@ def constants_of(cls: type) -> dict[str, Constant]:
     found = {}
     mentions: collections.Counter[str] = collections.Counter()
     for base in cls.__mro__:
-        constructor = inspect.unwrap(vars(base).get("__init__", object))
-        if (definition := _definition_of(constructor)) is None:
+        if "__init__" not in vars(base):
             continue
+        constructor = inspect.unwrap(vars(base)["__init__"])
+        if (definition := _definition_of(constructor)) is None:
+            break
+        if _passes_itself_on(definition):
+            return {}
         own = [it for it in ast.walk(definition) if _is_attribute_of(definition, it)]
         names = [_mangled(base, it.attr) for it in own]  # type: ignore[attr-defined]
         mentions.update(names)
@@ -62,6 +66,8 @@ def constants_of(cls: type) -> dict[str, Constant]:
                 code = compile(ast.Expression(value), constructor.__code__.co_filename, "eval")
                 name = _mangled(base, target.attr)
                 found[name] = Constant(ast.unparse(value), code, constructor)
+        if "__init__" not in constructor.__code__.co_names:
+            break
     # Any other use may change the value.
     return {name: it for name, it in found.items() if mentions[name] == 1}
 
@@ -87,9 +93,25 @@ def _definition_of(function: Any) -> ast.FunctionDef | None:
     return None
 
 
+def _is_self(method: ast.FunctionDef, node: ast.AST) -> bool:
+    parameters = method.args.posonlyargs + method.args.args
+    return isinstance(node, ast.Name) and node.id == parameters[0].arg
+
+
 def _is_attribute_of(method: ast.FunctionDef, node: ast.AST) -> bool:
-    own = [*method.args.posonlyargs, *method.args.args][0].arg
-    return isinstance(node, ast.Attribute) and getattr(node.value, "id", None) == own
+    return isinstance(node, ast.Attribute) and _is_self(method, node.value)
+
+
+def _passes_itself_on(method: ast.FunctionDef) -> bool:
+    """Return whether a function other than a constructor gets the object, and may change it."""
+    for node in ast.walk(method):
+        match node:
+            case ast.Call(ast.Attribute(_, "__init__") | ast.Name("super")):
+                continue
+            case ast.Call(_, arguments, keywords):
+                if any(_is_self(method, it) for it in (*arguments, *(it.value for it in keywords))):
+                    return True
+    return False
 
 
 def _mangled(cls: type, name: str) -> str:

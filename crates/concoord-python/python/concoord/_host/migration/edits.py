@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._host.code.index_keys import assigned_in
 from concoord._host.migration.checks import MigrationError, assigned_by_class, hook_of, migrating
 from concoord._host.migration.constants import Constant, constants_of
 from concoord._host.migration.rollback import Direction
@@ -22,12 +24,19 @@ class Earlier(NamedTuple):
     numbers: set[int]
     attributes: set[str]
     """Those that its constructor may set."""
+    all_attributes: set[str]
+    """Those that any method may set."""
     hook: str | None
 
     @classmethod
     def of(cls, hosted: HostedClass) -> Earlier:
         """Describe a class."""
-        return cls(set(hosted.migrations), assigned_by_class(hosted.cls), hook_of(hosted.cls))
+        return cls(
+            numbers=set(hosted.migrations),
+            attributes=assigned_by_class(hosted.cls),
+            all_attributes=_assigned_anywhere(hosted.cls),
+            hook=hook_of(hosted.cls),
+        )
 
 
 class Edit:
@@ -41,7 +50,8 @@ class Edit:
         is_forward = direction is Direction.FORWARD
         self._migrations = hosted.migrations if is_forward else {}
         self._new_numbers = sorted(self._migrations.keys() - earlier.numbers)
-        self._gone = sorted(earlier.attributes - assigned_by_class(hosted.cls))
+        self._has_lost_last = is_forward and hosted.last_migration < max(earlier.numbers, default=0)
+        self._gone = sorted(earlier.all_attributes - _assigned_anywhere(hosted.cls))
         self._added: dict[str, Constant] = {
             name: constant
             for name, constant in (constants_of(hosted.cls) if is_forward else {}).items()
@@ -66,18 +76,25 @@ class Edit:
         if self._direction is Direction.FORWARD and (hook := hook_of(self._hosted.cls)):
             reasons.append(f"it has {hook}")
         reasons += (f"it has the new migration {it}" for it in self._new_numbers)
+        if self._has_lost_last:
+            reasons.append("it has lost its last migration")
         if self._added:
             listed = (f"{name} = {it.text:.{SHOWN_CHARS_MAX}}" for name, it in self._added.items())
             reasons.append(f"objects get the new attributes that they lack ({', '.join(listed)})")
         return reasons
 
     def check_numbers(self) -> None:
-        """Raise `MigrationError` if existing objects would skip a new migration."""
+        """Raise `MigrationError` if objects would skip or repeat a migration."""
         installed = max(self._earlier.numbers, default=0)
         if self._new_numbers and self._new_numbers[0] < installed:
             raise MigrationError(
                 f"the migration {self._new_numbers[0]} of {self._hosted.name} is new, but its "
                 f"objects have had migration {installed}: give it a higher number"
+            )
+        if self._has_lost_last:
+            raise MigrationError(
+                f"{self._hosted.name} has lost its migration {installed}, but new objects need the "
+                "highest number: keep that method, if need be with an empty body"
             )
 
     def is_due(self, number: int) -> bool:
@@ -102,12 +119,18 @@ class Edit:
         if missing and left:
             raise MigrationError(
                 f"existing objects of {type(instance).__name__} lack the attribute '{missing[0]}', "
-                f"and have '{left[0]}', which __init__ no longer sets. If that is its old name, "
+                f"and have '{left[0]}', which the class no longer sets. If that is its old name, "
                 "move the value in a method with @concoord.migration. Otherwise delete it there"
             )
         with migrating(instance, name):
             for each in missing:
                 setattr(instance, each, self._added[each].create())
+
+
+@functools.cache
+def _assigned_anywhere(cls: type) -> set[str]:
+    members = (it for base in cls.__mro__ for it in vars(base).values())
+    return {name for it in members for name in assigned_in(it)}
 
 
 def _has_default(cls: type, name: str) -> bool:
