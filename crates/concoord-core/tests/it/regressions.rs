@@ -546,8 +546,8 @@ fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
     }
 }
 
-/// The leader applies the removal of a member and is cut off. The two others elect a leader, whose empty
-/// entry is the last one. When that leader dies, the first one continues alone, with calls at that index.
+/// The leader applies the removal of a member and is cut off. The two others commit only the empty
+/// entries of their elections. When their leader dies, the first one continues alone, with calls at these indexes.
 #[test]
 fn reader_of_the_history_passes_no_empty_entry_that_gets_calls_later() {
     let mut refilled = 0;
@@ -564,12 +564,24 @@ fn reader_of_the_history_passes_no_empty_entry_that_gets_calls_later() {
         world.sever(survivor, removed);
         world.remove(removed, survivor);
         world.run_until(5 * SECOND, |world| world.role(survivor, removed).is_none());
-        world.partition(survivor, elected);
-        world.partition(survivor, removed);
-        world.break_stream(survivor, elected);
+        let cut_off = |world: &mut World| {
+            world.heal();
+            world.partition(survivor, elected);
+            world.partition(survivor, removed);
+        };
+        // The survivor begins with two entries of its own. So more elections are needed.
+        for _ in 0..3 {
+            cut_off(&mut world);
+            world.break_stream(survivor, elected);
+            world.wait_for(5 * SECOND, |world| world.leads(elected));
+            world.partition(elected, removed);
+            world.run_for(3 * SECOND);
+        }
+        cut_off(&mut world);
         world.run_for(3 * SECOND);
         world.add_client(5);
         world.crash(elected, End::Killed);
+        world.forget_empty_entries(survivor);
         world.heal();
         recover_and_check(&mut world);
         refilled += world.counts().get("record in the place of an empty entry").unwrap_or(&0);

@@ -48,6 +48,13 @@ impl Checks {
 }
 
 impl World {
+    /// Lets a replica that continues alone use the terms and indexes of empty entries that it has missed.
+    pub(crate) fn forget_empty_entries(&mut self, survivor: usize) {
+        let after = self.nodes[survivor].replica.as_ref().unwrap().applied();
+        self.checks.leaders.clear();
+        self.checks.digests.retain(|(_, index), _| *index <= after);
+    }
+
     /// Counts an event.
     pub(crate) fn record(&mut self, what: &'static str) {
         *self.checks.counts.entry(what).or_default() += 1;
