@@ -75,7 +75,7 @@ impl StoredShapes {
         }
     }
 
-    /// Returns at most one more than a search can try.
+    /// The limit bounds the work for a call. Beyond it, a search misses some shape anyway.
     fn of_class(&self, class: &str) -> impl Iterator<Item = &Shape> {
         let from_first = self.0.range(Shape { class: class.into(), ..Shape::default() }..);
         let shapes = from_first.map(|(shape, _)| shape).take_while(move |it| it.class == class);
@@ -128,10 +128,12 @@ impl KeyForms {
                 || !old.fields.is_subset(&new.fields)
                 || defaulted.iter().any(|it| !old.fields.contains(it) && !is_tried(&new.class, it))
         };
-        let changed = present.into_iter().find(|(new, defaulted)| {
-            stored.of_class(&new.class).any(|old| has_changed(old, new, defaulted))
+        let changed = present.iter().find(|(new, defaulted)| {
+            // A key may have classes of the same name from two modules.
+            let mut others = stored.of_class(&new.class).filter(|it| !present.contains_key(it));
+            others.any(|old| has_changed(old, new, defaulted))
         });
-        changed.map(|(new, _)| new.class)
+        changed.map(|(new, _)| new.class.clone())
     }
 
     fn without(&self, omitted: &[&Field]) -> Key {
