@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use memmap2::Mmap;
@@ -13,11 +15,15 @@ use crate::system::unnamed_file_in;
 /// A value stays in memory up to this size.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
-/// The disk must keep room for the log, and for this many further copies of the value.
+/// The disk must keep room for the log, and for this many further copies of all spooled values.
 const COPIES_ON_DISK: u64 = 3;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// Collects the bytes of one value. If the disk is short of space or fails, they are in memory.
+/// The size of the finished values that this process has in files.
+static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Collects the bytes of one value. If the disk is short of space or a write fails, they are in memory.
+/// A failed read of a finished value ends the process, as it would for swapped memory.
 pub struct Spool {
     /// Where the file may be created. There is only one attempt.
     folder: Option<Box<Path>>,
@@ -103,9 +109,11 @@ impl Write for Spool {
 
     /// Moves all bytes into the file, if there is one.
     fn flush(&mut self) -> io::Result<()> {
-        let Some(file) = &mut self.file else { return Ok(()) };
+        let Some(file) = &self.file else { return Ok(()) };
         let total = self.bytes_in_file + self.rest.len();
-        if !has_room(file, total as u64) || file.write_all(&self.rest).is_err() {
+        // A write that fails later would change the value in silence.
+        let write = |mut file: &File| file.write_all(&self.rest).and_then(|()| file.sync_data());
+        if !has_room(file, total as u64) || write(file).is_err() {
             return self.leave_file();
         }
         self.bytes_in_file = total;
@@ -115,14 +123,30 @@ impl Write for Spool {
 }
 
 fn has_room(file: &File, bytes: u64) -> bool {
-    let needed = FREE_BYTES_MIN + COPIES_ON_DISK * bytes;
+    let needed = FREE_BYTES_MIN + COPIES_ON_DISK * (bytes + MAPPED_BYTES.load(Relaxed));
     rustix::fs::fstatvfs(file).is_ok_and(|it| it.f_bavail.saturating_mul(it.f_frsize) >= needed)
 }
 
+struct Mapped(Mmap);
+
 #[expect(unsafe_code, reason = "Rust has no safe way to map a file")]
-fn map(file: &File) -> io::Result<Mmap> {
+fn map(file: &File) -> io::Result<Mapped> {
     // SAFETY: the file has no name, and its only handle is closed without a further write.
-    unsafe { Mmap::map(file) }
+    let mapped = unsafe { Mmap::map(file) }?;
+    MAPPED_BYTES.fetch_add(mapped.len() as u64, Relaxed);
+    Ok(Mapped(mapped))
+}
+
+impl AsRef<[u8]> for Mapped {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Mapped {
+    fn drop(&mut self) {
+        MAPPED_BYTES.fetch_sub(self.0.len() as u64, Relaxed);
+    }
 }
 
 #[cfg(test)]

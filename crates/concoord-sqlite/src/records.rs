@@ -25,13 +25,18 @@ pub(crate) const SCHEMA: &str = "
 /// This is a part of the format.
 const PART_BYTES: usize = 1 << 20;
 
-/// Returns the record with that key, and the id of its row.
-pub(crate) fn get(from: &Connection, table: TableId, key: &[u8]) -> Result<Option<(i64, Record)>> {
+/// Returns the record with that key, and the id of its row. A large one is spooled in the folder, if any.
+pub(crate) fn get(
+    from: &Connection,
+    table: TableId,
+    key: &[u8],
+    folder: Option<&Path>,
+) -> Result<Option<(i64, Record)>> {
     let mut select = from.prepare_cached(
         "SELECT id, version, checksum, value FROM records WHERE tab = ? AND key = ?",
     )?;
     let mut rows = select.query(params![table.0.cast_signed(), key])?;
-    rows.next()?.map(|row| Ok((row.get(0)?, record(from, row)?))).transpose()
+    rows.next()?.map(|row| Ok((row.get(0)?, record(from, row, folder)?))).transpose()
 }
 
 pub(crate) fn scan(
@@ -46,7 +51,7 @@ pub(crate) fn scan(
     )?;
     let mut rows = select.query(params![table.0.cast_signed(), start])?;
     while let Some(row) = rows.next()?
-        && visit(row.get_ref(4)?.as_blob()?, record(from, row)?).is_continue()
+        && visit(row.get_ref(4)?.as_blob()?, record(from, row, None)?).is_continue()
     {}
     Ok(())
 }
@@ -90,7 +95,9 @@ pub(crate) fn set(
     new: Option<&Record>,
     budget: &mut Budget,
 ) -> Result<Option<Record>> {
-    let (mut id, old) = get(to, table, key)?.unzip();
+    // The new value is in memory already.
+    let folder = new.and_then(|_| Path::new(to.path()?).parent());
+    let (mut id, old) = get(to, table, key, folder)?.unzip();
     let [old_bytes, new_bytes] = [old.as_ref(), new].map(|it| it.map_or(0, |it| it.value.len()));
     if budget.must_hide(old_bytes, new_bytes)
         && let Some((row, old)) = id.zip(old.as_ref())
@@ -133,10 +140,10 @@ fn put(to: &Connection, id: Option<i64>, table: TableId, key: &[u8], new: &Recor
 }
 
 /// Reads a row that begins with the id, the version, the checksum and the value.
-fn record(from: &Connection, row: &Row<'_>) -> Result<Record> {
+fn record(from: &Connection, row: &Row<'_>, folder: Option<&Path>) -> Result<Record> {
     let first = row.get_ref(3)?.as_blob()?;
     let value = if first.len() == PART_BYTES {
-        with_other_parts(from, row.get(0)?, first)?
+        with_other_parts(from, row.get(0)?, first, Spool::new(folder))?
     } else {
         Bytes::copy_from_slice(first)
     };
@@ -144,8 +151,7 @@ fn record(from: &Connection, row: &Row<'_>) -> Result<Record> {
     Ok(Record { version, checksum: row.get(2)?, value })
 }
 
-fn with_other_parts(from: &Connection, id: i64, first: &[u8]) -> Result<Bytes> {
-    let mut value = Spool::new(from.path().and_then(|file| Path::new(file).parent()));
+fn with_other_parts(from: &Connection, id: i64, first: &[u8], mut value: Spool) -> Result<Bytes> {
     value.append(first)?;
     let mut select =
         from.prepare_cached("SELECT value FROM parts WHERE record = ? ORDER BY number")?;

@@ -45,7 +45,7 @@ impl View {
 
 impl BackendView for View {
     fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError> {
-        Ok(self.read(|from| records::get(from, table, key))?.map(|(_, record)| record))
+        Ok(self.read(|from| records::get(from, table, key, None))?.map(|(_, record)| record))
     }
 
     fn scan(

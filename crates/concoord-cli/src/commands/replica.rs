@@ -251,8 +251,6 @@ pub(crate) fn run(
     let class = known_class.map_or_else(|| ask_for_class(boot_text.as_deref()), Ok)?;
     let mut config = configure(options, address, boot, object(options, class, installed));
     config.archive = options.archive.check(data_dir.as_deref())?;
-    config.object.worker.spool_folder =
-        data_dir.as_ref().and_then(|it| std::path::absolute(it).ok());
     config.data_dir = data_dir;
     config.restore = backup;
     refuse_empty_cluster(&config)?;

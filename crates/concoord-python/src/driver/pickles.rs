@@ -10,7 +10,7 @@ use concoord_server::node::config::WorkerSpec;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyMemoryError;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PySlice};
 
 use super::python::Any;
 
@@ -82,6 +82,18 @@ impl PickleFile {
             to.copy_from_slice(&part);
             Ok(())
         })
+    }
+
+    /// Fills a `memoryview`, one piece at a time.
+    fn readinto(&mut self, view: &Any<'_>) -> PyResult<usize> {
+        let py = view.py();
+        let count = view.len()?.min(self.unread.len());
+        for start in (0..count).step_by(COPIED_BYTES_MAX) {
+            let end = count.min(start + COPIED_BYTES_MAX);
+            let place = PySlice::new(py, start.cast_signed(), end.cast_signed(), 1);
+            view.set_item(place, self.read(py, end - start)?)?;
+        }
+        Ok(count)
     }
 
     fn readline<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {

@@ -114,6 +114,8 @@ pub(super) async fn run_incarnations(
     } else if let Some(class) = config.data_dir.as_deref().and_then(stored_class) {
         config.object.class = class;
     }
+    let folder = config.data_dir.as_ref().and_then(|it| std::path::absolute(it).ok());
+    config.object.worker.spool_folder = folder;
     let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
