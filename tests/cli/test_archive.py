@@ -6,6 +6,7 @@ import itertools
 import json
 import random
 import shutil
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from support.bank import ACCOUNT, JOBS, Bank
+from support.paths import CONCOORD
 
 from concoord.proxy.jobs import Jobs
 
@@ -106,6 +108,9 @@ def test_empty_replicas_wait_for_the_restore_of_their_archive(bank, tmp_path):
             new.launch(n, "replica", "-o", ACCOUNT, "-b", new.bootstrap)
         new.until(lambda: all("waits to join" in new.log(n) for n in range(3)))
         time.sleep(2)  # three founders would have begun by now
+        status = [*CONCOORD, "status", "-b", new.bootstrap, "--timeout=0.5s"]
+        advice = subprocess.run(status, capture_output=True, text=True, check=False).stderr
+        assert ("snapshot restore" in advice, "concoord dev" in advice) == (True, False), advice
         new.stop(0)
         restore = "snapshot", "restore", bank.url, "--pause-jobs", "--no-serve"
         assert new.launch(0, *restore).wait(60) == 0, new.log(0)

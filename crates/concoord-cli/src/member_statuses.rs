@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use concoord::{Attempts, Error, Status, status_of};
+use concoord::{Attempts, Bootstrap, Client, Error, Options, Status, status_of};
 use concoord_protocol::host::FORCE_SOLO_ADVICE;
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Version;
@@ -13,6 +13,12 @@ use crate::exit::{Exit, Failure};
 use crate::options::cluster::{UNREACHABLE_ADVICE, with_address};
 use crate::options::parse::addresses;
 use crate::replica_connection::{CONNECT_TIMEOUT, ReplicaConnection};
+
+const WAITING_ADVICE: &str = "the replicas wait for their cluster. If all have lost their data, \
+                              their logs show the `concoord snapshot restore` that they need";
+
+/// Short, since it only serves to choose the advice after a failure.
+const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A member with its status, or why there is none.
 pub(crate) type Answered<'a> = (&'a Member, Role, Result<Status, String>);
@@ -39,6 +45,15 @@ pub(crate) fn show_cluster(
         }
     }
     Err(Failure::new(Exit::NotReady, reason(&first)))
+}
+
+/// Waits until any replica answers, for at most `timeout`, even if all refuse connections.
+pub(crate) fn wait_for_any(boot: &str, timeout: Duration) -> Result<(), Failure> {
+    let options = Options { timeout, ..Options::default() };
+    match Client::of(boot.parse::<Bootstrap>()?.patient(), options).status() {
+        Err(Error::Unreachable { attempts, .. }) => Err(none_answers(boot, &attempts.to_string())),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// A replica that is cut off advises `force-solo`. That would lose calls if the others have a leader.
@@ -90,8 +105,16 @@ pub(crate) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
     if let Some(denial) = denial {
         return Err(denial.into());
     }
-    let message = format!("no replica answers ({}); {UNREACHABLE_ADVICE}", failures.join("; "));
-    Err(Failure::new(Exit::Unreachable, message))
+    Err(none_answers(boot, &failures.join("; ")))
+}
+
+/// Replicas that are in no cluster yet tell no status, but they do answer a hello.
+fn none_answers(boot: &str, reasons: &str) -> Failure {
+    let advice = match ReplicaConnection::open(boot, HELLO_TIMEOUT) {
+        Err(Failure { exit: Exit::NotReady, .. }) => WAITING_ADVICE,
+        Ok(_) | Err(_) => UNREACHABLE_ADVICE,
+    };
+    Failure::new(Exit::Unreachable, format!("no replica answers ({reasons}); {advice}"))
 }
 
 /// Returns the bootstrap of the first replica in the list that serves calls.

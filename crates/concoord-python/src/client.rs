@@ -12,18 +12,21 @@ pub(crate) mod sent_calls;
 mod transaction;
 mod warnings;
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use concoord::{
-    CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall,
+    Bootstrap, CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall,
     SessionHealth, SessionState, WholeReply,
 };
 use concoord_core::builtin::map;
 use concoord_protocol::builtin::{self, Declaration};
+use concoord_protocol::code::Code;
 use concoord_protocol::interface::INIT;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction::{argument, check_call};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -40,6 +43,9 @@ use crate::worker::check_client_is_allowed;
 
 /// A call's method, arguments and keyword arguments.
 type CallTuple<'py> = (Bound<'py, PyString>, Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
+
+/// The text of each source file.
+type Sources = BTreeMap<String, Vec<u8>>;
 
 /// Limit for timeouts. A larger duration might overflow when it is added to a time.
 const TIMEOUT_SECONDS_MAX: f64 = 1e9;
@@ -98,6 +104,36 @@ impl Client {
         Self::create(py, bootstrap, timeout, Some(proxy), name, |bootstrap, options| {
             concoord::Client::lazy(bootstrap, options).map_err(|error| to_exception(py, &error))
         })
+    }
+
+    /// Creates a client without an object that connects at its first call, and tries that for its
+    /// whole timeout.
+    #[staticmethod]
+    #[pyo3(signature = (bootstrap, timeout, /))]
+    fn patient(py: Python<'_>, bootstrap: String, timeout: f64) -> PyResult<Self> {
+        Self::create(py, bootstrap, timeout, None, "", |bootstrap, options| {
+            let parsed =
+                bootstrap.parse::<Bootstrap>().map_err(|error| to_exception(py, &error))?;
+            Ok(concoord::Client::of(parsed.patient(), options))
+        })
+    }
+
+    /// Connects now instead of at the first call.
+    fn wait_until_connected(&self, py: Python<'_>) -> PyResult<()> {
+        interruptible(py, |interrupted| self.client.wait_until_connected(interrupted))
+    }
+
+    /// Returns the hosted classes and their source files. This needs the cluster key.
+    fn code(&self, py: Python<'_>) -> PyResult<(Vec<String>, Sources)> {
+        let method = Operation::GetCode.method();
+        let arguments = concoord::Arguments::default();
+        let answer = interruptible(py, |interrupted| {
+            self.client.call_with(method, &arguments, duration(self.timeout), interrupted)
+        })?;
+        let code = Code::from_value(&answer)
+            .ok_or_else(|| PyValueError::new_err("the replica has another release of ConCoord"))?;
+        let sources = code.sources.iter().map(|(file, text)| (file.clone(), text.to_vec()));
+        Ok((code.classes(), sources.collect()))
     }
 
     /// Sends calls with one write. Does not wait for the results, which arrive in `gather`.

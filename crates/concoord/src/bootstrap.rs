@@ -13,7 +13,7 @@ use concoord_protocol::address::Address;
 use crate::Error;
 use crate::names::message::parse_name;
 use crate::names::resolver::DNS_PORT;
-use crate::transport::MemoryConnector;
+use crate::transport::{MemoryConnector, is_folder_address};
 
 /// The port of an address without a port.
 pub(crate) const DEFAULT_PORT: u16 = 14000;
@@ -48,6 +48,8 @@ pub struct Bootstrap {
     /// The replica in this process. A client that has one connects to no other.
     pub(crate) local: Option<MemoryConnector>,
     pub(crate) reads_at_followers: bool,
+    /// See [`Bootstrap::patient`].
+    pub(crate) is_patient: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,13 +105,12 @@ impl Bootstrap {
             Some((source, list)) => parse_servers(source, list)?,
             None => Vec::new(),
         };
-        Ok(Self {
-            endpoints,
-            servers,
-            credentials: Credentials::find(key_file),
-            local: None,
-            reads_at_followers,
-        })
+        // The environment has the token of another cluster. A folder trusts its own user.
+        let credentials = match (endpoints.as_slice(), key_file) {
+            ([Endpoint::Address(it)], None) if is_folder_address(*it) => Credentials::Default,
+            _ => Credentials::find(key_file),
+        };
+        Ok(Self { endpoints, servers, credentials, reads_at_followers, ..Self::default() })
     }
 
     /// Returns the bootstrap of a replica in this process. Messages call it by its `address`.
@@ -130,6 +131,13 @@ impl Bootstrap {
     #[must_use]
     pub fn with_reads_at_followers(self) -> Self {
         Self { reads_at_followers: true, ..self }
+    }
+
+    /// Makes a new client try for its whole timeout. Otherwise it gives up once all addresses have
+    /// refused it for five seconds, since they are probably wrong.
+    #[must_use]
+    pub fn patient(self) -> Self {
+        Self { is_patient: true, ..self }
     }
 
     /// Returns a bootstrap with the same addresses, which uses this token instead of a file.

@@ -224,8 +224,17 @@ impl Client {
         interrupted: &mut dyn FnMut() -> bool,
     ) -> Result<Self, Error> {
         let client = Self::new(process, bootstrap, options)?;
-        client.query(Query::Ready, client.options.timeout, interrupted)?;
+        client.wait_until_connected(interrupted)?;
         Ok(client)
+    }
+
+    /// Connects a lazy client now.
+    ///
+    /// # Errors
+    /// As [`Client::connect_with`].
+    #[doc(hidden)]
+    pub fn wait_until_connected(&self, interrupted: &mut dyn FnMut() -> bool) -> Result<(), Error> {
+        self.query(Query::Ready, self.options.timeout, interrupted).map(drop)
     }
 
     /// Calls a method, with the timeout of the client's options.

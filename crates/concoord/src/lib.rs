@@ -156,6 +156,8 @@ pub use resource::{
     AcquireOptions, Acquisition, LedgerHandle, Lost, Resource, ResourceGuard, ResourceKind,
     acquires,
 };
+#[doc(hidden)]
+pub use route::REFUSED;
 pub use session::{
     Creation, KnownToken, Loss, ReleaseOnCancel, ReleaseWhen, SessionHealth, SessionState,
 };

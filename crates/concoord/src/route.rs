@@ -74,7 +74,7 @@ const MOVES_MAX: u32 = 3;
 
 /// How long all known addresses must refuse every connection before a new client gives up. It is
 /// longer than a replica takes to start.
-pub(crate) const REFUSED: Duration = Duration::from_secs(5);
+pub const REFUSED: Duration = Duration::from_secs(5);
 
 /// How often an address must deny access before the client gives up. All other addresses are tried
 /// in between, so a wrong address in the list does no harm.

@@ -35,6 +35,13 @@ pub use self::memory::{
 #[cfg(feature = "tokio")]
 pub use self::unix_socket::{UnixReader, UnixWriter};
 
+/// Returns whether this is the address of a folder that `concoord.open` serves. Its replica has only
+/// the Unix socket. These addresses are in `100::/64`, which no network routes (RFC 6666).
+#[must_use]
+pub const fn is_folder_address(address: SocketAddr) -> bool {
+    matches!(address, SocketAddr::V6(it) if matches!(it.ip().segments(), [0x100, 0, 0, 0, ..]))
+}
+
 /// Listens for clients of this host, in addition to the TCP socket of a replica at that address.
 /// The listener does not block.
 ///
@@ -71,12 +78,14 @@ pub(crate) fn connect_on_same_host(
 /// If there is no such socket, its user is not trusted, or `CONCOORD_FORCE_TLS` is set.
 pub fn open_unix_socket(address: SocketAddr) -> io::Result<(TcpStream, Uid)> {
     let is_on = |value: String| !["0", "false", "no", "off"].contains(&&*value.to_lowercase());
-    if concoord_os::variable("CONCOORD_FORCE_TLS").is_some_and(is_on) {
-        return Err(io::ErrorKind::Unsupported.into());
+    if !is_folder_address(address) {
+        if concoord_os::variable("CONCOORD_FORCE_TLS").is_some_and(is_on) {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        // This bind fails unless the address belongs to this host. The address may have moved to
+        // another host since the replica started here.
+        UdpSocket::bind((address.ip(), 0))?;
     }
-    // This bind fails unless the address belongs to this host. The address may have moved to
-    // another host since the replica started here.
-    UdpSocket::bind((address.ip(), 0))?;
     let (socket, replica_uid) = concoord_os::connect_locally(&address.to_string())?;
     if replica_uid != geteuid() && !User::current().trusts(replica_uid.as_raw()) {
         return Err(io::ErrorKind::PermissionDenied.into());

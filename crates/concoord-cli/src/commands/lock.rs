@@ -8,12 +8,12 @@
 
 use std::ffi::{OsStr, OsString};
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concoord::tokio::{Client, ResourceGuard};
 use concoord::{
-    AcquireOptions, Arguments, CallOptions, Error, ObjectName, Options as ClientOptions,
-    ResourceKind, Value,
+    AcquireOptions, Arguments, Bootstrap, CallOptions, Error, ObjectName, Options as ClientOptions,
+    REFUSED, ResourceKind, Value,
 };
 use rustix::process::Signal;
 use tokio::time::timeout;
@@ -150,14 +150,15 @@ fn hold(
 ) -> Result<u8, Failure> {
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
-        let connecting = ClientOptions { timeout: ANSWER, ..ClientOptions::default() };
-        let boot = options.cluster.bootstrap();
+        let start = Instant::now();
         let client = tokio::select! {
-            client = Client::connect(&boot, connecting) => client?,
+            client = connect(options) => client?,
             signal = signals.ending() => return Ok(by_signal(signal)),
         };
+        let timeout = options.timeout.map(|it| it.saturating_sub(start.elapsed()));
+        let how = AcquireOptions { timeout, value };
         let guard = tokio::select! {
-            guard = acquire(&client, options, kind, count, value) => guard?,
+            guard = acquire(&client, options, kind, count, &how) => guard?,
             // The end of the session also cancels the waiting call.
             signal = signals.ending() => {
                 client.close().await;
@@ -177,6 +178,17 @@ fn hold(
         client.close().await;
         Ok(ended?.unwrap_or(Exit::Lost as u8))
     })
+}
+
+/// Connects. A timeout that the user has given also covers an outage.
+async fn connect(options: &Common) -> Result<Client, Error> {
+    let bootstrap: Bootstrap = options.cluster.bootstrap().parse()?;
+    if let Some(timeout) = options.timeout.filter(|it| !it.is_zero()) {
+        let waiting = ClientOptions { timeout: timeout.max(REFUSED), ..ClientOptions::default() };
+        Client::connect_to(bootstrap.clone().patient(), waiting).await?.close().await;
+    }
+    Client::connect_to(bootstrap, ClientOptions { timeout: ANSWER, ..ClientOptions::default() })
+        .await
 }
 
 /// Prints that the object could not be acquired in time, and who holds it.
@@ -214,14 +226,13 @@ async fn acquire(
     options: &Common,
     kind: ResourceKind,
     count: Option<u32>,
-    value: Value,
+    how: &AcquireOptions,
 ) -> Result<Option<ResourceGuard>, Failure> {
     if let Some(count) = count {
         let arguments = vec![Value::Int(count.into())];
         call(client, options, kind, "__concoordcreate__", arguments).await.map_err(refused)?;
     }
-    let how = AcquireOptions { timeout: options.timeout, value };
-    Ok(client.resource(kind, &options.name).acquire(&how).await?)
+    Ok(client.resource(kind, &options.name).acquire(how).await?)
 }
 
 /// Converts an error. A `LimitError` means that the semaphore has another number of permits.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use concoord::Status;
+use concoord::{REFUSED, Status};
 use concoord_protocol::address::Address;
 use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use concoord_server::date::is_recent;
@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use crate::commands::quota;
 use crate::exit::{EXIT_CODES, Exit, Failure};
-use crate::member_statuses::{Answered, able_member, show_cluster};
+use crate::member_statuses::{Answered, able_member, show_cluster, wait_for_any};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
 use crate::output::{grouped, say_result, table};
@@ -41,6 +41,9 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let mut divergences = Vec::new();
     let (boot, timeout) = (options.cluster.bootstrap(), options.timeout);
+    if timeout > REFUSED {
+        wait_for_any(&boot, timeout)?;
+    }
     show_cluster(&boot, timeout, |view, classes, answers| {
         divergences = find_divergences(view, answers);
         let quotas = able_member(&boot, answers).and_then(|it| quota::ask(&it, timeout).ok()?);

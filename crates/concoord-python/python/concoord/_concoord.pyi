@@ -155,6 +155,13 @@ class Client:
     @staticmethod
     def lazy(bootstrap: str, timeout: float, proxy: type, name: str = "", /) -> Client:
         """Create a client that connects at its first call."""
+    @staticmethod
+    def patient(bootstrap: str, timeout: float, /) -> Client:
+        """Create such a client without an object. It tries to connect for its whole timeout."""
+    def wait_until_connected(self) -> None:
+        """Connect now instead of at the first call."""
+    def code(self) -> tuple[list[str], dict[str, bytes]]:
+        """Return the hosted classes and their source files. This needs the cluster key."""
     def start(
         self,
         gather: Gather,

@@ -13,7 +13,7 @@ use super::shared::{Inbox, Shared, Socket, State, WAIT_MAX, read_next};
 use crate::bootstrap::Bootstrap;
 use crate::names;
 use crate::route::Dial;
-use crate::transport::{BlockingStream, connect_on_same_host, tls_channel};
+use crate::transport::{BlockingStream, connect_on_same_host, is_folder_address, tls_channel};
 
 /// How often the I/O thread checks for data while no answer is due. It does not block in a read
 /// then: otherwise the reply to a single call would wake this thread instead of the caller.
@@ -143,6 +143,7 @@ fn connect(
     let credentials = bootstrap.credentials();
     let (stream, channel) = match connect_on_same_host(address, credentials) {
         Ok(connected) => connected,
+        Err(error) if is_folder_address(address) => return Err(error),
         Err(_) => (connect_by_tcp(address, within)?, tls_channel(credentials)?),
     };
     Ok((BlockingStream::of_socket(stream, WAIT_MAX)?, channel))

@@ -594,7 +594,7 @@ impl Session {
     ///
     /// A client that has never reached its cluster gives up once all replicas have refused it for
     /// [`REFUSED`]: its address is probably wrong. Any other client continues, since its cluster
-    /// may be restarting.
+    /// may be restarting. So does a [patient](crate::Bootstrap::patient) one.
     pub fn connect_failed(&mut self, now: Duration, error: &io::Error) {
         let Link::Connecting { address, .. } = &self.link else { return };
         // A replica in this process that has ended never returns.
@@ -609,7 +609,10 @@ impl Session {
         self.route.refused(now, address, why_unconnected(error));
         self.disconnect(now);
         self.check_round();
-        if self.cluster.is_none() && self.route.all_refuse(now) {
+        if self.cluster.is_none()
+            && !self.route.bootstrap().is_patient
+            && self.route.all_refuse(now)
+        {
             let attempts = self.route.attempts().clone();
             self.fail_queued_and_queries(&Error::Unreachable { attempts, timeout: REFUSED });
         }

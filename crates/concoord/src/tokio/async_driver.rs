@@ -22,7 +22,7 @@ use crate::names;
 use crate::resource::LedgerHandle;
 use crate::route::Dial;
 use crate::session::{NewCall, Query, RELEASE_TIMEOUT, Reply, Session, SessionHealth, Ticket};
-use crate::transport::{AsyncStream, connect_on_same_host, tls_channel};
+use crate::transport::{AsyncStream, connect_on_same_host, is_folder_address, tls_channel};
 
 /// How often the task wakes the session while nothing happens.
 const WAKE_INTERVAL: Duration = Duration::from_millis(250);
@@ -317,6 +317,7 @@ pub async fn connect(address: Address, bootstrap: Bootstrap, within: Duration) -
     let address = resolve(&address, within).await?;
     match connect_on_same_host(address, credentials) {
         Ok((stream, channel)) => Ok((AsyncStream::of_unix_socket(stream)?, channel)),
+        Err(error) if is_folder_address(address) => Err(error),
         Err(_) => Ok((connect_by_tcp(address, within).await?.into(), tls_channel(credentials)?)),
     }
 }
