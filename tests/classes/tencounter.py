@@ -178,6 +178,8 @@ class Slow:
 class Needy:
     """A class whose constructor needs an argument."""
 
+    __concoord_explicit__ = False
+
     def __init__(self, name) -> None:
         self.name = name
 

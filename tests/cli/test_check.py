@@ -63,7 +63,7 @@ FAULTS = [
     ("local class", "plain data", "def f(self):\n class Item: pass\n self.items = [Item()]"),
     ("weak reference", "plain data", "def f(self, owner):\n self.owner = weakref.ref(owner)"),
     ("finalizer", "ordinary method", "def __del__(self): pass"),
-    ("required argument", "without arguments", "def __init__(self, size): pass"),
+    ("failing constructor", "without arguments", "def __init__(self, size=0): 1 / size"),
 ]
 VARIANTS = [
     ("settings", "argument", "def f(self):\n import pydantic_settings as it\n it.BaseSettings()"),

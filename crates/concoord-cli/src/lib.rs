@@ -6,6 +6,7 @@
 
 mod admin;
 mod backup;
+mod class_modules;
 mod client_errors;
 mod cluster_calls;
 mod cluster_classes;
@@ -81,11 +82,11 @@ enum Command {
     ///
     /// The first class is the default class. Jobs, Schedule and RateLimiter are hosted too, unless
     /// the command was installed with cargo. A replica that exits restarts after five seconds.
-    /// Ctrl-C deletes the data and the key.
+    /// Ctrl-C deletes the key, and without --data-dir the data.
     ///
     /// Saving a Python file below the current folder or PYTHONPATH runs `concoord upgrade` and
-    /// `concoord check`. At most 5,000 files and folders are scanned. To add, rename or remove a
-    /// class, run `concoord upgrade` yourself.
+    /// `concoord check`. At most 5,000 files and folders are scanned. New classes of the named
+    /// modules are added. To add, rename or remove another one, run `concoord upgrade` yourself.
     #[cfg(feature = "gateway")]
     Dev(dev::Options),
     /// Start a replica

@@ -48,7 +48,7 @@ use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
-pub use self::data_folder::{Aside, is_unlocked};
+pub use self::data_folder::{Aside, OPEN_FOLDER, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};
 pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt};
 use self::discard::delete_discarded;

@@ -20,7 +20,7 @@ const WARNINGS_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
-    /// Dotted name of the class, such as booking.Booking
+    /// Classes such as booking.Booking, or modules
     #[arg(required = true, value_name = "CLASS")]
     classes: Vec<String>,
     /// The Python in which the class can be imported

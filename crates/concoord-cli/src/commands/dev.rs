@@ -1,16 +1,20 @@
 //! `concoord dev`: three replicas, a gateway and the console, for trying things out.
 //!
-//! The replicas are child processes. Their key and their data are in a temporary folder.
+//! The replicas are child processes. Their key and their data are in a temporary folder. With
+//! `--data-dir`, there is only one replica, so that a breakpoint stops only one worker.
 
 mod dev_cluster;
 mod instructions;
 mod ports;
+mod prints;
 mod reload;
 mod replica_process;
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -29,6 +33,7 @@ use self::dev_cluster::DevCluster;
 use self::instructions::instructions;
 use self::ports::Ports;
 use self::replica_process::ReplicaProcess;
+use crate::class_modules;
 use crate::commands::gateway;
 use crate::commands::replica;
 use crate::commands::upgrade;
@@ -42,13 +47,19 @@ use crate::runtime::runtime;
 /// The timeout of calls through the gateway.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The same if a call may wait at a breakpoint.
+const BREAKPOINT_TIMEOUT: Duration = Duration::from_hours(24);
+
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
 pub(crate) struct Options {
-    /// Classes to host, such as shop.Account or Map; the cluster switches to each version that you
-    /// save
+    /// Classes to host, such as shop.Account or Map, or modules; the cluster switches to each version
+    /// that you save
     #[arg(default_value = counter::CLASS, value_name = "CLASS")]
     classes: Vec<String>,
+    /// Keep the data in this folder. It gets one replica, in which `breakpoint()` works
+    #[arg(long, value_name = "FOLDER")]
+    data_dir: Option<PathBuf>,
     /// Loopback port of the gateway and the console [default: 8140 if it is free]
     #[arg(long, value_parser = port_or_any)]
     port: Option<u16>,
@@ -75,7 +86,12 @@ pub(crate) fn run(
     installed: Option<&Path>,
 ) -> Result<(), Failure> {
     let python = python::choose(options.python.as_deref(), installed);
-    let named = full_names(&options.classes)?;
+    let no_cluster = Interfaces::default();
+    let expanded = class_modules::expand(&options.classes, &no_cluster, &python)?;
+    let modules =
+        Vec::from_iter(options.classes.iter().filter(|it| !expanded.contains(it)).cloned());
+    let named = full_names(&expanded)?;
+    let replicas = if options.data_dir.is_some() { 1 } else { 3 };
     let interfaces = load_interfaces(&named, &python)?;
     // They need the Python package, which a build with cargo lacks.
     let ready_made = READY_MADE.into_iter().filter(|_| installed.is_some()).map(String::from);
@@ -88,25 +104,32 @@ pub(crate) fn run(
         let mut hangup = signal(SignalKind::hangup()).map_err(Failure::failed)?;
         let listener = listen(options.port).await?;
         let ports = match options.replica_port {
-            Some(port) => Ports::starting_at(port, "--replica-port")?,
-            None => Ports::usual("--replica-port")?,
+            Some(port) => Ports::starting_at(port, replicas, "--replica-port")?,
+            None => Ports::usual(replicas, "--replica-port")?,
         };
         #[cfg(feature = "etcd")]
         let etcd_ports =
-            options.etcd.map(|it| Ports::starting_at(it, "--etcd")).transpose()?;
+            options.etcd.map(|it| Ports::starting_at(it, replicas, "--etcd")).transpose()?;
         #[cfg(not(feature = "etcd"))]
         let etcd_ports: Option<Ports> = None;
         let folder = tempfile::TempDir::with_prefix("concoord-dev-").map_err(Failure::failed)?;
         let cluster = Rc::new(DevCluster {
             program,
             first_classes: classes,
+            modules,
+            data_dir: options.data_dir.clone(),
+            terminal: options.data_dir.as_ref().and_then(|_| terminal()),
             python,
             addresses: ports.addresses.clone(),
             etcd_addresses: etcd_ports.as_ref().map(|it| it.addresses.clone()).unwrap_or_default(),
             folder: folder.path().into(),
+            prints: RefCell::default(),
         });
         if options.replica_port.is_none() && !cluster.has_default_address() {
             note(format!("{BOOTSTRAP} is in use. Name this cluster with -b in other commands."));
+        }
+        if let Some(terminal) = &cluster.terminal {
+            std::fs::write(cluster.console_file(), terminal).map_err(Failure::failed)?;
         }
         let token = create_key_and_token(&cluster.key_file())?;
         let start = |address: &SocketAddr| ReplicaProcess::start(Rc::clone(&cluster), *address);
@@ -123,6 +146,12 @@ pub(crate) fn run(
         }
         result
     })
+}
+
+/// Returns the path of the terminal that is standard input.
+fn terminal() -> Option<String> {
+    let output = Command::new("tty").stdin(Stdio::inherit()).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Returns the dotted name of each class, once.
@@ -173,6 +202,9 @@ async fn serve(
     for replica in &**replicas {
         replica.wait_until_serving().await?;
     }
+    if cluster.data_dir.is_some() {
+        reload::install_first_classes(cluster).await?;
+    }
     let gateway = listener.local_addr().map_err(Failure::failed)?;
     say(instructions(cluster, interfaces, gateway, &token));
     findings.inspect(|text| note(text));
@@ -185,7 +217,7 @@ async fn serve(
         certificate: None,
         hosts: Vec::new(),
         origins: origins.into(),
-        timeout: CALL_TIMEOUT,
+        timeout: if cluster.terminal.is_some() { BREAKPOINT_TIMEOUT } else { CALL_TIMEOUT },
         idle_timeout: gateway::IDLE_TIMEOUT,
         compat: concoord_os::Compat::from_env().map_err(Failure::usage)?,
         faults: Some(FaultInjection { token, inject }),

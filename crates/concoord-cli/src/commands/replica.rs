@@ -1,5 +1,6 @@
 //! `concoord replica`: runs a replica until it is stopped.
 
+mod class_options;
 mod class_spelling;
 mod folder_choice;
 mod ready_notice;
@@ -30,6 +31,7 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::sleep;
 
+use self::class_options::classes_to_load;
 pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
 use self::ready_notice::report_serving;
@@ -37,7 +39,7 @@ use crate::commands::logger;
 use crate::commands::quota::warn_of_tiny_quotas;
 use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions, report_restored};
 use crate::exit::{EXIT_CODES, Exit, Failure};
-use crate::options::address::AddressOptions;
+use crate::options::address::{AddressOptions, Endpoint};
 use crate::options::archive::{ArchiveOptions, refuse_empty_cluster};
 use crate::options::cluster::{KeyOption, with_key};
 #[cfg(feature = "dns")]
@@ -51,6 +53,10 @@ use crate::output::note;
 use crate::python;
 use crate::replica_connection::ReplicaConnection;
 use crate::runtime::runtime;
+
+/// Names the file in which the worker of a replica with `--alone` finds the terminal for breakpoints.
+/// See `concoord/_host/runtime/breakpoints.py`.
+pub(crate) const CONSOLE_VARIABLE: &str = "CONCOORD_CONSOLE";
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
@@ -76,8 +82,8 @@ pub(crate) struct Options {
     /// address:port of a replica to join, or several separated by commas, or their domain name
     #[arg(short, long, value_name = "BOOTSTRAP")]
     boot: Option<String>,
-    /// Class of the first object, such as booking.Booking; repeat the option to host other classes
-    /// [default: the classes of the data folder, the backup, or the cluster of -b]
+    /// Class of the first object, such as booking.Booking, or a module; repeat the option to host other
+    /// classes [default: the classes of the data folder, the backup, or the cluster of -b]
     #[arg(short, long, value_name = "OBJECTNAME")]
     objectname: Vec<String>,
     /// address:port of a logger to which log records are sent
@@ -162,6 +168,10 @@ pub(crate) struct Options {
     /// End when this parent process does; for `concoord dev` and test clusters
     #[arg(long, hide = true)]
     parent: Option<i32>,
+    /// Refuse the folder of a cluster with other members, and use -o only for a new folder; for
+    /// `concoord dev` and `concoord.open`
+    #[arg(long, hide = true, requires = "data_dir", conflicts_with = "boot")]
+    alone: bool,
     /// Remain a learner, which has no vote, until `concoord members promote`
     #[arg(long, requires = "boot")]
     learner: bool,
@@ -222,6 +232,11 @@ pub(crate) fn run(
     let (backup, restoring) = restore.unzip();
     let restoring = restoring.unwrap_or_default();
     options.parent.map(end_with_parent).transpose()?;
+    if options.alone {
+        // The terminal would stop a worker of its own session that reads from it. This fails if the
+        // process leads a group, as it does if it has left the session already.
+        rustix::process::setsid().ok();
+    }
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
     let boot_text = options.boot.clone();
     #[cfg(feature = "dns")]
@@ -229,8 +244,7 @@ pub(crate) fn run(
         .or_else(|| options.dns.running_cluster(&options.key).filter(|_| backup.is_none()));
     let boot = boot_text.as_deref().map(str::parse::<Bootstrap>).transpose()?;
     let key_file = key_file(options, boot.as_ref())?;
-    let (listener, address) = options.address.listen(boot.as_ref())?;
-    let listening = listener.local_addr().map_err(Failure::failed)?;
+    let Endpoint { listener, address, listening } = options.address.open(boot.as_ref())?;
     let data_dir = match &options.data_dir {
         None if options.writetodisk => Some(default_folder(&options.address, listening.port())?),
         given => given.clone(),
@@ -243,13 +257,10 @@ pub(crate) fn run(
         logging::start(options.debug, logger_address(options).as_deref(), &address.to_string())
             .map_err(Failure::usage)?;
     let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
-    let known_class = match (options.objectname.first(), &backup) {
-        (Some(class), _) => Some(class.clone()),
-        (None, Some(backup)) => Some(backup.metadata.class.clone()),
-        (None, None) => data_dir.as_deref().and_then(stored_class),
-    };
-    let class = known_class.map_or_else(|| ask_for_class(boot_text.as_deref()), Ok)?;
-    let mut config = configure(options, address, boot, object(options, class, installed));
+    let stored = data_dir.as_deref().and_then(stored_class);
+    let is_used = stored.is_some();
+    let object = choose_object(options, installed, backup.as_ref(), stored, boot_text.as_deref())?;
+    let mut config = configure(options, address, boot, object);
     config.archive = options.archive.check(data_dir.as_deref())?;
     config.data_dir = data_dir;
     config.restore = backup;
@@ -274,14 +285,16 @@ pub(crate) fn run(
         .data_dir
         .as_ref()
         .is_none_or(|folder| !folder.read_dir().is_ok_and(|mut files| files.next().is_some()));
-    let may_create = is_new && !options.learner && !options.witness;
+    let may_create =
+        if options.alone { !is_used } else { is_new && !options.learner && !options.witness };
     // A founder needs no reminders from `report_waiting`: the core logs what it waits for.
     let boot = boot_text.filter(|_| config.founders.is_empty());
     if let Err(error) = concoord_os::raise_file_limit() {
         tracing::debug!("the limit on open files can't be raised: {error}");
     }
     runtime()?.block_on(async {
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(Failure::failed)?;
+        let listener = listener.map(tokio::net::TcpListener::from_std).transpose();
+        let listener = listener.map_err(Failure::failed)?;
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
         // call.
         let serving =
@@ -363,7 +376,7 @@ fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
 /// `-b`, this replica would create a cluster. `no_serve`: it ends instead of serving.
 /// `drain` runs between the signal and the stop.
 async fn serve(
-    listener: tokio::net::TcpListener,
+    listener: Option<tokio::net::TcpListener>,
     config: ReplicaConfig,
     boot: Option<String>,
     may_create: bool,
@@ -528,6 +541,7 @@ fn configure(
     config.quotas = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     warn_of_tiny_quotas(config.quotas);
     config.learner = options.learner;
+    config.stays_alone = options.alone;
     if let Some(boot) = boot {
         config.join(boot);
     }
@@ -538,15 +552,41 @@ fn configure(
     config
 }
 
-fn object(options: &Options, class: String, installed: Option<PathBuf>) -> ObjectSpec {
-    let default = [python::choose(None, installed.as_deref())];
+/// `stored` is the default class of the data folder.
+fn choose_object(
+    options: &Options,
+    installed: Option<PathBuf>,
+    backup: Option<&Backup>,
+    stored: Option<String>,
+    boot: Option<&str>,
+) -> Result<ObjectSpec, Failure> {
+    let python = python::choose(options.python.first().map(PathBuf::as_path), installed.as_deref());
+    let has_code = backup.is_none() && (stored.is_some() || boot.is_some());
+    let named = if options.alone && stored.is_some() { &[][..] } else { &options.objectname };
+    let classes = classes_to_load(named, &python, has_code)?;
+    let known_class = match (classes.first(), backup) {
+        (Some(class), _) => Some(class.clone()),
+        (None, Some(backup)) => Some(backup.metadata.class.clone()),
+        (None, None) => stored,
+    };
+    let class = known_class.map_or_else(|| ask_for_class(boot), Ok)?;
+    Ok(object(options, class, &classes, python))
+}
+
+fn object(options: &Options, class: String, classes: &[String], python: PathBuf) -> ObjectSpec {
+    let default = [python];
     let pythons = if options.python.is_empty() { &default[..] } else { &options.python };
-    let hosted = options.objectname.iter().filter(|class| builtin::built_in(class).is_none());
+    let hosted = classes.iter().filter(|class| builtin::built_in(class).is_none());
     let mut worker = WorkerSpec::python(pythons, hosted.cloned().collect());
     worker.packages = options.packages;
     worker.slow_call = options.slow_call.unwrap_or(worker.slow_call);
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
     worker.is_renewed = options.forgetful;
+    if options.alone
+        && let Some(console) = std::env::var_os(CONSOLE_VARIABLE)
+    {
+        worker.breakpoint_lock = Some(PathBuf::from(console).with_file_name("breakpoint"));
+    }
     let usual_cache = if options.forgetful { CacheLimit::Bytes(0) } else { CacheLimit::default() };
     worker.cache = options.cache.unwrap_or(usual_cache);
     if let Some(CacheLimit::Bytes(bytes)) = options.cache {

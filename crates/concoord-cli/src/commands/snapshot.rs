@@ -3,7 +3,7 @@
 pub(crate) mod restore_options;
 
 use std::io::{self, BufWriter};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use concoord_auth::{KeyStore, Signed};
@@ -131,10 +131,22 @@ pub(crate) fn run(
 /// Requests a backup from a replica, writes it, and prints its description.
 fn save(options: &Save, compat: Compat) -> Result<(), Failure> {
     let file = file_or_stream(&options.file, compat);
-    let unwritten = |error| not_written(file, &error);
-    let output = BackupOutput::open(file).map_err(unwritten)?;
+    let output = BackupOutput::open(file).map_err(|error| not_written(file, &error))?;
     let print = if output.is_standard_output() { note_result } else { say_result };
-    let (key_file, mut signer) = (options.cluster.credentials()?.path(), None);
+    let shown = write_backup(output, file, &options.cluster, options.timeout)?;
+    print(options.json, &shown, &fields(&shown));
+    Ok(())
+}
+
+/// Downloads a backup to the `output` of that file. Returns its description.
+pub(crate) fn write_backup(
+    output: BackupOutput,
+    file: &Path,
+    cluster: &ClusterOptions,
+    timeout: Duration,
+) -> Result<Json, Failure> {
+    let key_file = cluster.credentials()?.path();
+    let mut signer = None;
     let sign = || {
         let keys = KeyStore::load(&key_file).map_err(|error| {
             note(format!("the backup is not signed, so `restore` needs --trust: {error}"));
@@ -143,12 +155,9 @@ fn save(options: &Save, compat: Compat) -> Result<(), Failure> {
         signer = key.map(|key| key.public().id());
         Signed::new(key, BufWriter::with_capacity(BUFFER_BYTES, output))
     };
-    let (metadata, snapshot, object, signed) =
-        download(&options.cluster, options.timeout, file, sign)?;
-    finish(signed).map_err(unwritten)?;
-    let shown = describe(&metadata, &snapshot, object, signer)?;
-    print(options.json, &shown, &fields(&shown));
-    Ok(())
+    let (metadata, snapshot, object, signed) = download(cluster, timeout, file, sign)?;
+    finish(signed).map_err(|error| not_written(file, &error))?;
+    describe(&metadata, &snapshot, object, signer)
 }
 
 fn finish(signed: Signed<BufWriter<BackupOutput>>) -> io::Result<()> {

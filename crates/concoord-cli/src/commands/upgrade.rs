@@ -1,6 +1,7 @@
 //! `concoord upgrade`: switches a running cluster to the code in the local files, and adds, renames
 //! and removes classes.
 
+mod backups;
 mod former_names;
 pub(crate) mod new_code;
 mod plan;
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
 use concoord_os::unpadded;
 use concoord_protocol::activity::MigrationStatus;
-use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
+use concoord_protocol::classes::{ClassChanges, Prefer, UpgradeRequest};
 use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeError, UpgradeOptions};
 use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
@@ -30,6 +31,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 pub(crate) use self::new_code::CLASS_PART;
 use self::plan::{Cluster, Plan, Wanted};
 use self::progress::Progress;
+use crate::class_modules;
 use crate::cluster_classes;
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::{ClusterOptions, with_address};
@@ -44,8 +46,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES, group = clap::ArgGroup::new("removal").args(["remove", "rollback"]))]
 pub(crate) struct Options {
-    /// Classes such as booking.Booking or Schedule. Those that the cluster lacks are added. All
-    /// hosted classes change together
+    /// Classes such as booking.Booking or Schedule, or modules. Classes that the cluster lacks are
+    /// added. All hosted classes change together
     #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages", "rollback"])]
     classes: Vec<String>,
     /// Give a hosted class, or one of values or exceptions, a new name or module. Its old name stays valid.
@@ -60,13 +62,17 @@ pub(crate) struct Options {
     delete_objects: bool,
     #[command(flatten)]
     cluster: ClusterOptions,
-    /// Only show which classes, files and packages would change
+    /// Only show which classes, files and packages would change, and warn of what a rehearsal finds
     #[arg(long)]
     dry_run: bool,
 
     /// Run the whole migration, report its result, and discard it
     #[arg(long, conflicts_with = "dry_run")]
     rehearse: bool,
+
+    /// Before a migration, save a backup in this folder; for `concoord dev` and `concoord.open`
+    #[arg(long, hide = true, conflicts_with_all = ["dry_run", "rehearse"])]
+    backups: Option<PathBuf>,
 
     /// Return to the code before the last upgrade
     #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks"])]
@@ -96,8 +102,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn wanted(&self) -> Wanted<'_> {
-        let Self { classes, rename, remove, delete_objects, .. } = self;
+    fn wanted<'a>(&'a self, classes: &'a [String]) -> Wanted<'a> {
+        let Self { rename, remove, delete_objects, .. } = self;
         Wanted { classes, rename, remove, delete_objects: *delete_objects }
     }
 
@@ -161,9 +167,7 @@ fn carry_out(
     let &Cluster { code: ref old, is_version_1, .. } = cluster;
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
     changed.retain(|name| !name.starts_with(CLASS_PART) && *name != FORMER_NAMES);
-    if options.python.is_none() && !options.dry_run && !options.rollback {
-        refuse_switches(&changed, old, new)?;
-    }
+    let mut refusal = check_switches(options, &changed, old, new)?;
     let mut steps = class_changes(plan, cluster);
     steps.extend(former_names::changes(old, new));
     steps.extend(code_change(&changed, old, new));
@@ -179,6 +183,13 @@ fn carry_out(
         requests.push(UpgradeRequest::of(Code::default(), options.timeout));
     }
 
+    if refusal.is_none() {
+        refusal = look_ahead(client, options, &requests)?;
+    }
+    if let Some(reason) = &refusal {
+        note(format!("Warning: this would be refused: {reason}"));
+    }
+
     let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
     let named = plan.named.join(" and ");
     let mut result = json!({
@@ -187,6 +198,7 @@ fn carry_out(
         "added": plan.added,
         "renamed": former_names::all_renamed(plan, old, new),
         "removed": plan.changes.removed,
+        "refusal": refusal,
     });
     let text = match (requests.is_empty(), options.dry_run) {
         (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
@@ -197,7 +209,8 @@ fn carry_out(
             let will =
                 if options.rehearse { "This rehearses an upgrade that would" } else { "This will" };
             let notice = format!("{will} {steps}. {}", pause_notice(plan, old, new, is_version_1));
-            let (taken, status) = perform(client, options, &notice, requests)?;
+            let (taken, status) = perform(client, options, &notice, requests, options.rehearse)?;
+            status.iter().for_each(|status| note(progress::summary(status, plan)));
             if let Some((status, result)) =
                 status.zip(result.as_object_mut()).filter(|_| options.rehearse)
             {
@@ -228,7 +241,14 @@ fn plan_from_files(
     python: &Path,
 ) -> Result<(Plan, Code), Failure> {
     let is_version_1 = cluster.is_version_1;
-    let plan = Plan::new(&options.wanted(), cluster)?;
+    let mut classes = class_modules::expand(&options.classes, &cluster.names, python)?;
+    // A module may still define a class that this command removes.
+    let is_removed = |class: &String| {
+        let mut removed = options.remove.iter();
+        removed.any(|it| cluster.names.resolve(it, Prefer::Nothing).is_ok_and(|it| it == class))
+    };
+    classes.retain(|class| options.classes.contains(class) || !is_removed(class));
+    let plan = Plan::new(&options.wanted(&classes), cluster)?;
     if plan.changes_classes() && is_version_1 {
         let text = format!(
             "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
@@ -258,12 +278,75 @@ fn plan_from_files(
     Ok((plan, new))
 }
 
+/// Fails like [`refuse_switches`], but returns the reason in a dry run.
+fn check_switches(
+    options: &Options,
+    changed: &[&str],
+    old: &Code,
+    new: &Code,
+) -> Result<Option<String>, Failure> {
+    if options.python.is_some() || options.rollback {
+        return Ok(None);
+    }
+    match refuse_switches(changed, old, new) {
+        Err(failure) if options.dry_run => Ok(Some(failure.message)),
+        checked => checked.map(|()| None),
+    }
+}
+
+/// Rehearses for `--backups`, or for a dry run. Returns why the cluster would refuse the latter.
+fn look_ahead(
+    client: &Client,
+    options: &Options,
+    requests: &[UpgradeRequest],
+) -> Result<Option<String>, Failure> {
+    let Some(first) = requests.first().filter(|it| !it.code.is_empty()) else { return Ok(None) };
+    if options.dry_run {
+        return match rehearse(client, options, first) {
+            Ok(_) => Ok(None),
+            Err(Failure { exit: Exit::Refused, message }) => Ok(Some(message)),
+            Err(failure) => Err(failure),
+        };
+    }
+    if let Some(folder) = &options.backups
+        && may_migrate(client, options, first)?
+    {
+        backups::save(folder, &options.cluster)?;
+    }
+    Ok(None)
+}
+
+/// Returns false only if a rehearsal shows that no record needs a migration.
+fn may_migrate(
+    client: &Client,
+    options: &Options,
+    request: &UpgradeRequest,
+) -> Result<bool, Failure> {
+    let status = rehearse(client, options, request)?;
+    Ok(status.is_none_or(|status| status.classes.values().any(|class| class.total > 0)))
+}
+
+/// Returns what would be migrated; `None` if the cluster is too old to tell.
+fn rehearse(
+    client: &Client,
+    options: &Options,
+    request: &UpgradeRequest,
+) -> Result<Option<MigrationStatus>, Failure> {
+    let view = cluster_view(&options.cluster.bootstrap())?;
+    if view.version < Version::V3 {
+        return check_releases(&view).map(|_| None);
+    }
+    let notice = "A rehearsal checks the stored objects.";
+    Ok(perform(client, options, notice, vec![request.clone()], true)?.1)
+}
+
 /// Makes the requests, of which only the first one migrates. Returns their time, and what was migrated.
 fn perform(
     client: &Client,
     options: &Options,
     notice: &str,
     mut requests: Vec<UpgradeRequest>,
+    is_rehearsal: bool,
 ) -> Result<(Duration, Option<MigrationStatus>), Failure> {
     let boot = &options.cluster.bootstrap();
     let (view, first) = (&cluster_view(boot)?, requests.first_mut().expect("something changes"));
@@ -275,16 +358,13 @@ fn perform(
     let limits =
         disks.into_iter().filter_map(|(address, it)| Some((it.copyable?, address.clone())));
     let copy_limit = limits.min_by_key(|(bytes, _)| *bytes);
-    first.options = UpgradeOptions {
-        is_rehearsal: options.rehearse,
-        direction: options.direction(),
-        copy_limit,
-    };
+    first.options = UpgradeOptions { is_rehearsal, direction: options.direction(), copy_limit };
     note(notice);
     let (progress, started) = (Progress { boot, view, code: first.code.digest() }, Instant::now());
     progress.show_during(|| requests.iter().try_for_each(|request| upgrade(client, request)))?;
-    let (taken, status) = (started.elapsed(), progress.of_members().next());
-    Ok((taken, status.inspect(|status| note(progress::summary(status)))))
+    let taken = started.elapsed();
+    let status = progress.of_members().next();
+    Ok((taken, status))
 }
 
 /// Warns of the stored jobs that don't fit the local files.

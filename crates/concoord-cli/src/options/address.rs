@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use concoord::Bootstrap;
+use concoord::transport::is_folder_address;
 use concoord_os::unpadded;
 use concoord_protocol::address::Address;
 use concoord_server::net::own_address::local_address;
@@ -32,11 +33,30 @@ pub(crate) struct AddressOptions {
     advertise: Option<Address>,
 }
 
+/// Where a replica is reached.
+pub(crate) struct Endpoint {
+    pub(crate) listener: Option<TcpListener>,
+    /// The address to advertise.
+    pub(crate) address: Address,
+    pub(crate) listening: SocketAddr,
+}
+
 impl AddressOptions {
     /// Returns the busy ports that the search for a free port skipped before it found `port`.
     pub(crate) fn skipped_ports(&self, port: u16) -> impl Iterator<Item = u16> {
         let has_searched = self.port.is_none() && self.advertise.is_none() && PORTS.contains(&port);
         (*PORTS.start()..port).filter(move |_| has_searched)
+    }
+
+    /// Opens the port of the replica, unless it advertises the address of a folder.
+    pub(crate) fn open(&self, boot: Option<&Bootstrap>) -> Result<Endpoint, Failure> {
+        let advertised = self.advertise.as_ref().and_then(Address::as_ip);
+        if let Some(address) = advertised.filter(|it| is_folder_address(*it)) {
+            return Ok(Endpoint { listener: None, address: address.into(), listening: address });
+        }
+        let (listener, address) = self.listen(boot)?;
+        let listening = listener.local_addr().map_err(Failure::failed)?;
+        Ok(Endpoint { listener: Some(listener), address, listening })
     }
 
     /// Opens the socket of the replica. Returns it with the address to advertise.

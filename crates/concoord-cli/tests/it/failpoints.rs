@@ -114,6 +114,7 @@ fn replica_process() {
         cache: CacheLimit::default(),
         is_renewed: false,
         spool_folder: None,
+        breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: SOON,

@@ -20,6 +20,7 @@ fn start(scratch: &Path, bootstrap: &[&Running]) -> Running {
         cache: CacheLimit::default(),
         is_renewed: false,
         spool_folder: None,
+        breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_millis(500),

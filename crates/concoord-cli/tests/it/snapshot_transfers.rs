@@ -79,6 +79,7 @@ fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
         cache: CacheLimit::default(),
         is_renewed: false,
         spool_folder: None,
+        breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
         apply_timeout: Duration::from_secs(5),

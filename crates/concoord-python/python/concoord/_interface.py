@@ -30,6 +30,8 @@ FIND = "__concoordfind__"
 READ_ONLY = "__concoord_readonly__"
 ATOMIC = "__concoord_atomic__"
 
+EXPLICIT = "__concoord_explicit__"
+
 NEEDS = "__concoord_needs__"
 """The attribute of a class that lists other classes, which are hosted together with it."""
 
@@ -123,7 +125,19 @@ def callables_of(cls: type, *, internal: bool = False) -> dict[str, Any]:
 
 def is_explicit(cls: type) -> bool:
     """Return whether a class has only the objects that `concoord.create` has made."""
-    return bool(getattr(cls, "__concoord_explicit__", False))
+    if hasattr(cls, EXPLICIT):
+        return bool(getattr(cls, EXPLICIT))
+    return _needs_arguments(cls)
+
+
+def _needs_arguments(cls: type[Any]) -> bool:
+    """Return whether `cls()` is certain to fail. A decorator or a metaclass may add arguments."""
+    init = cls.__init__
+    if not inspect.isfunction(init) or type(cls).__call__ is not type.__call__:
+        return False
+    code = init.__code__
+    has_positional = code.co_argcount - 1 > len(init.__defaults__ or ())
+    return has_positional or code.co_kwonlyargcount > len(init.__kwdefaults__ or ())
 
 
 def needed_by(classes: Iterable[type]) -> list[type]:

@@ -12,6 +12,7 @@ from concoord.testing import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from types import ModuleType
 
 
 @pytest.fixture
@@ -30,7 +31,11 @@ def concoord_cluster_of() -> Iterator[Callable[..., Cluster]]:
     """
     with contextlib.ExitStack() as clusters:
 
-        def start(cls: str | type | list[str | type], size: int = 3, **options: Any) -> Cluster:
+        def start(
+            cls: str | type | ModuleType | list[str | type | ModuleType],
+            size: int = 3,
+            **options: Any,
+        ) -> Cluster:
             cluster = Cluster(size, cls, **options)
             cluster._seeks_differences = True  # noqa: SLF001 - of this package
             clusters.enter_context(cluster)

@@ -30,6 +30,7 @@ import tempfile
 import time
 from collections.abc import Iterable
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from concoord import _children, _differences
@@ -40,6 +41,7 @@ from concoord._findings import checking
 from concoord._host.local_objects import LocalObjects
 from concoord._interface import module_name
 from concoord._jobs.local import LocalJobs
+from concoord._module_classes import classes_of
 from concoord.proxy import Counter
 
 if TYPE_CHECKING:
@@ -191,7 +193,7 @@ class Cluster:
     def __init__(
         self,
         size: int = 3,
-        object: str | type | Sequence[str | type] = COUNTER,  # noqa: A002 - the name of the option `-o`
+        object: str | type | ModuleType | Sequence[str | type | ModuleType] = COUNTER,  # noqa: A002 - the name of the option `-o`
         *,
         durable: bool = False,
         separate_hosts: bool = False,
@@ -200,8 +202,8 @@ class Cluster:
     ) -> None:
         """Configure a cluster of `size` replicas that host `object`.
 
-        `object` is a class or its dotted name, or a list of several. The replicas can import what
-        this process can import. All built-in classes are available, too.
+        `object` is a class, a module, the name of one, or a list of several. The replicas can
+        import what this process can import. All built-in classes are available, too.
 
         - `durable`: the replicas persist their state, and have it again after a `restart`.
         - `separate_hosts`: a replica can't detect that the process of another one has ended, as if
@@ -213,12 +215,12 @@ class Cluster:
         if size < 1:
             message = "a cluster needs at least one replica"
             raise ValueError(message)
-        classes = (
+        classes: Iterable[str | type | ModuleType] = (
             object
-            if isinstance(object, Iterable) and not isinstance(object, str | type)
+            if isinstance(object, Iterable) and not isinstance(object, str | type | ModuleType)
             else [object]
         )
-        self.object, *self.other_classes = map(_class_name, classes)
+        self.object, *self.other_classes = (name for it in classes for name in _class_names(it))
         self.size = size
         self.durable = durable
         self.separate_hosts = separate_hosts
@@ -363,6 +365,11 @@ class Cluster:
     def __repr__(self) -> str:
         """Return the class and the replicas."""
         return f"<Cluster of {self.object}: {self.replicas}>"
+
+
+def _class_names(given: str | type | ModuleType) -> list[str]:
+    classes = classes_of(given) if isinstance(given, ModuleType) else [given]
+    return [_class_name(cls) for cls in classes]
 
 
 def _class_name(cls: str | type) -> str:

@@ -31,10 +31,16 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(crate) fn open(tcp: TcpListener, config: &mut ReplicaConfig) -> Result<Self, RunError> {
+    pub(crate) fn open(
+        tcp: Option<TcpListener>,
+        config: &mut ReplicaConfig,
+    ) -> Result<Self, RunError> {
         let metrics = config.metrics.take().map(TcpListener::from_std).transpose()?;
         let local = std::mem::take(&mut config.local_clients);
-        let mut listener = Listener::new(tcp, local, metrics, &config.advertise)?;
+        let mut listener = match tcp {
+            Some(tcp) => Listener::new(tcp, local, metrics, &config.advertise)?,
+            None => Listener::without_port(local, &config.advertise)?,
+        };
         listener.is_public = config.is_public.take();
         let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise.clone())?);
         let keys = Rc::new(ReplicaKeys::open(&config.key_file, Rc::clone(&audit))?);

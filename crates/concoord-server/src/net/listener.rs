@@ -59,7 +59,8 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// The sockets at which a replica accepts connections.
 pub(crate) struct Listener {
-    tcp: TcpListener,
+    /// `None` if the replica serves only this host.
+    tcp: Option<TcpListener>,
     /// For clients of this host. They use TCP if there is none.
     same_host: Option<UnixListener>,
     /// For clients of this process.
@@ -73,6 +74,16 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
+    /// Listens only for clients of the same host.
+    pub(crate) fn without_port(
+        same_process: MemoryListener,
+        advertised: &Address,
+    ) -> io::Result<Self> {
+        let address = advertised.as_ip().ok_or(io::ErrorKind::InvalidInput)?;
+        let same_host = Some(UnixListener::from_std(listen_on_same_host(address)?)?);
+        Ok(Self { tcp: None, same_host, same_process, metrics: None, is_public: None, address })
+    }
+
     /// Also listens for clients of the same host. If `tcp` listens on all addresses of the host,
     /// these clients use the `advertised` one, or 127.0.0.1 if that is not local.
     pub(crate) fn new(
@@ -90,12 +101,19 @@ impl Listener {
         if let Err(error) = &same_host {
             tracing::warn!("clients of this host use TLS, so they need a key or token: {error}");
         }
-        Ok(Self { tcp, same_host: same_host.ok(), same_process, metrics, is_public: None, address })
+        Ok(Self {
+            tcp: Some(tcp),
+            same_host: same_host.ok(),
+            same_process,
+            metrics,
+            is_public: None,
+            address,
+        })
     }
 
     /// Returns the address at which other hosts connect.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.tcp.local_addr()
+        self.tcp.as_ref().map_or(Ok(self.address), TcpListener::local_addr)
     }
 
     /// Waits for a connection.
@@ -111,7 +129,7 @@ impl Listener {
             }
         }
         let (accepted, is_for_metrics) = tokio::select! {
-            accepted = self.tcp.accept() => (accepted, false),
+            Some(accepted) = async { Some(self.tcp.as_ref()?.accept().await) } => (accepted, false),
             Some(accepted) = async { Some(self.metrics.as_ref()?.accept().await) } => (accepted, true),
             Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
                 let (stream, _) = accepted?;

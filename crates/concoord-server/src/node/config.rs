@@ -42,6 +42,9 @@ pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 /// belonged to may still know its address and connect to it in this time.
 pub(crate) const GREETING: Duration = Duration::from_millis(300);
 
+/// Longer than anybody stays at a breakpoint, and short enough to add to a time.
+const BREAKPOINT_MAX: Duration = Duration::from_hours(24 * 365);
+
 /// The configuration of a replica.
 pub struct ReplicaConfig {
     /// The address at which clients and peers reach this replica. It differs from that of the
@@ -92,6 +95,8 @@ pub struct ReplicaConfig {
     pub disk_margin: Option<u64>,
     /// The quotas for a cluster that has none. The others follow from this host.
     pub quotas: ChosenQuotas,
+    /// Whether it refuses a data folder whose cluster has other members.
+    pub stays_alone: bool,
     /// Whether it remains a learner until an operator promotes it.
     pub learner: bool,
     /// Whether refused connections to a peer prove that the peer is dead. This is wrong if a
@@ -204,6 +209,8 @@ pub struct WorkerSpec {
     pub is_renewed: bool,
     /// Where it may keep large records for a moment, in files without names.
     pub spool_folder: Option<PathBuf>,
+    /// A file that the worker locks while it waits at a breakpoint. That time counts towards no limit.
+    pub breakpoint_lock: Option<PathBuf>,
 }
 
 impl WorkerSpec {
@@ -212,7 +219,7 @@ impl WorkerSpec {
 
     /// How long it may take until a unit at which workers hang is skipped, with a margin.
     pub(crate) fn diagnosis_timeout(&self) -> Duration {
-        4 * self.apply_timeout
+        if self.breakpoint_lock.is_some() { BREAKPOINT_MAX } else { 4 * self.apply_timeout }
     }
 
     /// The worker for Python classes, with these interpreters.
@@ -230,6 +237,7 @@ impl WorkerSpec {
             cache: CacheLimit::default(),
             is_renewed: false,
             spool_folder: None,
+            breakpoint_lock: None,
         }
     }
 }
@@ -271,6 +279,7 @@ impl ReplicaConfig {
             is_public: None,
             disk_margin: None,
             quotas: ChosenQuotas::default(),
+            stays_alone: false,
             learner: false,
             refused_is_dead: false,
             fence: None,

@@ -73,7 +73,7 @@ pub fn runtime() -> io::Result<LocalRuntime> {
     Builder::new_current_thread().enable_all().build_local(LocalOptions::default())
 }
 
-/// Runs a replica on `listener` until `shutdown` completes.
+/// Runs a replica on `listener` until `shutdown` completes. With `None`, it serves only the Unix socket.
 ///
 /// After `shutdown` the replica has up to two seconds to leave the view. `serving` is called once, when
 /// the replica starts to serve calls. Returns the reason for the end as a sentence for operators.
@@ -87,7 +87,7 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 /// # Panics
 /// Outside a [`LocalRuntime`] or `LocalSet`. [`runtime`] creates a suitable runtime.
 pub async fn run(
-    listener: TcpListener,
+    listener: impl Into<Option<TcpListener>>,
     config: impl Into<ReplicaConfig>,
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
@@ -101,7 +101,7 @@ pub async fn run(
 }
 
 pub(super) async fn run_incarnations(
-    listener: TcpListener,
+    listener: impl Into<Option<TcpListener>>,
     mut config: ReplicaConfig,
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
@@ -116,7 +116,7 @@ pub(super) async fn run_incarnations(
     }
     let folder = config.data_dir.as_ref().and_then(|it| std::path::absolute(it).ok());
     config.object.worker.spool_folder = folder;
-    let endpoint = Endpoint::open(listener, &mut config)?;
+    let endpoint = Endpoint::open(listener.into(), &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
     let mut bootstrap = config.bootstrap.clone();

@@ -38,6 +38,8 @@ pub(super) const DISCARDED: &str = "discarded";
 pub(super) const DISCARDING: &str = "discarding";
 /// The file in [`DISCARDED`] with the identity of the discarded replica.
 pub(super) const WAS: &str = "was";
+/// The folder in which `concoord.open` and `concoord dev` keep their locks, logs and backups.
+pub const OPEN_FOLDER: &str = "concoord-open";
 /// Some file systems create this folder at their root, which may be the data folder.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -397,7 +399,7 @@ impl Content {
         } else if name == IDENTITY {
             self.identity = true;
         } else {
-            return [LOCK, LOST_AND_FOUND, DISCARDED, DISCARDING].contains(&name);
+            return [LOCK, OPEN_FOLDER, LOST_AND_FOUND, DISCARDED, DISCARDING].contains(&name);
         }
         true
     }

@@ -1,5 +1,6 @@
 //! The cluster of `concoord dev`, and the commands that run for it.
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,10 +11,13 @@ use concoord::tokio::Client;
 use concoord::{Arguments, Options};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::operation::Operation;
+use concoord_server::storage::OPEN_FOLDER;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::prints::Prints;
 use crate::commands::check;
+use crate::commands::replica::CONSOLE_VARIABLE;
 use crate::exit::unexpected_answer;
 use crate::exit::{Exit, Failure};
 use crate::options::cluster::{BOOTSTRAP, with_key};
@@ -27,16 +31,28 @@ pub(super) struct DevCluster {
     pub(super) program: Vec<OsString>,
     /// The classes that it starts with, the default class first. Upgrades may change them.
     pub(super) first_classes: Vec<String>,
+    /// The modules that the user has named.
+    pub(super) modules: Vec<String>,
+    /// The lasting data folder of the only replica.
+    pub(super) data_dir: Option<PathBuf>,
+    /// The terminal at which its worker stops for breakpoints.
+    pub(super) terminal: Option<String>,
     pub(super) python: PathBuf,
     pub(super) addresses: Vec<SocketAddr>,
     /// Where each replica serves etcd's API; empty if they don't.
     pub(super) etcd_addresses: Vec<SocketAddr>,
     pub(super) folder: PathBuf,
+    pub(super) prints: RefCell<Prints>,
 }
 
 impl DevCluster {
     pub(super) fn key_file(&self) -> PathBuf {
         self.folder.join("keys")
+    }
+
+    /// Returns the file that names the terminal.
+    pub(super) fn console_file(&self) -> PathBuf {
+        self.folder.join("console")
     }
 
     pub(super) fn bootstrap(&self) -> String {
@@ -86,15 +102,37 @@ impl DevCluster {
         }
     }
 
-    /// Returns a subcommand of this program for this cluster. Its process does not get the
-    /// terminal's Ctrl-C. Dropping the handle of the process kills it.
-    pub(super) fn command(&self, subcommand: &str) -> Command {
+    /// Returns the command of the replica at that port. Dropping the handle of the process kills it.
+    pub(super) fn replica(&self, port: &str) -> Command {
+        let mut command = self.command("replica");
+        command.args(["-p", port, "--data-dir"]);
+        if let Some(data_dir) = &self.data_dir {
+            // It leaves the terminal's session, which the leader of a process group can't do.
+            command.arg(data_dir).args(["--alone", "-a", "127.0.0.1"]);
+            command.env(CONSOLE_VARIABLE, self.console_file());
+        } else {
+            command.arg(self.folder.join(port)).args(["-b", &self.bootstrap()]).process_group(0);
+        }
+        command
+    }
+
+    /// Returns the command that upgrades this cluster. It does not get the terminal's Ctrl-C.
+    pub(super) fn upgrade(&self) -> Command {
+        let mut command = self.command("upgrade");
+        command.args(["--json", "-b", &self.bootstrap()]).process_group(0);
+        if let Some(data_dir) = &self.data_dir {
+            command.arg("--backups").arg(data_dir.join(OPEN_FOLDER));
+        }
+        command
+    }
+
+    fn command(&self, subcommand: &str) -> Command {
         let (program, arguments) = self.program.split_first().expect("a program has a name");
         let mut command = Command::new(program);
-        command.args(arguments).args([subcommand, "-b", &self.bootstrap()]);
+        command.args(arguments).arg(subcommand);
         command.arg("--key").arg(self.key_file()).arg("--python").arg(&self.python);
         command.env(check::CHECKED, "1");
-        command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+        command.stdin(Stdio::null()).kill_on_drop(true);
         command
     }
 }

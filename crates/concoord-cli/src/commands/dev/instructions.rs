@@ -1,11 +1,14 @@
 //! What `concoord dev` prints when its cluster is ready.
 
 use std::collections::BTreeSet;
+use std::iter;
 use std::net::SocketAddr;
 
 use concoord::{Interface, Method};
 use concoord_auth::Token;
 use concoord_core::builtin::counter;
+
+use concoord_protocol::operation::Operation;
 
 use super::dev_cluster::DevCluster;
 
@@ -25,8 +28,21 @@ pub(super) fn instructions(
     let urls = Vec::from_iter(cluster.etcd_addresses.iter().map(|it| format!("http://{it}")));
     let etcd =
         if urls.is_empty() { String::new() } else { format!("etcd:     {}\n", urls.join(",")) };
+    let running = match cluster.data_dir {
+        Some(_) => format!("One replica of {classes} is"),
+        None => format!("Three replicas of {classes} are"),
+    };
+    let stops = match &cluster.data_dir {
+        Some(folder) => format!("the replica. Its data stays in {}", folder.display()),
+        None => "the replicas and deletes their data".into(),
+    };
+    // A call may wait at a breakpoint.
+    let timeout = if cluster.terminal.is_some() { ", \"24h\"" } else { "" };
+    let first_arguments = format!("\"{}\"{timeout}", cluster.bootstrap());
+    // A folder keeps the default class of its first start.
+    let default = interfaces.first().filter(|_| cluster.data_dir.is_none());
     format!(
-        "Three replicas of {classes} are running. Paste this into Python:
+        "{running} running. Paste this into Python:
 
 import concoord
 {examples}
@@ -35,8 +51,8 @@ Console:  http://{gateway}/#token={token}
 {etcd}Key file: {key_file}
 
 To add a class, run `{upgrade} module.Class` in this folder.
-Ctrl-C stops the replicas and deletes their data.",
-        examples = examples(&cluster.bootstrap(), interfaces).join("\n"),
+Ctrl-C stops {stops}.",
+        examples = examples(&first_arguments, interfaces, default).join("\n"),
         token = *token.to_text(),
         key_file = cluster.key_file().display(),
         upgrade = cluster.upgrade_command(),
@@ -44,22 +60,37 @@ Ctrl-C stops the replicas and deletes their data.",
 }
 
 /// Returns Python code for each class that connects to an object and changes nothing but a counter.
-fn examples(bootstrap: &str, interfaces: &[Interface]) -> Vec<String> {
+fn examples(
+    first_arguments: &str,
+    interfaces: &[Interface],
+    default: Option<&Interface>,
+) -> Vec<String> {
     let mut taken: BTreeSet<String> = RESERVED.split(' ').map(String::from).collect();
-    let example = |(index, interface): (usize, &Interface)| {
+    let example = |interface: &Interface| {
         let mut variable = interface.class_name().to_lowercase();
         while !taken.insert(variable.clone()) {
             variable.push('_');
         }
-        let class =
-            if index == 0 { String::new() } else { format!(", cls=\"{}\"", interface.class) };
+        let class = if default == Some(interface) {
+            String::new()
+        } else {
+            format!(", cls=\"{}\"", interface.class)
+        };
         let call = example_call(&variable, interface);
-        format!("{variable} = concoord.connect(\"{bootstrap}\"{class})\n{call}")
+        format!("{variable} = concoord.connect({first_arguments}{class})\n{call}")
     };
-    interfaces.iter().enumerate().map(example).collect()
+    interfaces.iter().map(example).collect()
 }
 
 fn example_call(variable: &str, interface: &Interface) -> String {
+    if let Some(create) = interface.methods.iter().find(|it| it.name == Operation::Create.method())
+    {
+        let required = create.parameters.iter().filter(|it| it.default.is_none());
+        let arguments =
+            Vec::from_iter(iter::once(variable).chain(required.map(|it| it.name.as_str())));
+        let arguments = arguments.join(", ");
+        return format!("concoord.exists({variable})  # only after concoord.create({arguments})");
+    }
     let needs_no_arguments = |method: &&Method| {
         !method.name.starts_with('_') && method.parameters.iter().all(|it| it.default.is_some())
     };
@@ -84,6 +115,6 @@ mod tests {
             "room_ = concoord.connect(\"B\", cls=\"b.Room\")\nhelp(room_)",
             "class_ = concoord.connect(\"B\", cls=\"a.Class\")\nhelp(class_)",
         ];
-        assert_eq!(examples("B", &interfaces), expected);
+        assert_eq!(examples("\"B\"", &interfaces, interfaces.first()), expected);
     }
 }

@@ -13,8 +13,6 @@ use tokio::net::TcpSocket;
 use crate::exit::{Exit, Failure};
 use crate::options::address::PORTS;
 
-const REPLICAS: usize = 3;
-
 /// A port that the kernel assigns for TCP may be in use for UDP.
 const ATTEMPTS: usize = 100;
 
@@ -35,27 +33,31 @@ struct Reservation {
 
 impl Ports {
     /// Takes the first free ports of those that `concoord replica` tries.
-    pub(super) fn usual(option: &str) -> Result<Self, Failure> {
-        Self::take(PORTS.flat_map(reserve), option)
+    pub(super) fn usual(count: usize, option: &str) -> Result<Self, Failure> {
+        Self::take(PORTS.flat_map(reserve), count, option)
     }
 
     /// Takes this port and the next free ones, or with 0 any free ports. Errors name the `option`.
-    pub(super) fn starting_at(port: u16, option: &str) -> Result<Self, Failure> {
+    pub(super) fn starting_at(port: u16, count: usize, option: &str) -> Result<Self, Failure> {
         if port == 0 {
-            return Self::take(iter::repeat_n(0, ATTEMPTS).flat_map(reserve), option);
+            return Self::take(iter::repeat_n(0, ATTEMPTS).flat_map(reserve), count, option);
         }
         let first = reserve(port).map_err(|error| {
             let text = format!("Cannot bind to port {port}: {error}. Try {option}=PORT");
             Failure::new(Exit::Bind, text)
         })?;
         let later = (port..=u16::MAX).skip(1);
-        Self::take(iter::once(first).chain(later.flat_map(reserve)), option)
+        Self::take(iter::once(first).chain(later.flat_map(reserve)), count, option)
     }
 
-    fn take(free: impl Iterator<Item = Reservation>, option: &str) -> Result<Self, Failure> {
-        let reservations: Vec<_> = free.take(REPLICAS).collect();
-        if reservations.len() < REPLICAS {
-            let text = format!("Cannot find {REPLICAS} free ports. Try {option}=0");
+    fn take(
+        free: impl Iterator<Item = Reservation>,
+        count: usize,
+        option: &str,
+    ) -> Result<Self, Failure> {
+        let reservations: Vec<_> = free.take(count).collect();
+        if reservations.len() < count {
+            let text = format!("Cannot find {count} free ports. Try {option}=0");
             return Err(Failure::new(Exit::Bind, text));
         }
         let addresses = reservations.iter().map(|it| it.address).collect();
@@ -79,7 +81,7 @@ mod tests {
 
     #[test]
     fn port_is_reserved_only_once() {
-        let first = Ports::starting_at(0, "").ok().unwrap();
-        assert!(first.addresses.iter().all(|it| Ports::starting_at(it.port(), "").is_err()));
+        let first = Ports::starting_at(0, 3, "").ok().unwrap();
+        assert!(first.addresses.iter().all(|it| Ports::starting_at(it.port(), 3, "").is_err()));
     }
 }

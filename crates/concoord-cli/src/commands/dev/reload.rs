@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 use std::{env, fs};
 
+use concoord_protocol::builtin;
 use concoord_protocol::code::UpgradeError;
 use serde_json::Value as Json;
 use tokio::task::spawn_blocking;
@@ -41,6 +42,23 @@ pub(super) async fn upgrade_on_change(cluster: &DevCluster, mut known: FileTimes
     }
 }
 
+/// Brings a data folder of an earlier start to the present files and classes.
+pub(super) async fn install_first_classes(cluster: &DevCluster) -> Result<(), Failure> {
+    let mut hosted = cluster.first_classes.clone();
+    hosted.retain(|class| builtin::interface(class).is_none());
+    if hosted.is_empty() {
+        return Ok(());
+    }
+    let output = cluster.upgrade().args(hosted).output().await.map_err(Failure::failed)?;
+    let notes = String::from_utf8_lossy(&output.stderr);
+    if !output.status.success() {
+        note(format!("{notes}The folder still has the old version of the classes."));
+    } else if !notes.is_empty() {
+        note(notes.trim_end());
+    }
+    Ok(())
+}
+
 enum Attempt {
     /// The user has been told the result, if there is one.
     Ended,
@@ -53,12 +71,17 @@ async fn upgrade(cluster: &DevCluster) -> Result<Attempt, Failure> {
     let classes = cluster.current_classes().await?;
     // All classes change together. Naming them all would add one that is just being removed.
     let Some(first) = classes.first() else { return Ok(Attempt::Ended) };
-    let output = cluster.command("upgrade").args([first, "--json"]).output().await;
+    // A module may have a new class. The user may also have renamed the module.
+    let is_hosted =
+        |module: &&String| classes.iter().any(|it| it.starts_with(&format!("{module}.")));
+    let modules = cluster.modules.iter().filter(is_hosted);
+    let output = cluster.upgrade().arg(first).args(modules).output().await;
     let output = output.map_err(Failure::failed)?;
     let reason = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         let result: Json = serde_json::from_slice(&output.stdout).unwrap_or_default();
         if result.get("upgraded") == Some(&Json::Bool(true)) {
+            let classes = cluster.current_classes().await?;
             note(format!("The replicas now run the new version of {}.", classes.join(", ")));
             cluster.findings(&classes).await.inspect(|text| note(text));
         }
@@ -71,6 +94,8 @@ async fn upgrade(cluster: &DevCluster) -> Result<Attempt, Failure> {
     } else {
         let advice = if reason.contains("--rename") {
             format!("run `{}` with one of these options", cluster.upgrade_command())
+        } else if cluster.data_dir.is_some() {
+            "start with another --data-dir".into()
         } else {
             "restart `concoord dev` to begin with new objects".into()
         };

@@ -14,14 +14,18 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_local};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::dev_cluster::DevCluster;
+use super::prints::MARK_VARIABLE;
 use crate::exit::Failure;
 use crate::output::note;
 
 /// How long a replica stays dead or paused. Users need some seconds to see it in the console.
 const FAULT_TIME: Duration = Duration::from_secs(5);
+
+/// How long a replica with lasting data may take for its last checkpoint.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct ReplicaProcess {
     shared: Rc<Shared>,
@@ -31,6 +35,7 @@ pub(super) struct ReplicaProcess {
 
 struct Shared {
     address: SocketAddr,
+    keeps_data: bool,
     pid: Cell<Option<Pid>>,
     has_served: Cell<bool>,
     is_stopping: Cell<bool>,
@@ -49,6 +54,7 @@ impl ReplicaProcess {
         let phase = watch::Sender::new(ProcessPhase::Starting);
         let shared = Rc::new(Shared {
             address,
+            keeps_data: cluster.data_dir.is_some(),
             pid: None.into(),
             has_served: false.into(),
             is_stopping: false.into(),
@@ -84,9 +90,13 @@ impl ReplicaProcess {
         }
     }
 
-    /// Kills the process, and waits for its end.
+    /// Ends the process, and waits for that.
     pub(super) async fn stop(&self) {
         self.shared.is_stopping.set(true);
+        if self.shared.keeps_data && self.shared.signal(Signal::TERM) {
+            let ended = self.shared.wait_for(|phase| *phase == ProcessPhase::Ended);
+            timeout(STOP_TIMEOUT, ended).await.ok();
+        }
         if self.shared.signal(Signal::KILL) {
             self.shared.wait_for(|phase| *phase == ProcessPhase::Ended).await;
         }
@@ -111,14 +121,13 @@ impl Shared {
     }
 
     /// Runs one process until it ends.
-    async fn run(self: &Rc<Self>, cluster: &DevCluster) -> io::Result<ExitStatus> {
+    async fn run(self: &Rc<Self>, cluster: &Rc<DevCluster>) -> io::Result<ExitStatus> {
         let port = self.address.port().to_string();
-        let mut command = cluster.command("replica");
+        let mut command = cluster.replica(&port);
         // A replica that has served finds its classes in the data folder. They may have changed.
         if !self.has_served.get() {
             command.args(cluster.first_classes.iter().flat_map(|class| ["-o", class]));
         }
-        command.args(["-p", &port, "--data-dir"]).arg(cluster.folder.join(&port));
         let mut etcd_addresses = cluster.addresses.iter().zip(&cluster.etcd_addresses);
         if let Some((_, etcd)) = etcd_addresses.find(|(own, _)| **own == self.address) {
             command.args(["--etcd", &etcd.to_string(), "--etcd-anonymous"]);
@@ -132,22 +141,30 @@ impl Shared {
         if std::env::var_os(FILTER_VARIABLE).is_none() {
             command.env(FILTER_VARIABLE, "warn,worker=info");
         }
+        command.env(MARK_VARIABLE, "1");
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         self.pid.set(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
         self.phase.send_replace(ProcessPhase::Starting);
-        spawn_local(Rc::clone(self).relay(child.stdout.take().expect("it is piped")));
-        spawn_local(Rc::clone(self).relay(child.stderr.take().expect("it is piped")));
+        spawn_local(
+            Rc::clone(self).relay(child.stdout.take().expect("it is piped"), Rc::clone(cluster)),
+        );
+        spawn_local(
+            Rc::clone(self).relay(child.stderr.take().expect("it is piped"), Rc::clone(cluster)),
+        );
         child.wait().await
     }
 
     /// Prints each line of the replica's output after its port. The line `REPLICA-… connected.` is
     /// not printed: it marks the replica as serving.
-    async fn relay(self: Rc<Self>, output: impl AsyncRead + Unpin) {
+    async fn relay(self: Rc<Self>, output: impl AsyncRead + Unpin, cluster: Rc<DevCluster>) {
         let connected = format!("REPLICA-{} connected.", self.address);
         let mut lines = BufReader::new(output).split(b'\n');
         while let Ok(Some(line)) = lines.next_segment().await {
-            if line != connected.as_bytes() {
-                note(format!("[{}] {}", self.address.port(), String::from_utf8_lossy(&line)));
+            let line = String::from_utf8_lossy(&line);
+            if line != connected {
+                if let Some(text) = cluster.prints.borrow_mut().shown(&line) {
+                    note(format!("[{}] {text}", self.address.port()));
+                }
             } else if self.pid.get().is_some() {
                 self.has_served.set(true);
                 self.phase.send_replace(ProcessPhase::Serving);

@@ -8,6 +8,7 @@ use concoord_protocol::activity::{ClassProgress, MigrationStatus};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 
+use super::plan::Plan;
 use crate::commands::top;
 use crate::options::cluster::with_address;
 use crate::output::{grouped, note};
@@ -73,11 +74,15 @@ fn line(done: u64, total: u64, taken: Duration) -> String {
     format!("{} of {} records migrated, {rest}", grouped(done), grouped(total))
 }
 
-/// Names each class that was migrated, and why.
-pub(super) fn summary(status: &MigrationStatus) -> String {
+/// Names each class that was migrated, and why. The replicas don't examine what a renaming affects.
+pub(super) fn summary(status: &MigrationStatus, plan: &Plan) -> String {
     let lines = status.classes.iter().filter(|(_, it)| it.total > 0).map(|(class, it)| {
-        let reason =
-            it.reason.as_ref().map(|reason| format!(", since {reason}")).unwrap_or_default();
+        let reason = match &it.reason {
+            Some(reason) => format!(", since {reason}"),
+            None if plan.changes.renamed.contains_key(class) => ", since it is renamed".into(),
+            None if plan.renamed_values.is_empty() => String::new(),
+            None => ", since they may hold values of a renamed class".into(),
+        };
         format!("The records of {class} ({}) needed a migration{reason}.", grouped(it.total))
     });
     lines

@@ -30,7 +30,8 @@ from concoord._host.runtime.searches import AN_INDEX
 from concoord._host.state import pickling, sentinels
 from concoord._in_process import InProcess
 from concoord._index import Index, Row, Search
-from concoord._interface import CREATE, FIND, REMOVE, is_explicit, module_name, needed_by
+from concoord._interface import CREATE, EXPLICIT, FIND, REMOVE, module_name, needed_by
+from concoord._module_classes import classes_in
 from concoord._values.effort import call_budget
 from concoord._values.kinds import adapter_of, check_argument
 from concoord.exception import (
@@ -44,6 +45,7 @@ from concoord.exception import (
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from types import ModuleType
 
     from typing_extensions import Self
 
@@ -153,19 +155,17 @@ class LocalObjects:
     caller = Caller()
     """The client that makes the next calls. Set it to act as another one."""
 
-    def __init__(self, *classes: type, now: datetime.datetime | None = None) -> None:
-        """Host these classes, and those that they need.
+    def __init__(self, *classes: type | ModuleType, now: datetime.datetime | None = None) -> None:
+        """Host these classes or those of these modules, and the classes that they need.
 
         With `now`, methods see a clock that begins there and that only `advance` moves. That needs
         the extra `concoord-rs[clock]`. Otherwise they see the clock of the test.
         """
         check_type("now", now, datetime.datetime | None, "a datetime")
         self._clock = None if now is None else _Clock(now)
-        for cls in classes:
-            check_type("each of classes", cls, type, "a class")
-        classes = tuple(map(_hosted, classes))
-        classes = (*classes, *needed_by(classes))
-        self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in classes}
+        named = [_hosted(cls) for cls in classes_in(classes)]
+        named += needed_by(named)
+        self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in named}
         self._step = self._clock_ms = 0
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         _findings.report(_findings.LOCAL_TITLE, hosted.warnings())
@@ -183,7 +183,7 @@ class LocalObjects:
     def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         key = self._key(cls, name)
-        if arguments and is_explicit(cls):
+        if arguments and getattr(cls, EXPLICIT, False):
             raise TypeError(f"objects of {key.class_name} need concoord.create(proxy, ...)")
         if arguments:
             self._call(key, None, CREATE, **arguments)

@@ -19,7 +19,7 @@ from concoord._host import rules
 from concoord._host.code.classes import Classes
 from concoord._host.code.renames import Renames
 from concoord._host.host import Host
-from concoord._host.runtime import determinism, logs
+from concoord._host.runtime import breakpoints, determinism, logs, prints
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"
@@ -82,6 +82,8 @@ def main() -> None:
         os.dup2(devnull.fileno(), 0)
     determinism.install()
     logs.install()
+    prints.install()
+    breakpoints.install()
     gc.set_threshold(YOUNG_CONTAINERS_MAX)
     # The classes are loaded before any request tells the cluster version.
     rules.is_worker, rules.current = True, rules.VERSION_1

@@ -22,7 +22,7 @@ from concoord._compat import Compat
 from concoord._host.code import signatures
 from concoord._host.code.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.code.index_keys import KeyReader
-from concoord._host.code.load import LoadError, load_class
+from concoord._host.code.load import LoadError, load_classes
 from concoord._host.runtime import sorted_dict
 from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
@@ -67,7 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         # Imports and constructors may print.
         with contextlib.redirect_stdout(sys.stderr):
-            classes = [load_class(name) for name in options.classes]
+            classes = [cls for name in options.classes for cls in load_classes(name)]
             find = _warnings if options.warnings else check
             found = sorted({each for cls in classes for each in find(cls, compat)})
     except LoadError as error:

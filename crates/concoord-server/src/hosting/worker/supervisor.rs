@@ -1,6 +1,7 @@
 //! Sends a worker its requests, kills it if it takes too long, and replaces it if it has ended.
 
 use std::cell::{Cell, RefCell};
+use std::fs::File;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -376,6 +377,9 @@ impl Host {
         loop {
             let (start, disk_time) = (Instant::now(), self.tables.disk_time());
             sleep(OBSERVE_INTERVAL).await;
+            if self.is_at_breakpoint() {
+                continue;
+            }
             let excused = self.tables.disk_time().saturating_sub(disk_time);
             let passed = start.elapsed().saturating_sub(excused).min(OBSERVE_INTERVAL_MAX);
             if self.observe(monitor, passed) {
@@ -391,6 +395,11 @@ impl Host {
                 return format!("saving its state made no progress for {load_timeout:?}");
             }
         }
+    }
+
+    fn is_at_breakpoint(&self) -> bool {
+        let Some(path) = &self.spec.breakpoint_lock else { return false };
+        File::open(path).is_ok_and(|file| file.try_lock_shared().is_err())
     }
 
     /// Starts a new worker. Tries again until one has loaded the code.

@@ -40,6 +40,9 @@ use crate::task::Task;
 const FOLDER_IN_USE: &str = "the data folder holds a replica already: add --replace, name an empty \
                              one with --data-dir, or start that replica with `concoord replica`";
 
+const HAS_OTHER_MEMBERS: &str = "the data folder belongs to a cluster with other members: start it \
+                                 with `concoord replica`, and give programs the addresses";
+
 impl Driver {
     pub(super) async fn start(
         endpoint: &Endpoint,
@@ -74,6 +77,8 @@ impl Driver {
         let keeps_history = history.is_some();
         let core = Config { bootstrap, restore, keeps_history, ..core_config(config, member)? };
         let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
+        // This comes before the first tick, at which it might continue without the others.
+        check_stays_alone(config, disk, &replica)?;
         if is_first {
             disk.describe(&replica);
         }
@@ -119,6 +124,22 @@ impl Driver {
             _fencing: fencing,
         })
     }
+}
+
+fn check_stays_alone(
+    config: &ReplicaConfig,
+    disk: &Disk,
+    replica: &Replica,
+) -> Result<(), RunError> {
+    if !config.stays_alone {
+        return Ok(());
+    }
+    let status = replica.status_without_digest();
+    let has_other_members = match &status.view {
+        Some(view) => view.members.iter().any(|(member, _)| member.id != status.replica.id),
+        None => disk.storage.as_ref().is_some_and(|storage| !storage.rejoin().is_empty()),
+    };
+    if has_other_members { Err(RunError::Stopped(HAS_OTHER_MEMBERS.into())) } else { Ok(()) }
 }
 
 fn start_archiver(

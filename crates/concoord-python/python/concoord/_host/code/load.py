@@ -12,15 +12,20 @@ import importlib.util
 import os
 import stat
 import sys
+from contextvars import ContextVar
 from importlib import machinery
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from concoord import _traceback
 from concoord._host.code.class_names import class_name_error, is_class_name, is_dotted_name
+from concoord._module_classes import classes_of
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from types import ModuleType
+
+is_hosted_import = ContextVar("is_hosted_import", default=False)
 
 
 class LoadError(Exception):
@@ -44,7 +49,8 @@ def load_class(name: str, *, is_local: bool = True) -> type:
     if is_local and not (is_class_name(name) or is_dotted_name(name)):
         raise LoadError(class_name_error(name))
     module_name, _, class_name = name.rpartition(".")
-    module = load_module(module_name, name, is_local=is_local)
+    with hosted_import():
+        module = load_module(module_name, name, is_local=is_local)
     found = getattr(module, class_name, None)
     if isinstance(found, type):
         return found
@@ -62,6 +68,49 @@ def load_class(name: str, *, is_local: bool = True) -> type:
     if is_local and file:
         message += f" (imported from {file})"
     raise LoadError(message)
+
+
+def load_classes(name: str) -> list[type]:
+    """Import a class by its dotted name, or else the classes of the module with that name."""
+    return load_classes_of_module(name) or [load_class(name)]
+
+
+def load_classes_of_module(name: str) -> list[type]:
+    """Import the classes to host of a module. Return nothing if the name is no module."""
+    add_current_folder()
+    with hosted_import():
+        if not _is_module(name):
+            return []
+        module = load_module(name, name)
+    try:
+        return classes_of(module)
+    except ValueError as error:
+        raise LoadError(str(error)) from error
+
+
+def _is_module(name: str) -> bool:
+    parent, _, last = name.rpartition(".")
+    if not last.isidentifier() and not is_dotted_name(f"{name}.Class"):
+        return False
+    try:
+        # A package may have a class with the name of one of its modules.
+        if parent and isinstance(getattr(load_module(parent, name), last, None), type):
+            return False
+        spec = importlib.util.find_spec(name)
+    except (ImportError, ValueError):
+        return False
+    # Any folder passes for a package.
+    return spec is not None and spec.origin is not None
+
+
+@contextlib.contextmanager
+def hosted_import() -> Iterator[None]:
+    """Mark the import of a module whose classes are to be hosted."""
+    token = is_hosted_import.set(True)
+    try:
+        yield
+    finally:
+        is_hosted_import.reset(token)
 
 
 def load_module(module_name: str, name: str, *, is_local: bool = True) -> ModuleType:

@@ -14,6 +14,7 @@ import inspect
 import pickle
 from typing import TYPE_CHECKING, Any
 
+from concoord._host.code.fingerprint import with_own_imports
 from concoord._host.migration.checks import (
     MigrationError,
     accepts,
@@ -45,7 +46,11 @@ def describe(
     lines, reason = listed.decode().removesuffix("\n").split("\n"), None
     moved = tuple(f"type {layouts.name_of(classes[it].cls)}." for it in renamed)
     facts = _facts(classes, name, lines)
-    if UNKNOWN in lines or any(value == repr(UNKNOWN) for _, value in facts):
+    if missing := [subject for subject, value in facts if value == repr(UNKNOWN)]:
+        reason = f"{min(missing)} can't be found"
+    elif UNKNOWN in lines and renamed:
+        reason = "they may refer to a renamed class"
+    elif UNKNOWN in lines:
         reason = "they are from release 2.1, are large, or run code when they are loaded"
     elif any(f"{line}.".startswith(moved) for line in lines):
         reason = "they refer to a renamed class"
@@ -58,10 +63,10 @@ def compare(classes: Classes, pipe: int) -> None:
         name, lines, direction, reason, old, earlier = pickle.load(file)  # noqa: S301 - from this replica
     if reasons := Edit(earlier, classes[name], direction).reasons():
         raise MigrationError(", and ".join(reasons))
-    if reason:
-        raise MigrationError(reason)
     if lost := old - _facts(classes, name, lines):
         raise MigrationError(f"{min(subject for subject, _ in lost)} has changed")
+    if reason:
+        raise MigrationError(reason)
 
 
 def _facts(classes: Classes, name: str, lines: list[str]) -> set[tuple[str, str]]:
@@ -79,6 +84,8 @@ def _facts(classes: Classes, name: str, lines: list[str]) -> set[tuple[str, str]
                 facts += _of_type(rest, indexed)
             elif kind == "timer":
                 facts += _of_timer(hosted.cls, rest)
+            elif kind == UNKNOWN:
+                facts += _of_own_classes(classes)
         if classes.can_wake() and "type concoord._waits:Parked" in lines:
             facts.append(("the use of _concoord_command", True))
         return {(subject, repr(value)) for subject, value in facts}
@@ -96,6 +103,15 @@ def _of_hosted(hosted: HostedClass) -> Iterator[Fact]:
     sample = getattr(hosted.create_separate(), "__dict__", ())
     needed = sorted(lacked_by_class(cls)), sorted(it for it in sample if not hasattr(cls, it))
     yield "the list of attributes that __init__ sets", needed
+
+
+def _of_own_classes(classes: Classes) -> Iterator[Fact]:
+    """Explain a migration that is needed anyway, if a class has moved or is gone."""
+    for module in with_own_imports(classes.modules()):
+        for value in list(vars(module).values()):
+            if issubclass(type(value), type) and value.__module__ == module.__name__:
+                name = f"{module.__name__}.{value.__qualname__}"
+                yield f"they may hold values of {name}, which", "exists"
 
 
 def _of_type(name: str, indexed: set[str]) -> Iterator[Fact]:

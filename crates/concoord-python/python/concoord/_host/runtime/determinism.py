@@ -143,6 +143,7 @@ _rewound_ns = 0
 _guarded = False
 _in_step = False
 """Like `_guarded`, but also true during `unguarded`."""
+_is_reading = False
 
 
 class Code(enum.Enum):
@@ -229,18 +230,25 @@ def set_rewound(rewound_ms: int) -> None:
 
 def begin(index: int, time_ms: int) -> None:
     """Begin a log entry. From now on, non-deterministic operations are refused."""
-    global _index, _time_ns, _guarded, _in_step
+    global _index, _time_ns, _guarded, _in_step, _is_reading
+    _is_reading = False
     _index, _time_ns, _guarded, _in_step = index, time_ms * 1_000_000, True, True
     draws.reset(b"entry %d" % index)
 
 
 def begin_read(time_ms: int) -> None:
     """Begin calls that only read. They see `time_ms`, unless an earlier call saw a later time."""
-    global _time_ns, _guarded, _in_step
+    global _time_ns, _guarded, _in_step, _is_reading
+    _is_reading = True
     _time_ns, _guarded, _in_step = max(_time_ns, time_ms * 1_000_000), True, True
     if draws.secret:
         # Two replicas must not give their clients the same token. No read is repeated elsewhere.
         draws.reset(_system_bytes(16))
+
+
+def is_reading() -> bool:
+    """Return whether the running calls only read, and so are not in the log."""
+    return _is_reading
 
 
 def entry_index() -> int:

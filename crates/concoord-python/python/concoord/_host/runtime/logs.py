@@ -7,6 +7,7 @@ import sys
 from typing import Any
 
 from concoord._host.runtime import scope
+from concoord._host.runtime.prints import is_marked
 
 LEVELS = {logging.ERROR: "ERROR", logging.WARNING: "WARNING", logging.INFO: "INFO"}
 """The replica knows these prefixes."""
@@ -20,7 +21,7 @@ def install() -> None:
 
 def _format(handler: logging.StreamHandler[Any], record: logging.LogRecord) -> str:
     text = logging.Handler.format(handler, record)
-    if handler.stream is not sys.__stderr__ and handler.stream is not sys.__stdout__:
+    if handler.stream not in (sys.__stderr__, sys.__stdout__) and not is_marked(handler.stream):
         return text
     level = next((name for least, name in LEVELS.items() if record.levelno >= least), "INFO")
     text, current = text.removeprefix(f"{record.levelname}:"), scope.current

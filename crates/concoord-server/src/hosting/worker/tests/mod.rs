@@ -37,6 +37,7 @@ fn spec(class: &str) -> WorkerSpec {
         cache: CacheLimit::default(),
         is_renewed: false,
         spool_folder: None,
+        breakpoint_lock: None,
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
         apply_timeout: Duration::from_millis(500),

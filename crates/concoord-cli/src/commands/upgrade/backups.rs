@@ -1,0 +1,37 @@
+//! The backups that `concoord.open` and `concoord dev` save before a migration.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::backup::backup_io::BackupOutput;
+use crate::backup::transfer::not_written;
+use crate::commands::snapshot::write_backup;
+use crate::exit::Failure;
+use crate::options::cluster::ClusterOptions;
+use crate::output::note;
+
+const PREFIX: &str = "backup-";
+const KEPT: usize = 3;
+
+/// How long the replica may send nothing.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Saves a backup with the next number in the folder, and deletes all but the latest ones.
+pub(super) fn save(folder: &Path, cluster: &ClusterOptions) -> Result<(), Failure> {
+    let unusable = |error| not_written(folder, &error);
+    fs::create_dir_all(folder).map_err(unusable)?;
+    let names = fs::read_dir(folder).map_err(unusable)?.flatten().map(|it| it.file_name());
+    let numbers = names.filter_map(|name| name.to_str()?.strip_prefix(PREFIX)?.parse::<u64>().ok());
+    let mut numbers = Vec::from_iter(numbers);
+    numbers.sort_unstable();
+    let file_of = |number: u64| folder.join(format!("{PREFIX}{number}"));
+    let file = file_of(numbers.last().map_or(1, |last| last.saturating_add(1)));
+    let output = BackupOutput::open(&file).map_err(|error| not_written(&file, &error))?;
+    write_backup(output, &file, cluster, SILENCE_MAX)?;
+    note(format!("The data before the migration is in {}.", file.display()));
+    for old in numbers.into_iter().rev().skip(KEPT - 1) {
+        fs::remove_file(file_of(old)).map_err(unusable)?;
+    }
+    Ok(())
+}

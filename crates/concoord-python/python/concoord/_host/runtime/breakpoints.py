@@ -1,0 +1,81 @@
+"""Lets `breakpoint()` in a method give a prompt, in the only worker of a folder.
+
+The variable `CONCOORD_CONSOLE` names a file with the path of a terminal. While the prompt waits,
+the worker locks the file `breakpoint` beside it. The replica does not count that time.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from concoord._host.runtime import determinism
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from types import FrameType
+
+CONSOLE_VARIABLE = "CONCOORD_CONSOLE"
+
+
+def install() -> None:
+    """Replace what `breakpoint()` calls, if this worker has a console."""
+    if CONSOLE_VARIABLE in os.environ and os.environ.get("PYTHONBREAKPOINT") != "0":
+        sys.breakpointhook = _stop
+
+
+def _stop(*_args: object, **_kwargs: object) -> None:
+    with determinism.unguarded():
+        debugger = _debugger(Path(os.environ[CONSOLE_VARIABLE]))
+    if debugger is None:
+        sys.stderr.write("WARNING: breakpoint() is ignored, since the program has no terminal\n")
+        return
+    caller: FrameType = sys._getframe(1)  # noqa: SLF001 - documented
+    debugger.set_trace(caller)
+
+
+def _debugger(console: Path) -> Any:
+    import pdb
+
+    class Debugger(pdb.Pdb):
+        def interaction(self, *args: Any, **kwargs: Any) -> None:
+            with determinism.unguarded(), _at_prompt(console, self):
+                super().interaction(*args, **kwargs)
+
+        def do_quit(self, arg: str) -> bool:
+            """Continue without the debugger. A replay of the log must get the same result."""
+            self.clear_all_breaks()
+            self.set_continue()
+            return True
+
+        do_q = do_exit = do_EOF = do_quit  # noqa: N815 - the name of `cmd`
+
+    try:
+        os.close(_open_terminal(console))
+    except OSError:
+        return None
+    # With its own streams, it does not read through `input`.
+    return Debugger(stdout=sys.stdout, skip=["concoord.*"], nosigint=True, readrc=False)
+
+
+@contextlib.contextmanager
+def _at_prompt(console: Path, debugger: Any) -> Iterator[None]:
+    with (
+        console.with_name("breakpoint").open("w") as lock,
+        open(_open_terminal(console), errors="replace") as debugger.stdin,
+        open(_open_terminal(console), "w", 1, errors="replace") as debugger.stdout,
+    ):
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            yield
+        finally:
+            # It may print while it steps.
+            debugger.stdout = sys.stdout
+
+
+def _open_terminal(console: Path) -> int:
+    return os.open(console.read_bytes(), os.O_RDWR | os.O_NOCTTY)
