@@ -12,9 +12,11 @@ from hypothesis import settings
 from support import needs
 from support.bank import Bank
 from support.cluster import Cluster
+from support.folders import Project
 from support.frames import WorkerProcess
 from support.ledger_site import Site
 from support.office import Office
+from support.waiting import until
 
 import concoord
 import concoord.proxy
@@ -77,6 +79,14 @@ def first_in_path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", str(folder), prepend=os.pathsep)
         yield folder
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Iterator[Project]:
+    """A folder for programs that use `concoord.open`. No process may outlive the test."""
+    project = Project(tmp_path)
+    yield project
+    until(lambda: not project.processes(), 20)
 
 
 @pytest.fixture(autouse=True)

@@ -80,6 +80,7 @@ def test_examples_of_a_readme_print_what_it_shows(
         ("docs/guide/transactions.md", "bank.Account", slice(1, None)),
         ("docs/recipes/job-once-a-night.md", COUNTER, slice(2, None)),
         ("docs/reference/objects/data.md", COUNTER, slice(None)),
+        ("docs/reference/open.md", COUNTER, slice(None)),
         ("docs/reference/python.md", COUNTER, slice(None)),
         ("examples/README.md", "concoord.object.bank.Bank", slice(None)),
     ],

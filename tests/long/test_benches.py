@@ -33,6 +33,7 @@ LOADS = {
     "locks": ("--seconds 0.5", "ZooKeeper"),
     "migrations": ("--objects 100 --rounds 1", "| the data |"),
     "objects": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --objects 100", "| Order |"),
+    "opening": ("--objects 10 --rounds 1", "| first call |"),
     "reads": (BRIEF, "| report | 2 followers and 2 learners |"),
     "revisions": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --least 0", "calls/s before"),
     "saving": ("--mib 10", "| many objects |"),

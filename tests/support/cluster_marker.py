@@ -21,6 +21,7 @@ import pytest
 import concoord.testing
 from support.cluster import Cluster
 from support.dev import Dev
+from support.folders import Project
 from support.machine import Machine
 from support.paths import ROOT
 from support.pods import Pods
@@ -28,7 +29,7 @@ from support.pods import Pods
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-STARTERS = Cluster, Dev, Machine, Pods, concoord.testing.Cluster
+STARTERS = Cluster, Dev, Machine, Pods, Project, concoord.testing.Cluster
 STARTING_COMMANDS = {"replica", "dev", "restore"}
 
 FOLDERS = ROOT / "tests", ROOT / "examples", Path(concoord.__file__).with_name("_pytest.py")

@@ -36,6 +36,7 @@ from concoord._client.session import Session
 from concoord._client.transaction import Transaction
 from concoord._concoord import __version__, before_fork, close_all, decode, encode
 from concoord._duration import Duration
+from concoord._folder.presence import leave_all_folders
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.functions import (
     atomic,
@@ -53,6 +54,7 @@ from concoord._index import Index, Row
 from concoord._jobs.start import start_job
 from concoord._mark import internal, readonly
 from concoord._numbered import migration
+from concoord._open import open as open  # noqa: A004 - in `__all__`, it would hide the built-in
 from concoord._unrecorded import unrecorded
 from concoord._waits import call_at, call_later, cancel_later, log_time, wake
 
@@ -126,6 +128,8 @@ def _before_fork() -> None:
         _close_in_children_of(sys.modules["multiprocessing.util"])
 
 
+# This runs after `close_all`.
+atexit.register(leave_all_folders)
 # At exit, threads and listeners may still refer to proxies, so close the sessions explicitly.
 atexit.register(close_all)
 os.register_at_fork(before=_before_fork)

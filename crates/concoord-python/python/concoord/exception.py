@@ -30,6 +30,7 @@ __all__ = [
     "EventsLostError",
     "FatalJobError",
     "FenceError",
+    "FolderError",
     "HistoryLostError",
     "JobCancelledError",
     "JobFailedError",
@@ -78,6 +79,10 @@ class PartlyRunError(Exception):
 
 class BootstrapError(ConcoordError, ValueError):
     """The bootstrap contains no addresses. Write it as `"host:port, host:port"`."""
+
+
+class FolderError(ConcoordError):
+    """`concoord.open` can't use the folder, or can't install the classes in it."""
 
 
 class UnreachableError(ConcoordError, ConnectionError):

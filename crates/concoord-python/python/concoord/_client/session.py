@@ -19,6 +19,7 @@ from concoord._client.transaction import Transaction
 from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
+from concoord._folder.presence import leave_unused_folders
 from concoord._index import Index, Search
 from concoord._old_names import keep_old_name
 from concoord._program_warnings import warn
@@ -36,6 +37,13 @@ POLL_SECONDS = 0.1
 """How often listeners read the state of a session."""
 
 
+class _NotGiven(int):
+    """A default that differs from the same number as an argument."""
+
+
+_NO_TIMEOUT_GIVEN = _NotGiven(DEFAULT_TIMEOUT)
+
+
 class Session:
     """A session with a cluster. Any number of proxies may share it.
 
@@ -48,11 +56,16 @@ class Session:
     def __init__(
         self,
         bootstrap: str,
-        timeout: Duration = 60,
+        timeout: Duration = _NO_TIMEOUT_GIVEN,
         *,
         reads: Literal["leader", "followers"] = "leader",
+        lazy: bool = False,
     ) -> None:
         """Connect to the replicas at `bootstrap`, as `Proxy` does.
+
+        With `lazy`, the first call connects instead, so a program can start during an outage. With
+        `lazy` or a `timeout`, the session tries for the whole timeout. Otherwise it gives up once
+        all addresses have refused it for five seconds.
 
         With `reads="followers"`, followers and learners run the read-only calls of hosted objects.
         These still see all earlier changes, and a slow one does not delay writes.
@@ -64,7 +77,12 @@ class Session:
         elif reads != "leader":
             message = f"reads must be 'leader' or 'followers', not {reads!r}"
             raise ValueError(message)
-        self._client = Client(bootstrap, seconds, None)
+        if timeout is _NO_TIMEOUT_GIVEN and not lazy:
+            self._client = Client(bootstrap, seconds, None)
+            return
+        self._client = Client.patient(bootstrap, seconds)
+        if not lazy:
+            self._client.wait_until_connected()
 
     @classmethod
     def _of(cls, client: Client) -> Self:
@@ -218,6 +236,15 @@ class Session:
     def close(self) -> None:
         """End the session, for all proxies that share it."""
         self._client.close()
+        leave_unused_folders()
+
+    def __enter__(self) -> Self:
+        """Return the session. The end of the `with` block closes it."""
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Close the session."""
+        self.close()
 
     def __repr__(self) -> str:
         """Return the replicas and the state."""

@@ -23,8 +23,11 @@ from concoord._client.class_modules import READY_MADE, ready_made_proxy
 from concoord._client.example_proxies import EXAMPLES, example, with_awaited_operators
 from concoord._client.pages import with_pages
 from concoord._client.session import AsyncSession as Session
+from concoord._open import open_for_asyncio
 
 __all__ = ["Holder", "Proxy", "Session", "Watch", "proxy_for"]
+
+open = open_for_asyncio  # noqa: A001 - in `__all__`, it would hide the built-in
 
 
 def __getattr__(name: str) -> Any:

@@ -1,0 +1,63 @@
+"""Brings the code in a folder to that of the program that opens it."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from concoord._concoord import Client
+from concoord._folder.launcher import READY_MADE
+from concoord._program_warnings import warn
+from concoord.exception import FolderError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from concoord._folder.presence import Opening
+
+_PACKAGE_ROOT = Path(__file__).parents[2]
+
+
+def install(opening: Opening, classes: Sequence[str]) -> None:
+    """Upgrade to the local files of these classes, or warn if others use the running code.
+
+    Without classes, this only adds the ready-made ones that the folder lacks.
+    """
+    # The user's session opens at its own first call.
+    with contextlib.closing(Client.patient(opening.folder.address, opening.client.timeout)) as own:
+        hosted, sources = own.code()
+    differences = [name for name in (*classes, *READY_MADE) if name not in hosted]
+    if classes:
+        roots = [*opening.launcher.module_path, _PACKAGE_ROOT, Path.cwd()]
+        differences += [file for file, text in sources.items() if _differs(file, text, roots)]
+    if not differences:
+        return
+    path = opening.folder.path
+    if opening.is_shared:
+        warn(
+            f"another program has {path} open, so it keeps its running code, without your version "
+            f"of {', '.join(differences)}. End the others, or run `concoord upgrade -b {path}`"
+        )
+        return
+    named = [*classes, *READY_MADE] if classes else differences
+    backups = str(opening.folder.own_path)
+    output = opening.launcher.run(
+        ["upgrade", *named, "--json", "--backups", backups, "--python", sys.executable]
+    )
+    if not output.result:
+        reason = output.notes.partition("concoord: ")[2].strip() or "the upgrade was killed"
+        raise FolderError(
+            f"the classes can't be installed in {path}: {reason}\n"
+            f"For options, run `concoord upgrade -b {path} {' '.join(classes)} ...`."
+        )
+    for line in output.notes.splitlines():
+        if line.startswith(("Warning: ", "The data before")):
+            sys.stderr.write(f"concoord: {line}\n")
+
+
+def _differs(file: str, text: bytes, roots: Sequence[Path]) -> bool:
+    """Compare a stored file with the one that an import would find. It may be another program's."""
+    local = next((root / file for root in roots if (root / file).is_file()), None)
+    return local is not None and local.read_bytes() != text
