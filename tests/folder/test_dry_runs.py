@@ -32,7 +32,7 @@ def test_dry_run_warns_of_what_would_refuse_the_upgrade(project: Project) -> Non
         assert "ZeroDivisionError" in json.loads(refused.stdout)["refusal"]
 
         project.write("shop.py", SHOP + "\n    def __concoord_migrate__(self): self.items = []\n")
-        assert json.loads(project.command(*dry_run).stdout)["refusal"] is None
+        assert "refusal" not in json.loads(project.command(*dry_run).stdout)
         assert program.ask("cart.show()") == "[1]"
 
 

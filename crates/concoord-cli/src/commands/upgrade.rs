@@ -186,9 +186,6 @@ fn carry_out(
     if refusal.is_none() {
         refusal = look_ahead(client, options, &requests)?;
     }
-    if let Some(reason) = &refusal {
-        note(format!("Warning: this would be refused: {reason}"));
-    }
 
     let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
     let named = plan.named.join(" and ");
@@ -198,8 +195,11 @@ fn carry_out(
         "added": plan.added,
         "renamed": former_names::all_renamed(plan, old, new),
         "removed": plan.changes.removed,
-        "refusal": refusal,
     });
+    if let Some((reason, fields)) = refusal.zip(result.as_object_mut()) {
+        note(format!("Warning: this would be refused: {reason}"));
+        fields.insert("refusal".into(), reason.into());
+    }
     let text = match (requests.is_empty(), options.dry_run) {
         (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
         (true, _) => format!("the cluster already runs this version of {named}"),
