@@ -33,12 +33,13 @@ from concoord._client.aio import Holder, Proxy, Watch
 from concoord._client.session import AsyncSession as Session
 from concoord._client.aio_classes import AnyProxy, proxy_for
 from concoord._duration import Duration
+from concoord._client.awaited_proxy import AwaitedProxy, call
 from concoord.aio.jobs import Jobs as Jobs
 from concoord.aio.ratelimiter import RateLimiter as RateLimiter
 from concoord.aio.schedule import Schedule as Schedule
 from concoord.object import _D, _K, _T, _V
 
-__all__ = ["Holder", "Proxy", "Session", "Watch", "proxy_for"]
+__all__ = ["AwaitedProxy", "Holder", "Proxy", "Session", "Watch", "call", "proxy_for"]
 
 Bank: type[AnyProxy]
 BinaryTree: type[AnyProxy]

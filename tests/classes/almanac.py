@@ -29,7 +29,7 @@ class Almanac:
 
 
 class Lax:
-    def pages(self):
+    async def pages(self):
         yield 1
 
     async def fetch(self):

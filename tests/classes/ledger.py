@@ -19,7 +19,7 @@ class Ledger(teller.Account):
         return uuid.uuid4()
 
     def echo(self, size):
-        return bytes(size) if size else self
+        return bytes(size) if size else object()
 
     def crash(self):
         os._exit(1)

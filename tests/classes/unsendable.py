@@ -39,7 +39,7 @@ class Box:
 
 
 class Row(NamedTuple):
-    cells: collections.deque[int]
+    cells: collections.UserList[int]
 
 
 class Totals(TypedDict):
@@ -84,7 +84,7 @@ class Shop:
         yield
 
     @staticmethod
-    def bad_generator():
+    def generator():
         yield
 
     @concoord.readonly
@@ -94,8 +94,8 @@ class Shop:
     def bad_result_nested(self) -> dict[str, list[Optional[Plain]]]: ...  # noqa: UP045
     def bad_result_field(self) -> Box | None: ...
     def bad_result_named_tuple(self) -> Row: ...
-    def bad_result_subclass(self) -> collections.defaultdict[str, int]: ...
-    def bad_result_iterator(self) -> Iterator[int]: ...
+    def bad_result_container(self) -> collections.ChainMap[str, int]: ...
+    def bad_result_iterator(self) -> Iterator[Plain]: ...
     def bad_result_function(self) -> Callable[[], int]: ...
 
     def bad_result_untrue(self) -> Plain:
@@ -108,6 +108,8 @@ class Shop:
     def abstract(self) -> Mapping[str, Sequence[Any] | object | Named]: ...
     def own_types(self) -> tuple[Event, Totals, Color, Model, ValueError, concoord.Caller]: ...
     def others(self) -> tuple[Literal["a"] | bytes, ...]: ...
+    def common(self) -> tuple[collections.deque[int], range]: ...
+    def iterator(self) -> Iterator[int]: ...
     def unknown(self) -> Fraction: ...
 
     @as_list
@@ -115,7 +117,7 @@ class Shop:
         yield 1
 
     @concoord.readonly
-    def silenced(self):  # concoord: ignore
+    async def silenced(self):  # concoord: ignore
         yield
 
     async def _private(self) -> Plain: ...

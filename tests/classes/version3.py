@@ -91,7 +91,7 @@ class Order:
         return self.marks[0]
 
     def unsendable(self):
-        return collections.OrderedDict(a=1)
+        return collections.UserDict(a=1)
 
     def __concoord_migrate__(self):
         self.timer = concoord.call_later(5, "fill")

@@ -68,7 +68,7 @@ def lazy():
         ("hours", lambda: Cluster().advance(hours="1")),
         ("each of classes", lambda: LocalObjects([Bank])),
         ("cls", lambda: LocalObjects(Bank).get("Bank")),
-        ("name", lambda: LocalObjects(Bank).get(Bank, 42)),
+        ("name", lambda: LocalObjects(Bank).get(Bank, 4.2)),
         ("prefix", lambda: LocalObjects(Bank).names(Bank, 4)),
         ("seconds", lambda: LocalObjects(Bank).advance(None)),
     ],

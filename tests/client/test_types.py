@@ -71,11 +71,11 @@ def pyright(folder: Path) -> Reports:
 def test_checker_finds_the_marked_mistakes_and_nothing_else(folder, checker, column) -> None:
     expected = {
         (file, number): codes[column]
-        for file in ("mistakes.py", "job_types.py", "index_types.py")
+        for file in ("mistakes.py", "job_types.py", "index_types.py", "object_types.py")
         for number, line in enumerate((folder / file).read_text().splitlines(), 1)
         if (codes := re.search(r"  # (\S+) (\S+)$", line))
     }
-    assert len(expected) == 38
+    assert len(expected) == 52
     reports = checker(folder)
     assert {place: errors for place, errors in reports.items() if place not in expected} == {}
     missed = [place for place, code in expected.items() if code not in reports.get(place, {})]

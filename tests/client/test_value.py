@@ -109,9 +109,9 @@ class Text(str):
         ),
         (Text("a"), TypeError, "cannot encode test_value.Text: convert it with str(...)"),
         (
-            collections.OrderedDict(),
+            type("Ordered", (collections.OrderedDict,), {"__module__": "shop"})(),
             TypeError,
-            "cannot encode collections.OrderedDict: convert it with dict(...)",
+            "cannot encode shop.Ordered: convert it with dict(...)",
         ),
         ({object}, TypeError, "an element of the set: cannot encode type"),
         (ValueError(1, object()), TypeError, "args[1]: cannot encode object"),

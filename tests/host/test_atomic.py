@@ -296,8 +296,8 @@ def test_local_objects_have_rollback_timers_and_names() -> None:
     [
         ("run", [["call", "b", "run", []]], RuntimeError, "@concoord.atomic"),
         ("run_atomic", [["call", "b", "_do_fail", []]], AttributeError, "no public method"),
-        ("run_atomic", [["call", "b", "balance", []]], AttributeError, "no public method"),
-        ("run_atomic", [["call", 7, "run", []]], TypeError, "a str, not int"),
+        ("run_atomic", [["call", "b", "missing", []]], AttributeError, "no attribute 'missing'"),
+        ("run_atomic", [["call", 0.7, "run", []]], TypeError, "a str, not float"),
         ("run_atomic", [["call", "b" * 1025, "run", []]], ValueError, "at most 1024 bytes"),
         ("get_by_name", "Account", TypeError, "the class itself, not a str"),
         ("descend", 33, RecursionError, "at most 32 deep"),

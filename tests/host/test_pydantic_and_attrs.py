@@ -372,8 +372,13 @@ def test_class_may_have_a_field_more_or_less_than_that_of_the_sender(shop: Any) 
 
 
 def test_field_without_an_encoding_is_named(shop: Any) -> None:
-    with pytest.raises(TypeError, match=r"attribute 'items', item 0: cannot encode .*range"):
-        shop.echo(Page(items=[range(1)]))
+    with pytest.raises(TypeError, match=r"attribute 'items', item 0: cannot encode object"):
+        shop.echo(Page(items=[object()]))
+
+
+def test_range_never_reaches_a_validator(shop: Any) -> None:
+    with pytest.raises(ValueError, match="can't contain a range"):
+        shop.echo(Page.model_construct(items=range(10**18)))
 
 
 def test_built_in_objects_store_models(cluster: Cluster) -> None:
@@ -579,7 +584,7 @@ def test_predicate_agrees_with_the_encoder() -> None:
     for value in [*VALUES, None, 1j, Size.SMALL, KeyError(), datetime.date.min, bytearray()]:
         assert instances.can_encode(type(value))
         encode(copy.copy(value))
-    for value in [object(), collections.OrderedDict(), Numbers(), range(1)]:
+    for value in [object(), collections.UserDict(), Numbers(), len]:
         assert not instances.can_encode(type(value))
         with pytest.raises(TypeError, match="cannot encode"):
             encode(value)

@@ -121,7 +121,7 @@ def test_local_objects_warn_once_of_a_result_that_a_cluster_cannot_send(monkeypa
     order = LocalObjects(version3.Order).get(version3.Order)
     assert order.unsendable() == order.unsendable() == {"a": 1}
     (finding,) = collector.findings
-    assert re.search(r"Order.unsendable would fail in a cluster: .*OrderedDict", finding)
+    assert re.search(r"Order.unsendable would fail in a cluster: .*UserDict", finding)
 
 
 def test_advance_moves_the_clock_of_methods_and_not_that_of_the_test():

@@ -13,6 +13,8 @@ OPEN = 0
 CALL = 1
 OPENED = 0
 REPLY = 2
+RETURNED = 0
+RAISED = 1
 
 
 class RawClient:
@@ -30,7 +32,7 @@ class RawClient:
         self._session = self._answer(OPENED).varint()
         self._sequence = 0
 
-    def call(self, name: str, method: str, *args: object) -> bytes:
+    def call(self, name: str, method: str, *args: object, ending: int = RETURNED) -> bytes:
         """Call an object of the default class."""
         self._sequence += 1
         # It acknowledges nothing, and has no thread and no guard.
@@ -38,7 +40,7 @@ class RawClient:
         call = text("") + text(name) + text(method) + text(arguments(args))
         self._socket.sendall(frame(head + call + bytes(1)))
         reply = self._answer(REPLY)
-        assert (reply.varint(), reply.varint()) == (self._sequence, 0), "the call has returned"
+        assert (reply.varint(), reply.varint()) == (self._sequence, ending)
         return reply.bytes()
 
     def close(self) -> None:

@@ -32,7 +32,7 @@ use thiserror::Error;
 /// The characters that [`quote`] encodes. The others have no meaning in patterns and shells.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b':');
 
-/// What a client may do with an object. Each right includes the ones before it.
+/// What a client may do with an object. Of the first three, each includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// Call read-only methods, and watch the object.
@@ -41,10 +41,13 @@ pub enum Right {
     Call,
     /// Initialize the object again, and delete it.
     Admin,
+    /// Use attributes, properties, operators, generators and methods in C, as far as another right allows
+    /// reading or calling. It allows nothing by itself.
+    Attributes,
 }
 
 impl Right {
-    const ALL: [Self; 3] = [Self::Read, Self::Call, Self::Admin];
+    const ALL: [Self; 4] = [Self::Read, Self::Call, Self::Admin, Self::Attributes];
 
     /// The name, as in texts of tokens and as an option of `concoord key client`.
     #[must_use]
@@ -53,7 +56,12 @@ impl Right {
             Self::Read => "read",
             Self::Call => "call",
             Self::Admin => "admin",
+            Self::Attributes => "attributes",
         }
+    }
+
+    fn includes(self, other: Self) -> bool {
+        if self == Self::Attributes { other == self } else { self >= other }
     }
 
     pub(crate) fn from_name(name: &str) -> Option<Self> {
@@ -78,7 +86,7 @@ impl Rights {
     /// `class` is the dotted name of the class, also for the default object.
     #[must_use]
     pub fn allows(&self, right: Right, class: &str, object: &str, method: &str) -> bool {
-        let mut granted = self.0.iter().filter(|(granted, _)| *granted >= right);
+        let mut granted = self.0.iter().filter(|(granted, _)| granted.includes(right));
         granted.any(|(_, pattern)| pattern.matches(class, object, method))
     }
 
@@ -86,8 +94,8 @@ impl Rights {
     /// with this method. Returns `None` if there is no such name.
     #[must_use]
     pub fn next_start(&self, class: &str, after: Option<&str>, method: &str) -> Option<&str> {
-        let patterns = self.iter().filter(|(_, pattern)| pattern.covers(class, method));
-        let starts = patterns.filter_map(|(_, pattern)| {
+        let patterns = self.readable().filter(|pattern| pattern.covers(class, method));
+        let starts = patterns.filter_map(|pattern| {
             let (start, rest) = pattern.object.0.split_first()?;
             let is_within = |after: &str| !rest.is_empty() && after.starts_with(start);
             after
@@ -99,7 +107,7 @@ impl Rights {
 
     /// Returns the prefixes of the keys of etcd's API for which a client has this right.
     pub fn key_prefixes(&self, right: Right) -> impl Iterator<Item = &str> {
-        let granted = self.iter().filter(move |(granted, _)| *granted >= right);
+        let granted = self.iter().filter(move |(granted, _)| granted.includes(right));
         granted.filter_map(|(_, pattern)| {
             let prefix = pattern.object.0.first()?;
             (*pattern == Pattern::of_keys(prefix)).then_some(prefix.as_str())
@@ -108,7 +116,7 @@ impl Rights {
 
     /// Returns whether one pattern gives the right for all methods of all objects.
     pub(crate) fn allows_all(&self, right: Right) -> bool {
-        self.iter().filter(|(granted, _)| *granted >= right).any(
+        self.iter().filter(|(granted, _)| granted.includes(right)).any(
             |(_, Pattern { class, object, method, .. })| {
                 [class, object, method].iter().all(|wildcard| wildcard.0 == ["", ""])
             },
@@ -117,10 +125,14 @@ impl Rights {
 
     /// Returns whether one pattern covers all methods of all objects of a class.
     pub(crate) fn allows_class(&self, class: &str) -> bool {
-        self.iter().any(|(_, it)| {
+        self.readable().any(|it| {
             [&it.object, &it.method].iter().all(|wildcard| wildcard.0 == ["", ""])
                 && it.covers(class, "")
         })
+    }
+
+    fn readable(&self) -> impl Iterator<Item = &Pattern> {
+        self.iter().filter(|(right, _)| right.includes(Right::Read)).map(|(_, pattern)| pattern)
     }
 
     /// All rights in the order in which they were added.
@@ -343,7 +355,19 @@ mod tests {
             .with(Right::Read, "*".parse().unwrap())
             .with(Right::Admin, "hits".parse().unwrap());
         let allows = |object| Right::ALL.map(|right| rights.allows(right, "C", object, "m"));
-        assert_eq!(allows("hits"), [true, true, true]);
-        assert_eq!(allows("misses"), [true, false, false]);
+        assert_eq!(allows("hits"), [true, true, true, false]);
+        assert_eq!(allows("misses"), [true, false, false, false]);
+    }
+
+    #[test]
+    fn right_to_attributes_allows_nothing_by_itself() {
+        let rights = Rights::default().with(Right::Attributes, "*".parse().unwrap());
+        assert_eq!(
+            Right::ALL.map(|it| rights.allows(it, "C", "a", "m")),
+            [false, false, false, true]
+        );
+        assert!(!rights.allows_all(Right::Read));
+        assert!(!rights.allows_class("C"));
+        assert_eq!(rights.next_start("C", None, "m"), None);
     }
 }

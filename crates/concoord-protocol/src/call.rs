@@ -206,7 +206,7 @@ pub struct Call {
     pub guard: Option<Box<Guard>>,
     /// The name of the object.
     pub object: ObjectName,
-    /// A public method, or a special one that [`crate::interface::is_callable`] permits.
+    /// A method that [`crate::interface::is_callable`] permits, or a [`crate::facet::Facet`].
     pub method: String,
     /// CBOR as [`crate::value::Arguments`] encodes it; empty for a call without arguments.
     pub arguments: Bytes,

@@ -74,6 +74,7 @@ impl Fingerprint {
     /// Returns whether a method of a hosted class has `@concoord.unrecorded`.
     #[must_use]
     pub fn is_unrecorded(&self, class: &str, method: &str) -> bool {
+        let method = crate::facet::name_in_python(method);
         let names = self.get(&format!("{UNRECORDED}{class}"));
         names.is_some_and(|names| names == ALL || names.split(' ').any(|name| name == method))
     }

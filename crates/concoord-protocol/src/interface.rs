@@ -4,6 +4,7 @@ mod builder;
 
 use serde::{Deserialize, Serialize};
 
+use crate::facet::Facet;
 use crate::value::{Arguments, Exception, Value};
 
 /// The interface of a class. Clients create proxies from it without the class itself.
@@ -30,10 +31,13 @@ impl Interface {
         self.methods.iter().find(|method| method.name == name)
     }
 
-    /// Returns whether the method exists and is read-only.
+    /// Returns whether the method exists and is read-only, or names a [`Facet`] that only reads.
     #[must_use]
     pub fn is_read_only(&self, name: &str) -> bool {
-        self.method(name).is_some_and(|method| method.read_only)
+        match self.method(name) {
+            Some(method) => method.read_only,
+            None => Facet::of(name).is_some_and(Facet::is_read_only),
+        }
     }
 }
 

@@ -12,6 +12,7 @@ pub mod code;
 pub mod difference;
 pub mod error;
 pub mod events;
+pub mod facet;
 pub mod fingerprint;
 pub mod history;
 pub mod history_query;

@@ -16,6 +16,7 @@ use minicbor::data::Type;
 use minicbor::decode::Error;
 
 use crate::call::{Call, Guard, ObjectName, Outcome, Refusal};
+use crate::facet::Facet;
 use crate::interface::is_callable;
 use crate::limits::{RESULT_BYTES_MAX, TRANSACTION_CALLS_MAX};
 use crate::operation::Operation;
@@ -71,6 +72,7 @@ pub fn check_call(count: usize, class: &str, method: &str) -> Result<(), Flaw> {
 
 fn check_method(method: &str) -> Result<(), Flaw> {
     let is_allowed = is_callable(method)
+        || Facet::of(method).is_some()
         || matches!(Operation::of(method), Some(Operation::Create | Operation::Remove));
     if is_allowed { Ok(()) } else { Err(Flaw::Reserved(method.into())) }
 }

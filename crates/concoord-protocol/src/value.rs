@@ -9,6 +9,7 @@
 //! The decoder accepts untrusted bytes. It never panics, never nests deeper than
 //! [`VALUE_DEPTH_MAX`], and never allocates more than a small multiple of the size of its input.
 
+pub mod common;
 mod convert;
 mod encoded;
 mod instance;

@@ -24,10 +24,12 @@ use concoord::{
 };
 use concoord_core::builtin::map;
 use concoord_protocol::builtin::{self, Declaration};
+use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
 use concoord_protocol::interface::INIT;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction::{argument, check_call};
+use concoord_protocol::value::Value;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyInt, PyString, PyTuple, PyType};
@@ -169,6 +171,27 @@ impl Client {
     fn object(&self, py: Python<'_>, proxy: Py<PyType>, name: String) -> PyResult<Self> {
         let object = ObjectName { class: class_of(py, Some(&proxy))?, name };
         Ok(Self { object, proxy: Some(proxy), guard: None, creation: None, ..self.copy(py) })
+    }
+
+    /// Returns a client for the same object, under another name of its class.
+    #[pyo3(signature = (class_name, /))]
+    fn with_class_name(&self, py: Python<'_>, class_name: String) -> Self {
+        let object = ObjectName { class: class_name, name: self.object.name.clone() };
+        Self { object, ..self.copy(py) }
+    }
+
+    /// The dotted name of the class. It is empty for the default class.
+    #[getter]
+    fn class_name(&self) -> &str {
+        &self.object.class
+    }
+
+    /// Returns the present and former names of the classes in a result of `__concoordinterfaces__`.
+    #[staticmethod]
+    #[pyo3(signature = (interfaces, /))]
+    fn class_names_in(interfaces: &[u8]) -> Vec<String> {
+        let found = Interfaces::from_value(&Value::Bytes(interfaces.into())).unwrap_or_default();
+        found.own.into_iter().map(|it| it.class).chain(found.renamed.into_keys()).collect()
     }
 
     /// Returns a client of this session that names no object.

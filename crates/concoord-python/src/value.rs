@@ -1,10 +1,11 @@
 //! Encodes Python objects, and converts [`Value`]s to Python objects.
 //!
 //! An object can be encoded if its exact type is a type of [`Value`], or if it is a dataclass,
-//! pydantic model, attrs class, named tuple, enum member or exception. Other subclasses, such as an
-//! `OrderedDict`, would arrive as instances of their base class. They raise a `TypeError` that says
-//! how to convert them. `bytearray` and `memoryview` are encoded as `bytes`.
+//! pydantic model, attrs class, named tuple, enum member or exception. A few [`common`] types are
+//! encoded as instances. Other subclasses would arrive as instances of their base class. They raise a
+//! `TypeError` that says how to convert them. `bytearray` and `memoryview` are encoded as `bytes`.
 
+mod common;
 mod decoder;
 mod encoder;
 mod exception;
@@ -24,6 +25,7 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyEllipsis, PyTuple, PyType};
 
+use self::common::Common;
 pub(crate) use self::decoder::Decoder;
 use self::encoder::{Encoder, SetOrder, Written, Zones};
 pub(crate) use self::raised::encode_raised;
@@ -70,6 +72,18 @@ pub(crate) fn encode_within<'py>(
     }
 }
 
+/// Returns the size of a value as a result of release 2.2, which lacks common values.
+#[pyfunction]
+#[pyo3(signature = (value, bytes_max, /))]
+pub(crate) fn basic_size(value: &Bound<'_, PyAny>, bytes_max: usize) -> PyResult<Option<usize>> {
+    let encoder = Encoder::new(SizeLimit::of(bytes_max), SetOrder::Iterated);
+    match encoder.with_common(Common::Refused).run(|to| to.object(value, 0)) {
+        Ok(bytes) => Ok(Some(bytes.len())),
+        Err(error) if error.too_large().is_some() => Ok(None),
+        Err(error) => Err(error.raise(value.py(), |size| PyValueError::new_err(size.to_string()))),
+    }
+}
+
 /// Decodes what `encode` returned.
 #[pyfunction]
 #[pyo3(signature = (encoded, /))]
@@ -101,7 +115,9 @@ pub(crate) fn encode_result(result: &Bound<'_, PyAny>, version: Version) -> PyRe
     let is_v1 = version < Version::V2;
     let limit = if is_v1 { V1_RESULT_LIMIT } else { SizeLimit::of(RESULT_BYTES_MAX) };
     let zones = if version < Version::V4 { Zones::Offset } else { Zones::Named };
-    let encoded = Encoder::new(limit, SetOrder::Sorted).with(zones).run(|to| to.object(result, 0));
+    let common = if version < Version::V4 { Common::Refused } else { Common::WithError };
+    let encoder = Encoder::new(limit, SetOrder::Sorted).with(zones).with_common(common);
+    let encoded = encoder.run(|to| to.object(result, 0));
     encoded.map_err(|error| {
         error.within("the result").raise(py, |size| {
             let words = format!("the result takes {size}");

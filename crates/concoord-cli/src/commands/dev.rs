@@ -243,7 +243,8 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
 /// Creates a key for this cluster alone, so that the printed token is invalid in other clusters.
 fn create_key_and_token(path: &Path) -> Result<Token, Failure> {
     let keys = KeyStore::load_or_create(path)?;
-    let rights = Rights::default().with(Right::Admin, "*".parse().expect("a valid pattern"));
+    let all = || "*".parse().expect("a valid pattern");
+    let rights = Rights::default().with(Right::Admin, all()).with(Right::Attributes, all());
     let identity = Identity::Client { name: "dev".into(), rights, issued: None, until: None };
     Token::sign(keys.ring().primary(), &identity).map_err(Failure::failed)
 }

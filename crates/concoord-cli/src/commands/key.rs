@@ -90,6 +90,9 @@ pub(crate) struct NewToken {
     /// Also allow __concoordinit__, removing objects, and reading their state and history; may be repeated
     #[arg(long, value_name = "PATTERN")]
     admin: Vec<Pattern>,
+    /// With --read or --call, also allow attributes, properties, operators, generators and methods in C; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    attributes: Vec<Pattern>,
     /// Allow reading the keys of etcd's API that start with this; may be repeated
     #[arg(long, value_name = "PREFIX", value_parser = key_prefix)]
     read_keys: Vec<String>,
@@ -167,12 +170,31 @@ fn key_prefix(text: &str) -> Result<String, &'static str> {
 }
 
 fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
-    let NewToken { name, read, call, admin, read_keys, write_keys, expires, output, key } = options;
+    let NewToken {
+        name,
+        read,
+        call,
+        admin,
+        attributes,
+        read_keys,
+        write_keys,
+        expires,
+        output,
+        key,
+    } = options;
     if matches!(expires, Some(Expiry::At(_))) {
         note("Note: replicas before release 2.2 refuse a token that expires at a time of day.");
     }
+    if !attributes.is_empty() {
+        note("Note: replicas before release 2.3 refuse a token with --attributes.");
+    }
     let mut rights = Rights::default();
-    for (right, patterns) in [(Right::Read, read), (Right::Call, call), (Right::Admin, admin)] {
+    for (right, patterns) in [
+        (Right::Read, read),
+        (Right::Call, call),
+        (Right::Admin, admin),
+        (Right::Attributes, attributes),
+    ] {
         for pattern in patterns {
             if let Some(meaning) = unexpected_meaning(&pattern.to_string()) {
                 note(format!("Note: '{pattern}' {meaning}."));
@@ -185,7 +207,7 @@ fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
             rights = rights.with(right, Pattern::of_keys(prefix));
         }
     }
-    if rights == Rights::default() {
+    if rights.iter().all(|(right, _)| right == Right::Attributes) {
         note("Without --read, --call or --admin, this token allows only `concoord status`.");
     }
     let issued = Some(timestamp(wall_ms()));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use concoord_protocol::call::{Call, EncodedOrigin, IdempotencyKey, ObjectName, Outcome, Refusal};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::events;
+use concoord_protocol::facet::Facet;
 use concoord_protocol::json_mark::without_mark;
 use concoord_protocol::message::{HostedStep, MethodCall, Query};
 use concoord_protocol::operation::Operation;
@@ -304,7 +305,9 @@ fn operation_of(state: &State, call: &Call) -> Option<Operation> {
 }
 
 fn check_method(class: FoundClass<'_>, method: &str) -> Result<(), Refusal> {
-    if class.interface.method(method).is_some() {
+    // Only the worker knows the facets.
+    if class.interface.method(method).is_some() || class.is_hosted() && Facet::of(method).is_some()
+    {
         return Ok(());
     }
     Err(Refusal::NoSuchMethod { class: class.interface.class_name().into(), method: method.into() })

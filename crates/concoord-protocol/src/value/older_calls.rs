@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Arguments, Value, zones};
+use super::{Arguments, Value, common, zones};
 use crate::call::Call;
 use crate::operation::Operation;
 
@@ -13,8 +13,13 @@ const MAP: &str = "concoord.object.map.Map";
 
 impl Call {
     /// Returns this call without the names of zones and the lists of defaults; `None` if it has neither.
+    /// A call with a [`common`] value becomes one that is refused.
     #[must_use]
     pub fn before_version_4(&self) -> Option<Self> {
+        if common::is_in(self) {
+            let method = common::TOO_NEW.into();
+            return Some(Self { method, arguments: Bytes::new(), ..self.clone() });
+        }
         let without_zones = zones::removed_from_arguments(self);
         let arguments = without_zones.as_ref().unwrap_or(&self.arguments);
         let without_lists = if self.method == Operation::Transaction.method() {

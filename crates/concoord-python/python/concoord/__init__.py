@@ -15,6 +15,7 @@ from typing import Any
 
 from concoord._client.event_readers import AsyncEvents, Event, Events
 from concoord._client.existence import create, exists, remove
+from concoord._client.guards import guarded_by
 from concoord._client.history_records import History, HistoryCaller, HistoryRecord
 from concoord._client.index_rows import Rows
 from concoord._client.later import AsyncProxy, BatchProxy
@@ -48,7 +49,7 @@ from concoord._host.runtime.functions import (
     object_name,
     remove_self,
 )
-from concoord._host.runtime.searches import count, find
+from concoord._host.runtime.searches import count, find, one
 from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._index import Index, Row
 from concoord._jobs.start import start_job
@@ -99,12 +100,14 @@ __all__ = [
     "fencing_token",
     "find",
     "get",
+    "guarded_by",
     "history",
     "holders",
     "internal",
     "log_time",
     "migration",
     "object_name",
+    "one",
     "proxy_for",
     "readonly",
     "remove",

@@ -19,7 +19,7 @@ from concoord._interface import CREATE
 from concoord.exception import FailedCall, TransactionError
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Callable, Generator, Iterator
 
     from typing_extensions import Self
 
@@ -89,6 +89,7 @@ class Placeholder:
             raise AttributeError(name)
         self._refuse()
 
+    __call__ = _refuse
     __bool__ = __eq__ = __lt__ = __le__ = __gt__ = __ge__ = _refuse
     __index__ = __float__ = __len__ = __iter__ = __contains__ = __getitem__ = _refuse
     __add__ = __radd__ = __sub__ = __rsub__ = _refuse
@@ -114,6 +115,7 @@ class Block(abc.ABC):
         """For each call: its position among the results if it has one, its object, its method."""
         self._count = 0
         self._results: list[Any] | None = None
+        self._conversions: dict[int, Callable[[Any], Any]] = {}
         self._starting_watches: set[Any] = set()
         """The tasks that begin watches of its asyncio proxies. These must not miss its changes."""
         self.failed: int | None = None
@@ -161,6 +163,11 @@ class Block(abc.ABC):
         self._count += 1
         return Placeholder(self._count - 1)
 
+    def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
+        """Pass the result of the call that was just added through a function."""
+        if (position := self._described[-1][0]) is not None:
+            self._conversions[position] = convert
+
     def _add(self, call: Any, target: tuple[str, str], method: str) -> Placeholder:
         """Add a call. The creation of an object has no result."""
         if self._owner != _caller():
@@ -196,6 +203,8 @@ class Block(abc.ABC):
                 for (position, _, method), result in pairs
                 if position is not None
             ]
+            for position, convert in self._conversions.items():
+                self._results[position] = convert(self._results[position])
             return
         at, error = ended.args
         self.failed, (class_name, name), method = self._described[at]

@@ -36,6 +36,7 @@ __all__ = [
     "StoredItems",
     "Worker",
     "__version__",
+    "basic_size",
     "before_fork",
     "builtin_interface",
     "builtin_roles",
@@ -175,6 +176,14 @@ class Client:
         """Send calls together, for a thread that waits for their results."""
     def interface(self) -> _Interface:
         """Ask the replicas for the interface of the object."""
+    def with_class_name(self, class_name: str, /) -> Client:
+        """Return a client for the same object, under another name of its class."""
+    @property
+    def class_name(self) -> str:
+        """The dotted name of the class. It is empty for the default class."""
+    @staticmethod
+    def class_names_in(interfaces: bytes, /) -> list[str]:
+        """Return the names of the classes in a result of `__concoordinterfaces__`."""
     def default_class(self) -> str:
         """Return the class of a proxy that names none."""
     def close(self) -> None:
@@ -468,6 +477,9 @@ def encode(value: Any, /) -> bytes:
 
 def encode_within(value: Any, bytes_max: int, /) -> bytes | None:
     """Return what `encode` does, or `None` as soon as that exceeds the limit."""
+
+def basic_size(value: Any, bytes_max: int, /) -> int | None:
+    """Return the size of an encoding without common values, or `None` if it exceeds the limit."""
 
 def history_page(
     encoded: bytes, /

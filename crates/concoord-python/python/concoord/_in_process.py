@@ -5,8 +5,10 @@ from __future__ import annotations
 import abc
 from typing import Any
 
+from concoord._forwarding import Forwarding
 
-class InProcess(abc.ABC):
+
+class InProcess(Forwarding, abc.ABC):
     """A result of `concoord.get` or `LocalObjects.get`. Public names belong to its object."""
 
     __slots__ = ()

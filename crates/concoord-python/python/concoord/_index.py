@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import copy
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
 
 from concoord._argument_types import check_type
+
+T = TypeVar("T")
+
+AN_INDEX = "an index, such as Order.by_customer"
 
 PAGE_ROWS_MAX = 1000
 COUNTED_MAX = 100_000
@@ -39,17 +43,25 @@ class Index:
         """Note where it is declared."""
         self.owner, self.name = owner, name
 
-    def __get__(self, instance: object, owner: type) -> Index:
+    def __get__(self, instance: object, owner: type[T]) -> IndexOf[T]:
         """Return the index of that class. A subclass has objects of its own."""
         if owner is self.owner:
-            return self
+            return cast("IndexOf[T]", self)
         inherited = copy.copy(self)
         inherited.owner = owner
-        return inherited
+        return cast("IndexOf[T]", inherited)
 
     def __repr__(self) -> str:
         """Return the class and the name."""
         return f"{self.owner.__name__}.{self.name}"
+
+
+if TYPE_CHECKING:
+
+    class IndexOf(Index, Generic[T]):
+        """Tells type checkers the class of the objects in an index."""
+
+        owner: type[T]
 
 
 class Row(NamedTuple):
@@ -90,6 +102,13 @@ class Search(NamedTuple):
         check_limit(self.limit)
         if any(it is None for it in self.values):
             raise TypeError("an index leaves out the objects with None, so it can't find them")
+
+
+def only_name(index: Index, rows: list[Row]) -> str | None:
+    """Return the name of the object that `one` has found, given the first two rows."""
+    if len(rows) > 1:
+        raise LookupError(f"several objects have these values in {index}: use find")
+    return rows[0].name if rows else None
 
 
 def check_limit(limit: object) -> None:

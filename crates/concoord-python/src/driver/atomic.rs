@@ -5,9 +5,9 @@ use pyo3::prelude::*;
 
 use super::errors::{Signal, TooLargeError, runtime_error};
 use super::frames::{Frame, Mode};
-use super::method_ends;
 use super::python::Any;
 use super::runner::{Runner, undo, unused_items};
+use super::{method_ends, methods};
 use crate::value::encode;
 
 /// Calls the `function` behind an atomic `method`, and undoes its effects if it fails.
@@ -25,7 +25,12 @@ pub(super) fn run<'py>(
     let atomicity = frame.begin_atomic();
     unused_items::put_away(py, runner, &object.key)?;
     let result = undo::on_signal(py, runner, Signal::Failure, object, || {
-        let result = function();
+        let result = function().and_then(|value| match object.instance(py) {
+            Some(instance) if is_for_client => {
+                methods::deliverable(runner, &frame, &instance, value)
+            }
+            _ => Ok(value),
+        });
         match &result {
             Ok(value) if is_for_client => check_result(value)?,
             Ok(_) => {}

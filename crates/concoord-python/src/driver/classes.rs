@@ -4,11 +4,12 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use concoord_protocol::call::ObjectName;
+use concoord_protocol::facet::Facet;
 use foldhash::HashMap;
 use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
 
-use super::errors::quoted;
+use super::errors::{exit_if_out_of_memory, quoted};
 use super::python::{Any, Atomicity, Host, HostedClass, KeyReader, RecordFormat};
 
 pub(crate) const LOST_HOOK: &str = "__concoord_lost__";
@@ -61,7 +62,7 @@ pub(crate) struct Class {
     pub(crate) number: usize,
     pub(crate) name: String,
     pub(crate) cls: Py<PyAny>,
-    pub(crate) methods: HashMap<String, Method>,
+    methods: HashMap<String, Arc<Method>>,
     pub(crate) indexes: Vec<Index>,
     pub(crate) is_explicit: bool,
     /// The highest number of its migrations, or 0.
@@ -74,11 +75,12 @@ pub(crate) struct Class {
 
 impl Class {
     fn new(number: usize, hosted: Any<'_>) -> PyResult<Arc<Self>> {
+        let methods: HashMap<String, Method> = hosted.getattr("methods")?.extract()?;
         Ok(Arc::new(Self {
             number,
             name: hosted.getattr("name")?.extract()?,
             cls: hosted.getattr("cls")?.extract()?,
-            methods: hosted.getattr("methods")?.extract()?,
+            methods: methods.into_iter().map(|(name, it)| (name, Arc::new(it))).collect(),
             indexes: hosted
                 .getattr("key_readers")?
                 .try_iter()?
@@ -97,8 +99,21 @@ impl Class {
         self.cls.bind(py).hasattr(hook).unwrap_or(false)
     }
 
-    pub(crate) fn public_method(&self, name: &str) -> Option<&Method> {
-        self.methods.get(name).filter(|method| !method.is_internal)
+    /// Returns a method, or what stands for a [`Facet`].
+    pub(crate) fn method(&self, name: &str) -> Option<Arc<Method>> {
+        if Facet::of(name).is_none() {
+            return self.methods.get(name).cloned();
+        }
+        // This runs no code of the class, and so can fail only for lack of memory or stack.
+        Python::attach(|py| {
+            let facet = self.python.facet(py, name);
+            let facet = facet.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()??;
+            facet.extract().ok().map(Arc::new)
+        })
+    }
+
+    pub(crate) fn public_method(&self, name: &str) -> Option<Arc<Method>> {
+        self.method(name).filter(|method| !method.is_internal)
     }
 
     pub(crate) fn has_public_read(&self, name: &str) -> bool {

@@ -60,7 +60,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
     /// The log contains a read if that acknowledges replies. Its object then counts as changed, too.
     pub(super) fn access(&self, key: &Key) -> Access {
         let method = key.class.public_method(&self.call.method);
-        if method.is_some_and(Method::changes_nothing) {
+        if method.is_some_and(|it| it.changes_nothing()) {
             Access::LoggedRead
         } else {
             Access::Change
@@ -117,7 +117,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             self.call_changing(frame, object)?
         } else {
             let method = frame.key.class.public_method(&self.call.method);
-            self.call_read_only(frame, method.expect("only a method is run as a read"))?
+            self.call_read_only(frame, &method.expect("only a method is run as a read"))?
         };
         self.end_or_park(frame, returned)
     }
@@ -149,7 +149,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             return Err(Failure::no_such_method(call));
         };
         self.change(frame, method.atomicity, |given| {
-            methods::create_and_call(runner, frame, method, given)
+            methods::create_and_call(runner, frame, &method, given)
         })
     }
 
@@ -307,7 +307,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         if !is_read {
             return Ok(None);
         }
-        let returned = self.call_read_only(frame, method)?;
+        let returned = self.call_read_only(frame, &method)?;
         Ok(Some(self.codec.outcome(self.py, returned.result)))
     }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use concoord_protocol::facet::name_in_python;
 use concoord_protocol::limits::NAME_BYTES_MAX;
 use pyo3::exceptions::{PyAttributeError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -68,20 +69,22 @@ impl<'a, 'py> Target<'a, 'py> {
 
     pub(super) fn call(&self, name: &str, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
         let class = &self.key.class.name;
-        let Some(method) = self.key.class.methods.get(name) else {
+        let Some(method) = self.key.class.method(name) else {
+            let name = name_in_python(name);
             return Err(PyAttributeError::new_err(format!(
                 "{class} has no public method '{name}'"
             )));
         };
         if method.is_read_only {
-            return self.read(method, arguments);
+            return self.read(&method, arguments);
         }
         if self.outer.changed().is_none() {
+            let name = name_in_python(name);
             return runtime_error(format!(
                 "a read-only method can't call {class}.{name}, which is not read-only"
             ));
         }
-        self.change(Callee::Method(method), arguments)
+        self.change(Callee::Method(&method), arguments)
     }
 
     /// Returns whether the object is new.

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyString};
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
 use super::classes::{Key, Method, REMOVING_HOOK};
 use super::errors::{NoSuchObjectError, RefusedError, Signal, exception, runtime_error};
 use super::frames::{Frame, Mode};
 use super::method_ends;
 use super::object::Object;
+use super::parts::is_scalar;
 use super::python::{Any, Arguments, Atomicity, TimerMethod};
 use super::runner::duties::Kind;
 use super::runner::unit::{Access, Cause, Unit};
@@ -32,7 +33,30 @@ pub(super) fn call<'py>(
     }
     frame.set_keeps_changes(method.atomicity != Atomicity::Whole);
     let bound = method.bind.bind(py).call1((instance, &frame.key.class.cls))?;
-    arguments.pass_to(&bound)
+    let result = arguments.pass_to(&bound)?;
+    deliverable(runner, frame, instance, result)
+}
+
+/// Returns what the caller gets for an iterator, a view, or the object itself. An iterator may run code
+/// of the object, so this is a part of the method.
+pub(super) fn deliverable<'py>(
+    runner: &Runner,
+    frame: &Frame,
+    instance: &Any<'py>,
+    result: Any<'py>,
+) -> PyResult<Any<'py>> {
+    let is_usual = is_scalar(&result)
+        || result.is_exact_instance_of::<PyList>()
+        || result.is_exact_instance_of::<PyDict>()
+        || result.is_exact_instance_of::<PyTuple>();
+    if is_usual || !runner.rules().sends_common_values {
+        return Ok(result);
+    }
+    let py = result.py();
+    let count = py.import("sys")?.getattr("getrefcount")?;
+    let unshared: usize = count.call1((&PyList::empty(py),))?.extract()?;
+    let is_shared = count.call1((&result,))?.extract::<usize>()? > unshared;
+    runner.host().deliverable(py, instance, &result, is_shared, frame.route.depth > 0)
 }
 
 /// Returns the `Command` of the call that a frame may park.

@@ -74,6 +74,7 @@ python_class! {
         fn take_warnings() -> Vec<String>;
         fn fit_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Arguments<'py>;
 
+        fn deliverable(instance: &Any<'py>, result: &Any<'py>, is_shared: bool, is_inner: bool) -> Any<'py>;
         fn copy(value: impl IntoPyObject<'py>) -> Any<'py>;
         fn detached(value: &Any<'py>) -> Any<'py>;
         fn raised_again(error: &Any<'py>) -> Any<'py>;
@@ -115,6 +116,7 @@ python_class! {
 python_class! {
     /// `_host/code/classes.py`.
     HostedClass {
+        fn facet(method: &str) -> Option<Any<'py>>;
         fn create_temporary(name: &Any<'py>) -> Any<'py>;
         fn atomicity(method: &Any<'py>) -> Atomicity;
         fn is_wholly_atomic(method: &Any<'py>) -> bool;
@@ -344,6 +346,7 @@ pub(crate) struct Rules {
     pub(crate) marks_partly_run: bool,
     pub(crate) puts_items_away: bool,
     pub(crate) restores_in_parts: bool,
+    pub(crate) sends_common_values: bool,
 }
 
 impl Rules {

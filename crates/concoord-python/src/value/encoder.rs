@@ -20,6 +20,7 @@ use pyo3::types::{
 };
 
 use super::Library;
+use super::common::Common;
 use super::unencodable::{Unencodable, brief};
 
 /// The size from which on an object is remembered, in bytes. Smaller ones are encoded again.
@@ -49,6 +50,7 @@ pub(super) struct Encoder<'py> {
     pub(super) to: ValueWriter,
     set_order: SetOrder,
     zones: Zones,
+    pub(super) common: Common,
     /// The positions of large objects, by their address and depth. The reference to an object keeps
     /// others from getting its address.
     remembered: BTreeMap<(usize, usize), (Range<usize>, Bound<'py, PyAny>)>,
@@ -57,11 +59,21 @@ pub(super) struct Encoder<'py> {
 impl<'py> Encoder<'py> {
     pub(super) fn new(limit: SizeLimit, set_order: SetOrder) -> Self {
         let to = ValueWriter::new(limit);
-        Self { to, set_order, zones: Zones::Offset, remembered: BTreeMap::new() }
+        Self {
+            to,
+            set_order,
+            zones: Zones::Offset,
+            common: Common::Sent,
+            remembered: BTreeMap::new(),
+        }
     }
 
     pub(super) fn with(self, zones: Zones) -> Self {
         Self { zones, ..self }
+    }
+
+    pub(super) fn with_common(self, common: Common) -> Self {
+        Self { common, ..self }
     }
 
     /// Returns the bytes that `write` writes.
@@ -102,7 +114,11 @@ impl<'py> Encoder<'py> {
     /// Writes an object, or its `repr` if the object has no encoding.
     pub(super) fn object_or_repr(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let start = self.to.size();
-        match self.object(object, depth) {
+        // Readers of release 2.2 expect the `repr` of a common value.
+        let common = std::mem::replace(&mut self.common, Common::Refused);
+        let written = self.object(object, depth);
+        self.common = common;
+        match written {
             Err(error) if error.too_large().is_none() => {
                 self.forget_from(start);
                 self.to.truncate(start);

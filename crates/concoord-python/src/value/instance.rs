@@ -15,13 +15,13 @@ pub(super) type Named<'py> = Vec<(String, Bound<'py, PyAny>)>;
 type Parts<'py> = (usize, bool, bool, String, String, Named<'py>, Named<'py>);
 
 impl<'py> Encoder<'py> {
-    /// Writes a dataclass, model, named tuple or enum member. Any other object has no encoding.
+    /// Writes a dataclass, model, named tuple or enum member. Any other object may be a common value.
     pub(super) fn instance(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let records = object.py().import("concoord._values.instances")?;
         let parts = records.call_method1("serialize", (object,))?.extract::<Option<Parts<'_>>>()?;
         let Some(parts) = parts else {
             let advice = records.call_method1("advice", (object,))?.extract::<Option<String>>()?;
-            return Err(Unencodable::class(&object.get_type(), advice));
+            return self.common(object, depth, Unencodable::class(&object.get_type(), advice));
         };
         let (kind, hashable, ordered, module, name, fields, uncompared) = parts;
         let kind = *InstanceKind::ALL

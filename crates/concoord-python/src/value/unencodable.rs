@@ -56,6 +56,11 @@ impl Unencodable {
         }))
     }
 
+    /// Returns the text of an error that [`Self::class`] has created.
+    pub(super) fn reason_of_type(&self) -> &str {
+        if let Reason::Type(reason) = &self.reason { reason } else { "" }
+    }
+
     /// Returns the size, if that is the reason.
     pub(super) const fn too_large(&self) -> Option<TooLarge> {
         if let Reason::TooLarge(size) = self.reason { Some(size) } else { None }

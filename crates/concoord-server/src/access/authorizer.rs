@@ -7,6 +7,7 @@ use concoord_protocol::call::{
     Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword,
 };
 use concoord_protocol::events::EventFilter;
+use concoord_protocol::facet::{Facet, Reach};
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::{AdminResponse, Answer, EVENTS, Request};
 use concoord_protocol::operation::Operation;
@@ -153,6 +154,9 @@ impl Authorizer {
             return Ok(());
         }
         match self.replica.access(call) {
+            Access::Read | Access::Write if let Some(facet) = Facet::of(&call.method) => {
+                self.check_facet(&call.object, facet)?;
+            }
             Access::Public => {}
             Access::Read => self.check_right(Right::Read, &call.object, &call.method)?,
             Access::ReadClass => self.check_class(&call.object)?,
@@ -177,6 +181,16 @@ impl Authorizer {
             Some(guard) => self.check_right(Right::Read, &guard.object, "acquire"),
             None => Ok(()),
         }
+    }
+
+    fn check_facet(&self, object: &ObjectName, facet: Facet<'_>) -> Result<(), Denial> {
+        let sees_state = || self.check_right(Right::Admin, object, Operation::Inspect.method());
+        if facet.reach == Reach::Stored && sees_state().is_ok() {
+            return Ok(());
+        }
+        let right = if facet.is_read_only() { Right::Read } else { Right::Call };
+        self.check_right(right, object, facet.name)?;
+        self.check_right(Right::Attributes, object, facet.name)
     }
 
     /// Any client may list objects, and gets those that it may read. But if it asks whether another

@@ -477,6 +477,7 @@ impl Clients {
             && client.version < Version::V4
         {
             outcome.make_plain();
+            outcome.refuse_common_values();
         }
         // The core knows neither the sockets nor the publishers.
         if let Answer::Status(status) = &mut answer {

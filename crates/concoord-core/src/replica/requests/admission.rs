@@ -2,6 +2,7 @@
 
 use concoord_protocol::call::{Call, Refusal};
 use concoord_protocol::classes::ClassKind;
+use concoord_protocol::facet::Facet;
 use concoord_protocol::interface::{Interface, is_callable};
 use concoord_protocol::limits::{
     ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX, RECEIVED_MAX,
@@ -107,7 +108,8 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
         Some(class) => class.interface.method(&call.method).is_some(),
         None => call.method.len() <= METHOD_BYTES_MAX,
     };
-    if is_callable(&call.method) && may_exist {
+    let is_facet = machine.version() >= Version::V4 && Facet::of(&call.method).is_some();
+    if (is_callable(&call.method) || is_facet) && may_exist {
         return None;
     }
     let class = class.map_or(call.object.class.as_str(), |class| class.interface.class_name());

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from concoord._argument_types import check_callable, wrong_type
 from concoord._block import open_block, outside_of_block, refuse_in_block
-from concoord._client import tracing
+from concoord._client import class_identity, tracing
 from concoord._client.base_holder import HOLDER_SLOTS, BaseHolder
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.loop_calls import call, callers, task_caller
@@ -135,7 +135,7 @@ class Proxy(BaseProxy):
         if (block := open_block()) is not None:
             if self._starting_watch is not None:
                 block._starting_watches.add(self._starting_watch)  # noqa: SLF001 - of this package
-            return block.join(self._client, method, args, kwargs)
+            return block.join(class_identity.hosted(self._client), method, args, kwargs)
         if tracing.is_on():
             send = functools.partial(self._send, method, args, kwargs)
             return tracing.awaited(self._client, self._class, method, send)
@@ -144,7 +144,13 @@ class Proxy(BaseProxy):
     def _send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if self._starting_watch is not None:
             return self._call_watched(self._starting_watch, method, args, kwargs)
+        if class_identity.is_ambiguous(self._class):
+            return self._call_hosted(method, args, kwargs)
         return call(self._client, method, args, kwargs)
+
+    async def _call_hosted(self, method: str, args: Any, kwargs: dict[str, Any]) -> Any:
+        self._client = await class_identity.resolved(self._client, is_awaited=True)
+        return await call(self._client, method, args, kwargs)
 
     async def _call_watched(
         self,

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
+from concoord._client import class_identity
 from concoord._client.aio import Proxy
-from concoord._client.proxy import check_class, class_from
+from concoord._client.proxy import check_class, class_from, functions_of
 from concoord._interface import interface_of
 
 if TYPE_CHECKING:
@@ -48,6 +50,12 @@ def proxy_for(cls: type) -> Any:
     `concoord object --aio` has written.
     """
     check_class(cls)
+    return _proxy_class(cls, functions_of(cls))
+
+
+@functools.lru_cache(maxsize=1024)
+def _proxy_class(cls: type, _functions: object) -> Any:
+    class_identity.defining_name(cls)
     return awaited_class(interface_of(cls), Proxy)
 
 

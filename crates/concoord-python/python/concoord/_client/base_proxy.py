@@ -9,16 +9,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, ClassVar, SupportsIndex
 
 from concoord._argument_types import check_type
+from concoord._client import class_identity
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.subscriptable import Subscriptable
-from concoord._concoord import Client
 from concoord._duration import Duration
 from concoord._interface import CREATE, INIT, signature_of
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+    from concoord._concoord import Client
 
 DESCRIBE = "__concoorddescribe__"
 
@@ -29,6 +31,8 @@ class BaseProxy(Subscriptable):
     __slots__ = ("__weakref__", "_client", "_ownership")
 
     _class: ClassVar[str] = ""
+    _concoord_class: ClassVar[type | None] = None
+    """The hosted class, if this program has it."""
 
     async def _awaited_result(self, sent: Any) -> Any:
         """Return the result of a call, given what `_call` or `_call_through` has returned."""
@@ -62,7 +66,7 @@ class BaseProxy(Subscriptable):
             self._use(self._client.created_with(arguments))
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
-        return Client.lazy(bootstrap, timeout, type(self), name)
+        return class_identity.lazy_client(bootstrap, timeout, type(self), name)
 
     def _own_session(self, client: Client) -> None:
         self._ownership = Ownership.OWNED

@@ -8,6 +8,7 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._block import refuse_in_block
+from concoord._client import class_identity
 from concoord._concoord import POLL_WAIT_SECONDS, decode_event
 from concoord._duration import Duration, optional_seconds
 from concoord.exception import ClosedError
@@ -147,6 +148,7 @@ class Events(_Reader):
         return self._add(poll, self._client.call(EVENTS, *poll, **self._keys))
 
     def _start(self) -> Self:
+        self._client = class_identity.hosted(self._client)
         self._read(0)
         return self
 
@@ -196,6 +198,7 @@ class AsyncEvents(_Reader):
         return self._add(poll, await call(self._client, EVENTS, poll, self._keys))
 
     async def _start(self) -> Self:
+        self._client = await class_identity.resolved(self._client, is_awaited=True)
         await self._read(0)
         return self
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, cast, overload
 
 from concoord._block import open_block, refuse_in_block
+from concoord._client import class_identity
 from concoord._client.object_names import ObjectNames
+from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy, sendable
 from concoord._client.proxy import Proxy
 from concoord._in_process import InProcess
 from concoord._interface import CREATE, ERASE, REMOVE
@@ -14,11 +16,17 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
 
     from concoord._client import aio
+    from concoord._client.awaited_proxy import AwaitedProxy
     from concoord._concoord import Client
+
+    Awaited = aio.Proxy | AwaitedProxy[Any]
+
+BLOCKING = Proxy, ObjectProxy
+"""The proxies for threads."""
 
 
 @overload
-def exists(proxy: aio.Proxy) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+def exists(proxy: Awaited) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
 @overload
 def exists(proxy: object) -> bool: ...
 def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
@@ -33,7 +41,7 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     if isinstance(proxy, InProcess):
         return proxy._concoord_exists()  # noqa: SLF001 - of this package
     client, class_name = proxy_parts(proxy)
-    if isinstance(proxy, Proxy):
+    if isinstance(proxy, BLOCKING):
         return bool(list(_search(client, class_name or client.default_class())))
     return _awaited_exists(client, class_name)
 
@@ -50,7 +58,7 @@ def _search(client: Client, class_name: str) -> ObjectNames:
 
 
 @overload
-def create(proxy: aio.Proxy, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, bool]: ...
+def create(proxy: Awaited, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, bool]: ...
 @overload
 def create(proxy: object, /, *args: Any, **kwargs: Any) -> bool: ...
 def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
@@ -64,22 +72,28 @@ def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
         result = proxy._concoord_create(args, kwargs)  # noqa: SLF001 - of this package
         return result is not False if block is None else block.keep_last_result()
     client, _ = proxy_parts(proxy)
+    if isinstance(proxy, BaseObjectProxy):
+        args, kwargs = sendable(args, kwargs)
     if block is not None:
-        block.join(client, CREATE, args, kwargs)
+        block.join(class_identity.hosted(client), CREATE, args, kwargs)
         return block.keep_last_result()
-    if isinstance(proxy, Proxy):
+    if isinstance(proxy, BLOCKING):
         return client.call(CREATE, *args, **kwargs) is not False
     return _awaited_create(client, args, kwargs)
 
 
 async def _awaited_create(client: Client, args: Any, kwargs: Any) -> bool:
+    return await _awaited(client, CREATE, args, kwargs) is not False
+
+
+async def _awaited(client: Client, method: str, args: Any, kwargs: Any) -> Any:
     from concoord._client.loop_calls import call  # it imports asyncio
 
-    return await call(client, CREATE, args, kwargs) is not False
+    return await call(await class_identity.resolved(client, is_awaited=True), method, args, kwargs)
 
 
 @overload
-def remove(proxy: aio.Proxy, *, erase: bool = False) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+def remove(proxy: Awaited, *, erase: bool = False) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
 @overload
 def remove(proxy: object, *, erase: bool = False) -> bool: ...
 def remove(proxy: object, *, erase: bool = False) -> bool | Coroutine[Any, Any, bool]:
@@ -97,19 +111,22 @@ def remove(proxy: object, *, erase: bool = False) -> bool | Coroutine[Any, Any, 
     if isinstance(proxy, InProcess):
         return proxy._concoord_erase() if erase else proxy._concoord_remove()  # noqa: SLF001 - of this package
     client, _ = proxy_parts(proxy)
-    if isinstance(proxy, Proxy):
+    if isinstance(proxy, BLOCKING):
         return cast("bool", client.call(operation))
     # Join a transaction at once, so that a removal without `await` is not lost.
     if (block := open_block()) is not None:
-        return cast("Coroutine[Any, Any, bool]", block.join(client, REMOVE, (), {}))
-    from concoord._client.loop_calls import call  # it imports asyncio
-
-    return call(client, operation, (), {})
+        return cast(
+            "Coroutine[Any, Any, bool]", block.join(class_identity.hosted(client), REMOVE, (), {})
+        )
+    return _awaited(client, operation, (), {})
 
 
 def proxy_parts(proxy: object) -> tuple[Client, str]:
     """Return the client of a proxy, and its class. That is empty for the default class."""
-    if not isinstance(proxy, Proxy):
+    if isinstance(proxy, BLOCKING):
+        client = class_identity.hosted(proxy._client)  # noqa: SLF001 - of this package
+        return client, client.class_name
+    if not isinstance(proxy, BaseObjectProxy):
         from concoord._client import aio  # it imports asyncio
 
         if not isinstance(proxy, aio.Proxy):

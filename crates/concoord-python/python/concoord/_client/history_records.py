@@ -13,6 +13,7 @@ from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal
 
 from concoord._block import refuse_in_block
+from concoord._client import class_identity
 from concoord._concoord import OtherReplicas, history_page
 from concoord._duration import Duration, to_seconds
 from concoord.exception import HistoryLostError, NoHistoryError, NoSuchMethodError
@@ -132,6 +133,7 @@ class History:
         """Return the next record."""
         while self._left and not self._page:
             time.sleep(self._pause)
+            self._select(class_identity.hosted(self._of_class()))
             arguments = self._arguments()
             with _reading() as reading:
                 reading.page = self._client.call(READ, *arguments)
@@ -153,6 +155,7 @@ class History:
         from concoord._client.loop_calls import call
 
         while self._left and not self._page:
+            self._select(await class_identity.resolved(self._of_class(), is_awaited=True))
             arguments = self._arguments()
             await asyncio.sleep(self._pause)
             with _reading() as reading:
@@ -167,6 +170,14 @@ class History:
         if not self._page:
             raise StopAsyncIteration
         return self._page.popleft()
+
+    def _of_class(self) -> Client:
+        return self._client.with_class_name(self._selection[0] or "")
+
+    def _select(self, of_class: Client) -> None:
+        """Select the class by the name that the cluster has."""
+        if of_class.class_name:
+            self._selection = (of_class.class_name, *self._selection[1:])
 
     def _arguments(self) -> tuple[Any, ...]:
         return *self._selection, self._before, self._after, self._left

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._argument_types import check_type
 from concoord._block import refuse_in_block
+from concoord._client import class_identity
 from concoord._client.blocking import finish
 from concoord._client.object_names import class_client
 from concoord._index import PAGE_ROWS_MAX, Index, Row, Search
@@ -96,6 +97,7 @@ class Rows:
 
     async def _read(self, search: Search, is_awaited: bool) -> Any:
         refuse_in_block("a search for objects")
+        self._client = await class_identity.resolved(self._client, is_awaited=is_awaited)
         try:
             if not is_awaited:
                 return self._client.call(FIND, **search._asdict())

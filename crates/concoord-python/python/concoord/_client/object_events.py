@@ -5,18 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, overload
 
 from concoord._client.event_readers import AsyncEvents, Events
-from concoord._client.existence import proxy_parts
-from concoord._client.proxy import Proxy
+from concoord._client.existence import BLOCKING, proxy_parts
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
-    from concoord._client import aio
+    from concoord._client.existence import Awaited
 
 
 @overload
 def events(  # type: ignore[overload-overlap]
-    proxy: aio.Proxy,
+    proxy: Awaited,
     after: int | None = None,
     *,
     key: object = ...,
@@ -48,5 +47,5 @@ def events(
             message = "give either a key, or a prefix that is str or bytes"
             raise TypeError(message)
         keys = {"prefix": prefix}
-    reader = Events if isinstance(proxy, Proxy) else AsyncEvents
+    reader = Events if isinstance(proxy, BLOCKING) else AsyncEvents
     return reader(client, after, keys)._start()  # noqa: SLF001 - of this package

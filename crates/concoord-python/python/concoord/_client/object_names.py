@@ -9,8 +9,8 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._block import refuse_in_block
+from concoord._client import class_identity
 from concoord._index import check_limit
-from concoord._interface import module_name
 from concoord.exception import RefusedError
 
 if TYPE_CHECKING:
@@ -73,6 +73,7 @@ class ObjectNames:
         """Return the next name."""
         while self._left and not self._page:
             with self._reading():
+                self._use(class_identity.hosted(self._client))
                 self._advance(self._client.call(LIST, *self._arguments()))
         if not self._page:
             raise StopIteration
@@ -87,6 +88,7 @@ class ObjectNames:
         from concoord._client.loop_calls import call  # it imports asyncio
 
         while self._left and not self._page:
+            self._use(await class_identity.resolved(self._client, is_awaited=True))
             arguments = self._arguments()
             with self._reading():
                 page = await call(self._client, LIST, arguments, {})
@@ -96,6 +98,10 @@ class ObjectNames:
         if not self._page:
             raise StopAsyncIteration
         return self._page.popleft()
+
+    def _use(self, client: Client) -> None:
+        self._client = client
+        self._class = client.class_name
 
     @contextlib.contextmanager
     def _reading(self) -> Iterator[None]:
@@ -140,7 +146,7 @@ def _dotted_name(cls: object) -> str:
     name = cls
     if isinstance(cls, type):
         is_proxy = any(base.__module__.startswith("concoord._client.") for base in cls.__mro__)
-        name = getattr(cls, "_class", "") if is_proxy else f"{module_name(cls)}.{cls.__qualname__}"
+        name = getattr(cls, "_class", "") if is_proxy else class_identity.defining_name(cls)
     if not isinstance(name, str) or not name:
         message = f"expected a class, a proxy class or a name such as 'bank.Account', not {cls!r}"
         raise TypeError(message)

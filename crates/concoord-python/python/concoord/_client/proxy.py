@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import math
 import sys
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
 
 from concoord._argument_types import check_type
 from concoord._block import outside_of_block
-from concoord._client import tracing
+from concoord._client import class_identity, iteration, tracing
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.batch import Batch
 from concoord._client.blocking import finish
 from concoord._client.example_proxies import with_truth
 from concoord._client.object_names import ObjectNames
+from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy
 from concoord._client.session import Session, connection_arguments
 from concoord._client.source import Style, class_name, class_source
 from concoord._concoord import Client
@@ -74,6 +77,12 @@ class Proxy(BaseProxy):
 
     __slots__ = ("_call",)
 
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        """Keep Python from iterating by indexes where that is wrong."""
+        super().__init_subclass__(**arguments)
+        if hasattr(cls, "__getitem__") and not hasattr(cls, "__iter__"):
+            setattr(cls, "__iter__", iteration.iterate)  # noqa: B010 - hidden from type checkers
+
     def __init__(
         self,
         bootstrap: str = "",
@@ -105,21 +114,23 @@ class Proxy(BaseProxy):
         self._open_client(bootstrap, timeout, name, session, arguments)
         if arguments:
             # Create the object now, so that another limit raises `LimitError` here.
-            self._client.call(CREATE, **arguments)
+            class_identity.hosted(self._client).call(CREATE, **arguments)
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
-        return Client(bootstrap, timeout, type(self), name)
+        return class_identity.connected_client(bootstrap, timeout, type(self), name)
 
     async def _awaited_result(self, sent: Any) -> Any:
         return sent
 
     def _call_through(self, client: Client, method: str, *args: Any) -> Any:
-        return client.call(method, *args)
+        return class_identity.hosted(client).call(method, *args)
 
     def _use(self, client: Client) -> None:
         self._client = client
         # Bound once, so that a method calls Rust directly.
         self._call = tracing.calls_of(client, self._class)
+        if class_identity.is_ambiguous(client.class_name):
+            self._call = functools.partial(_call_hosted, client, self._class)
 
     def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
         """Return a proxy of the same object whose calls run only while `holder` stays held.
@@ -155,7 +166,8 @@ class Proxy(BaseProxy):
         args, kwargs)`; timers and hooks send nothing. The iterator raises `WatchLostError` if
         changes were missed. Raises `TypeError` for a class that sends no changes, such as `Lock`.
         """
-        changes = _changes(self._client.called_by(next(_WATCHERS)), self._class)
+        client = class_identity.hosted(self._client)
+        changes = _changes(client.called_by(next(_WATCHERS)), self._class)
         next(changes)
         return changes
 
@@ -170,6 +182,7 @@ class Proxy(BaseProxy):
 
         If the object's class has its own method `batch`, use `concoord.batch(proxy)` instead.
         """
+        class_identity.settle(self)
         return Batch(self)
 
     def text(self) -> str:
@@ -213,6 +226,10 @@ class Proxy(BaseProxy):
         client = self._client
         arguments = client.bootstrap, client.timeout, client.name
         return _copied, (type(self), arguments, client.guard, client.creation)
+
+
+def _call_hosted(client: Client, class_name: str, method: str, /, *args: Any, **kwargs: Any) -> Any:
+    return tracing.calls_of(class_identity.hosted(client), class_name)(method, *args, **kwargs)
 
 
 def _copied(cls: type[Proxy], arguments: tuple[Any, ...], guard: Any, creation: Any) -> Proxy:
@@ -291,9 +308,23 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
     check_class(cls)
     # `pickle` looks for the class in the module that created it.
     module = sys._getframe(1).f_globals.get("__name__", "")  # noqa: SLF001
-    proxy: ProxyType[T] = class_from(interface_of(cls), Proxy, module)
+    proxy: ProxyType[T] = _proxy_class(cast("type", cls), module, functions_of(cls))
+    return proxy
+
+
+@functools.lru_cache(maxsize=1024)
+def _proxy_class(cls: type, module: str, _functions: object) -> Any:
+    class_identity.defining_name(cls)
+    proxy = class_from(interface_of(cls), Proxy, module)
+    proxy._concoord_class = cls  # noqa: SLF001 - of this package
     with_truth(proxy, cls)
     return proxy
+
+
+def functions_of(cls: type) -> tuple[object, ...]:
+    """Return what tells whether a class was changed since its proxy class was created."""
+    items = (item for base in cls.__mro__[:-1] for item in vars(base).items())
+    return tuple(item for item in items if type(item[1]) in (FunctionType, staticmethod))
 
 
 def connect(bootstrap: str, timeout: Duration = 60, *, cls: str = "", name: str = "") -> Any:
@@ -328,7 +359,7 @@ def close(proxy: object) -> None:
 
 def text(proxy: object) -> str:
     """Call `str()` on the object of a proxy, even if its class has its own method `text`."""
-    return Proxy.text(_checked(proxy))
+    return str(proxy) if isinstance(proxy, ObjectProxy) else Proxy.text(_checked(proxy))
 
 
 def class_from(interface: Interface, base: type, module: str, *, is_awaited: bool = False) -> Any:
@@ -343,7 +374,8 @@ def class_from(interface: Interface, base: type, module: str, *, is_awaited: boo
 
 def argument_name(proxy: type, method: str, index: int) -> str | None:
     """Return the name of the argument at a position, for an error message."""
-    code = getattr(getattr(proxy, method, None), "__code__", None)
+    cls = proxy._concoord_class if issubclass(proxy, BaseObjectProxy) else proxy  # noqa: SLF001
+    code = getattr(getattr(cls, method, None), "__code__", None)
     if code is None or index + 1 >= code.co_argcount:
         return None
     name: str = code.co_varnames[index + 1]
@@ -352,6 +384,9 @@ def argument_name(proxy: type, method: str, index: int) -> str | None:
 
 def batch(proxy: object) -> Batch:
     """Collect the calls of a proxy, even if its object has its own method `batch`."""
+    if isinstance(proxy, ObjectProxy):
+        class_identity.settle(proxy)
+        return Batch(proxy)
     return Proxy.batch(_checked(proxy))
 
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import re
 import threading
 import time
 import weakref
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from concoord._argument_types import check_callable, check_type, wrong_type
+from concoord._client import object_proxy
 from concoord._client.blocking import finish
 from concoord._client.event_readers import OF_CLASS, AsyncEvents, Events
 from concoord._client.history_records import History
@@ -20,7 +22,7 @@ from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
 from concoord._folder.presence import leave_unused_folders
-from concoord._index import Index, Search
+from concoord._index import AN_INDEX, Index, Search, only_name
 from concoord._old_names import keep_old_name
 from concoord._program_warnings import warn
 
@@ -29,6 +31,14 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from typing_extensions import Self
+
+    from concoord._client.awaited_proxy import AwaitedProxy
+    from concoord._client.session_types import AioProxy, AsyncJobs, Jobs
+    from concoord._forwarding import ObjectName
+    from concoord._index import IndexOf
+
+T = TypeVar("T")
+A = TypeVar("A", bound="AioProxy")
 
 DEFAULT_TIMEOUT = 60
 """The default of `timeout` in the signatures of all proxies."""
@@ -127,6 +137,33 @@ class Session:
     def number(self) -> int | None:
         """The number of the session in the cluster, or `None` if no session is open."""
         return self._client.health()[2]
+
+    def get(self, cls: type[T], /, name: ObjectName = "", **arguments: Any) -> T:
+        """Return the proxy of an object, which behaves like the object itself.
+
+        >>> cart = db.get(Cart, "ada")
+        >>> cart.add("tea")
+        >>> print(cart.total, list(cart))
+
+        A name may also be an int or a UUID, which stands for its text. Further arguments are those
+        of the constructor: they create the object now unless it exists. Without them, this makes no
+        call. A built-in or ready-made class gets its usual proxy.
+        """
+        return cast("T", object_proxy.get(self, cls, name, arguments))
+
+    def one(self, index: IndexOf[T], /, *values: object) -> T | None:
+        """Return the proxy of the object with these values in an index, or `None`.
+
+        Raise `LookupError` if there are several. An empty object is false, so test with `is None`.
+        """
+        check_type("index", index, Index, AN_INDEX)
+        name = only_name(index, list(self.find(index, *values, limit=2)))
+        return None if name is None else self.get(index.owner, name)
+
+    def jobs(self, name: str = "", *, strict_steps: bool = True) -> Jobs:
+        """Return a queue of jobs. `strict_steps` is the default for its tasks."""
+        queue = importlib.import_module("concoord.proxy.jobs").Jobs
+        return cast("Jobs", queue(name=name, session=self, strict_steps=strict_steps))
 
     def objects(
         self,
@@ -252,7 +289,7 @@ class Session:
 
 
 class AsyncSession(Session):
-    """A `Session` for asyncio. Only `count` and `events` differ."""
+    """A `Session` for asyncio. Its proxies, `one`, `count` and `events` are awaited."""
 
     __slots__ = ()
 
@@ -260,6 +297,32 @@ class AsyncSession(Session):
     def of(cls, proxy: object) -> Self:
         """Return the session of a proxy. On `proxy.session`, `count` and `events` would block."""
         return cls._of(lending_client(proxy, "", DEFAULT_TIMEOUT))
+
+    @overload  # type: ignore[override]
+    def get(self, cls: type[A], /, name: ObjectName = "", **arguments: Any) -> A: ...
+    @overload
+    def get(self, cls: type[T], /, name: ObjectName = "", **arguments: Any) -> AwaitedProxy[T]: ...
+    def get(self, cls: type, /, name: ObjectName = "", **arguments: Any) -> Any:
+        """Return the proxy of an object. `await` its calls and its attributes.
+
+        With arguments, its first call creates the object unless it exists.
+        """
+        from concoord._client import awaited_proxy  # it imports asyncio
+
+        return awaited_proxy.get(self, cls, name, arguments)
+
+    async def one(  # type: ignore[override]
+        self, index: IndexOf[T], /, *values: object
+    ) -> AwaitedProxy[T] | None:
+        """Return the proxy of the object with these values in an index, or `None`."""
+        check_type("index", index, Index, AN_INDEX)
+        name = only_name(index, [row async for row in self.find(index, *values, limit=2)])
+        return None if name is None else self.get(index.owner, name)
+
+    def jobs(self, name: str = "", *, strict_steps: bool = True) -> AsyncJobs:  # type: ignore[override]
+        """Return a queue of jobs. `strict_steps` is the default for its tasks."""
+        queue = importlib.import_module("concoord.aio.jobs").Jobs
+        return cast("AsyncJobs", queue(name=name, session=self, strict_steps=strict_steps))
 
     async def count(  # type: ignore[override]
         self, index: Index | str, /, *values: object, start: object = None, stop: object = None

@@ -15,7 +15,17 @@ from concoord._host.arguments import Arguments
 from concoord._host.migration import pages, stored_types
 from concoord._host.migration.rollback import Direction
 from concoord._host.platform_parts import platform_parts
-from concoord._host.runtime import blas, copies, determinism, origins, scope, searches, sorted_dict
+from concoord._host.runtime import (
+    blas,
+    copies,
+    determinism,
+    functions,
+    origins,
+    results,
+    scope,
+    searches,
+    sorted_dict,
+)
 from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import headers, inspection, layouts, mappings, undo
 from concoord._host.state.records import Adopted, Unstored
@@ -84,6 +94,7 @@ class Host:
     new_waits = ObjectWaits
     report_dropped = staticmethod(report_dropped)
 
+    deliverable = staticmethod(results.deliverable)
     copy = staticmethod(copies.copy)
     detached = staticmethod(copies.detached)
     raised_again = staticmethod(copies.raised_again)
@@ -163,6 +174,7 @@ class Host:
         """Adapt the process to new rules. `secret` is empty if they have none."""
         determinism.follow_rules(secret)
         blas.follow_rules()
+        functions.follow_rules()
 
     # Random numbers are derived from the `repr` of a seed, so its form never changes.
 

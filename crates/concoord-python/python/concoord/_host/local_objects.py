@@ -13,7 +13,7 @@ import threading
 import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from concoord import _findings, _program_warnings
+from concoord import _findings, _forwarding, _program_warnings
 from concoord._argument_types import check_type
 from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
 from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
@@ -26,13 +26,13 @@ from concoord._host.host import Host
 from concoord._host.runtime import scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.copies import copy, detached
-from concoord._host.runtime.searches import AN_INDEX
 from concoord._host.state import pickling, sentinels
 from concoord._in_process import InProcess
-from concoord._index import Index, Row, Search
+from concoord._index import AN_INDEX, Index, Row, Search, only_name
 from concoord._interface import CREATE, EXPLICIT, FIND, REMOVE, module_name, needed_by
 from concoord._module_classes import classes_in
 from concoord._values.effort import call_budget
+from concoord._values.iterators import as_argument
 from concoord._values.kinds import adapter_of, check_argument
 from concoord.exception import (
     BlockingReturn,
@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from concoord._block import Placeholder
+    from concoord._forwarding import ObjectName
+    from concoord._index import IndexOf
 
 T = TypeVar("T")
 
@@ -180,14 +182,14 @@ class LocalObjects:
         self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 
-    def get(self, cls: type[T], /, name: str = "", **arguments: Any) -> T:
+    def get(self, cls: type[T], /, name: ObjectName = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         key = self._key(cls, name)
         if arguments and getattr(cls, EXPLICIT, False):
             raise TypeError(f"objects of {key.class_name} need concoord.create(proxy, ...)")
         if arguments:
             self._call(key, None, CREATE, **arguments)
-        return cast("T", _Proxy(self, _hosted(cls), key))
+        return cast("T", _forwarding.with_operators(_Proxy, _hosted(cls))(self, key))
 
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
         """Return the names of the objects of a class in order, as `Session.objects` does."""
@@ -223,19 +225,24 @@ class LocalObjects:
             if after is None or len(rows) == limit:
                 return rows
 
+    def one(self, index: IndexOf[T], /, *values: object) -> T | None:
+        """Return the object with these values in an index, or `None`, as `Session.one` does."""
+        name = only_name(index, self.find(index, *values, limit=2))
+        return None if name is None else self.get(index.owner, name)
+
     def count(
         self, index: Index, /, *values: object, start: object = None, stop: object = None
     ) -> int:
         """Return how many rows `find` has."""
         return len(self.find(index, *values, start=start, stop=stop))
 
-    def exists(self, cls: type, name: str = "") -> bool:
+    def exists(self, cls: type, name: ObjectName = "") -> bool:
         """Return whether an object exists."""
         refuse_in_block("concoord.exists")
         with _one_step:
             return self._driver.exists(self._key(cls, name))
 
-    def remove(self, cls: type, name: str = "") -> bool:
+    def remove(self, cls: type, name: ObjectName = "") -> bool:
         """Remove an object with its timers, as a client does. Return whether it existed.
 
         Then raise an exception of `__concoord_removing__`. In a transaction, `advance` does that.
@@ -246,7 +253,7 @@ class LocalObjects:
             raise self._failures.pop()
         return existed
 
-    def emitted(self, cls: type, name: str = "") -> list[Any]:
+    def emitted(self, cls: type, name: ObjectName = "") -> list[Any]:
         """Return the values of all events that an object has published with `concoord.emit`."""
         return [decode(value) for value in self._published.get(self._key(cls, name), [])]
 
@@ -289,9 +296,10 @@ class LocalObjects:
             self._failures.clear()
             raise first
 
-    def _key(self, cls: type, name: str) -> Key:
+    def _key(self, cls: type, given: ObjectName) -> Key:
+        name = _forwarding.name_text(given)
         check_type("cls", cls, type, "a class")
-        check_type("name", name, str, "a str")
+        check_type("name", name, str, "a str, an int or a UUID")
         if (cls := _hosted(cls)) not in self._names:
             message = f"{cls.__name__} is not among the classes of LocalObjects(...)"
             raise TypeError(message)
@@ -425,22 +433,21 @@ def _hosted(cls: type) -> type:
 class _Proxy(InProcess):
     """An object of `LocalObjects`."""
 
-    __slots__ = ("__weakref__", "_call", "_class", "_key", "_objects")
+    __slots__ = ("__weakref__", "_call", "_key", "_objects")
 
-    def __init__(
-        self, objects: LocalObjects, cls: type, key: Key, guard: Guard | None = None
-    ) -> None:
-        self._objects, self._class, self._key = objects, cls, key
+    def __init__(self, objects: LocalObjects, key: Key, guard: Guard | None = None) -> None:
+        self._objects = objects
+        self._key = key
         self._call = functools.partial(objects._call, key, guard)  # noqa: SLF001 - of this module
 
     def _guarded_by(self, holder: _Proxy, token: int | None = None) -> _Proxy:
         if not isinstance(token, int):
             message = f"guarded_by needs a fencing token, as an int, but the token is {token!r}"
             raise TypeError(message)
-        return _Proxy(self._objects, self._class, self._key, Guard(holder._key, token))
+        return type(self)(self._objects, self._key, Guard(holder._key, token))
 
     def _concoord_exists(self) -> bool:
-        return self._objects.exists(self._class, self._key.name)
+        return self._objects.exists(self._concoord_class, self._key.name)
 
     def _concoord_create(self, args: Any, kwargs: Any) -> Any:
         return self._call(CREATE, *args, **kwargs)
@@ -453,28 +460,31 @@ class _Proxy(InProcess):
         self._objects._published.pop(self._key, None)  # noqa: SLF001 - of this module
         return existed
 
-    def __getattr__(self, method: str) -> Any:
-        if method.startswith("_") or not callable(getattr(self._class, method, None)):
-            if method == "guarded_by":
-                return self._guarded_by
-            message = f"{self._class.__name__} has no public method '{method}'"
-            raise AttributeError(message)
-        return functools.partial(self._call, method)
+    def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        kwargs = {name: as_argument(it) for name, it in kwargs.items()}
+        return self._call(method, *map(as_argument, args), **kwargs)
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "guarded_by" and not hasattr(self._concoord_class, name):
+            return self._guarded_by
+        return _forwarding.attribute(self, name)
 
     def __setattr__(self, name: str, value: object) -> None:
-        if name not in self.__slots__:
-            target = f"'{name}' of {self._class.__name__}"
-            raise AttributeError(f"can't set {target}: call a method of it that does so")
+        if name not in _Proxy.__slots__:
+            _forwarding.refuse_assignment(self, name)
         super().__setattr__(name, value)
 
-    def __len__(self) -> Any:
-        return self._call("__len__")
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, _Proxy):
+            return NotImplemented
+        return self._objects is other._objects and self._key == other._key
 
-    def __contains__(self, item: object) -> Any:
-        return self._call("__contains__", item)
+    def __hash__(self) -> int:
+        return hash(self._key)
 
-    def __getitem__(self, key: object) -> Any:
-        return self._call("__getitem__", key)
+    def __repr__(self) -> str:
+        return f"<{self._concoord_class.__qualname__} {self._key.name!r}>"
 
-    def __bool__(self) -> bool:
-        return True
+    __delattr__ = _forwarding.refuse_assignment
+    __bool__ = _forwarding.truth
+    __str__ = _forwarding.text

@@ -92,6 +92,10 @@ class Rules:
     """A timer that fires again starts its jobs with the same step keys."""
     leaves_per_key_to_task: bool = True
     """`start_job` passes `per_key` only if it is given."""
+    sends_common_values: bool = True
+    """A `deque`, a `range` or an array can be sent, and an iterator or a view as its items."""
+    has_facets: bool = True
+    """A result of `concoord.get` has attributes and operators. Its name may be an int or a UUID."""
 
 
 LATEST = Rules()
@@ -113,6 +117,8 @@ VERSION_3 = dataclasses.replace(
     restores_in_parts=False,
     repeats_jobs_of_timers=False,
     leaves_per_key_to_task=False,
+    sends_common_values=False,
+    has_facets=False,
 )
 VERSION_2 = dataclasses.replace(
     VERSION_3,

@@ -11,7 +11,7 @@ import traceback
 import types
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from concoord._concoord import decode, encode, encode_within
+from concoord._concoord import basic_size, decode, encode
 from concoord._interface import module_name
 from concoord._values.exceptions import deserialize_exception, serialize_exception
 from concoord.exception import FatalJobError, RemoteError
@@ -178,7 +178,7 @@ def _dump_part(part: Any, depth: int) -> tuple[str, Any]:
 
 def _is_small(part: object) -> bool:
     try:
-        return encode_within(part, PART_BYTES_MAX) is not None
+        return basic_size(part, PART_BYTES_MAX) is not None
     except Exception:
         return False
 

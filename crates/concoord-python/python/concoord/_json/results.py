@@ -12,7 +12,9 @@ from typing import Any
 from concoord._concoord import encode
 from concoord._json import models
 from concoord._json.shape import SINGLE
+from concoord._values import common, iterators
 from concoord._values.kinds import attributes_of, is_named_tuple
+from concoord.exception import ResultTooLargeError
 
 DEPTH_MAX = 96
 """The limit that the encoding has."""
@@ -39,6 +41,7 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
         raise ValueError(message)
     if id(value) in seen:
         return seen[id(value)][1]
+    value = common.unfrozen(value)
     cls, data = type(value), value
     if models.is_pydantic(cls):
         data = models.dump(value)
@@ -47,6 +50,10 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
     elif (fields := attributes_of(cls)) is not None:
         present = (it for it in fields if hasattr(value, it.name))
         data = {it.key: _plain(getattr(value, it.name), depth + 1, seen) for it in present}
+    elif (size := common.least_bytes(value)) is not None:
+        if size > iterators.BYTES_MAX:
+            raise ResultTooLargeError("the result takes more than 4 MiB")
+        data = _plain(common.data_of(value), depth + 1, seen)
     elif cls is dict:
         data = {key: _plain(each, depth + 1, seen) for key, each in value.items()}
     elif cls in {list, tuple, set, frozenset}:

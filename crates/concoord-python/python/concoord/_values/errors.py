@@ -11,12 +11,15 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord import _traceback
-from concoord._concoord import encode
+from concoord._concoord import basic_size
 
 if TYPE_CHECKING:
     from concoord._values.adapter import Attributes, Values
 
 NAME = "pydantic_core._pydantic_core", "ValidationError"
+
+ENCODED_BYTES_MAX = 256 << 20
+"""The limit of `concoord.encode`."""
 
 INPUT_BYTES_MAX = 16 << 10
 """Limit for the input of one error. Each missing field repeats the input of the whole model."""
@@ -97,6 +100,9 @@ def _stable(value: Any) -> Any:
 def _sendable(value: Any) -> Any:
     """Return the value, or a text if it is large or has no encoding."""
     try:
-        return value if len(encode(value)) <= INPUT_BYTES_MAX else _traceback.cut(value)
+        size = basic_size(value, ENCODED_BYTES_MAX)
+        if size is not None:
+            return value if size <= INPUT_BYTES_MAX else _traceback.cut(value)
     except (TypeError, ValueError):
-        return _traceback.ADDRESS.sub("", repr(value))[:INPUT_BYTES_MAX]
+        pass
+    return _traceback.ADDRESS.sub("", repr(value))[:INPUT_BYTES_MAX]

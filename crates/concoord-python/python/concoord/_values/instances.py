@@ -9,6 +9,7 @@ stand-in (`standin.py`).
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import contextvars
 import datetime
@@ -25,11 +26,13 @@ from concoord._host.state import sentinels
 from concoord._interface import main_module, module_name
 from concoord._values import (
     attrs_classes,
+    common,
     data_classes,
     enums,
     field_types,
     former_names,
     generics,
+    iterators,
     named_tuples,
     pydantic_models,
 )
@@ -67,6 +70,9 @@ _local_modules: contextvars.ContextVar[Container[str] | None] = contextvars.Cont
 
 _has_stand_ins = False
 """It only saves the search for them in most arguments, and so may be true without one."""
+
+_has_endless = False
+"""Whether this call has decoded a value such as a range. It saves a search in each model."""
 
 _misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")
 
@@ -106,7 +112,10 @@ def can_encode_subclass(cls: type) -> bool:
     """Return whether this class has an encoding, or any imported class that counts as one."""
     subclasses: list[type] = type.__subclasses__(cls)
     is_base = any(issubclass(each, cls) for each in _EXACT)
-    return is_base or can_encode(cls) or any(map(can_encode_subclass, subclasses))
+    if any(issubclass(each, cls) for each in common.TYPES) or cls.__module__ == "numpy":
+        return True
+    is_lazy = hasattr(cls, "__next__") or issubclass(cls, iterators.VIEWS)
+    return is_base or is_lazy or can_encode(cls) or any(map(can_encode_subclass, subclasses))
 
 
 def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attributes] | None:
@@ -155,9 +164,16 @@ def deserialize(
     is_argument: bool = False,
 ) -> Any:
     """Create an instance of the class, or a stand-in if the class is missing or has changed."""
-    global _has_stand_ins
+    global _has_stand_ins, _has_endless
     named = dict(fields)
     further = dict(others)
+    if module == common.MODULE and rules.current.sends_common_values:
+        # Replicas must agree, so a worker needs the import by hosted code.
+        numpy = sys.modules["numpy"] if find("numpy", "ndarray") else None
+        if (value := common.build(name, named, numpy)) is not NotImplemented:
+            _has_endless |= common.is_endless(value)
+            return value
+        further.clear()
     sent_names = []
     if rules.current.revives_stand_ins:
         sent_names = former_names.sent_in(further.pop(former_names.ATTRIBUTE, None))
@@ -181,7 +197,8 @@ def deserialize(
 
 def take_mark_of_stand_ins() -> bool:
     """Return whether an argument may have got a stand-in since the last call."""
-    global _has_stand_ins
+    global _has_stand_ins, _has_endless
+    _has_endless = False
     had_stand_ins = _has_stand_ins
     _has_stand_ins = False
     return had_stand_ins
@@ -284,6 +301,8 @@ def _build(cls: type, kind: int, fields: Values, others: Values, *, is_argument:
         return adapter.build(cls, fields, others, is_argument=is_argument)
     if inspect.isabstract(cls):
         return None
+    if _has_endless and (is_argument or BUILT not in others):
+        _refuse_endless(fields, set())
     try:
         if adapter is pydantic_models and generics.ARGUMENTS in others:
             cls = generics.apply(cls, others[generics.ARGUMENTS], _find_argument)
@@ -293,6 +312,27 @@ def _build(cls: type, kind: int, fields: Values, others: Values, *, is_argument:
             raise
         # A validator may raise anything. For a `ValueError`, a client gets an `Unreadable`.
         raise ValueError(repr(error)) from error
+
+
+def _refuse_endless(value: Any, seen: set[int]) -> None:
+    """Raise an error for a part that a validator would turn into a list of any length."""
+    if common.is_endless(value):
+        raise ValueError("a model can't contain a range, or an array of empty rows: send a list")
+    cls: Any = type(value)
+    if id(value) in seen:
+        return
+    seen.add(id(value))
+    parts: Any = ()
+    if issubclass(cls, dict):
+        parts = [*value, *value.values()]
+    elif issubclass(cls, (list, tuple, set, frozenset, collections.deque)):
+        parts = value
+    elif cls is Record:
+        parts = vars(value).values()
+    elif fields_of(cls) is not None:
+        parts = [getattr(value, name, None) for name in fields_of(cls) or ()]
+    for part in parts:
+        _refuse_endless(part, seen)
 
 
 def _find_argument(module: str, name: str) -> type | None:

@@ -18,6 +18,7 @@ from typing import Any
 
 from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
 from concoord._client.aio_classes import awaited_class, proxy_for
+from concoord._client.awaited_proxy import AwaitedProxy, call
 from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
 from concoord._client.class_modules import READY_MADE, ready_made_proxy
 from concoord._client.example_proxies import EXAMPLES, example, with_awaited_operators
@@ -25,7 +26,7 @@ from concoord._client.pages import with_pages
 from concoord._client.session import AsyncSession as Session
 from concoord._open import open_for_asyncio
 
-__all__ = ["Holder", "Proxy", "Session", "Watch", "proxy_for"]
+__all__ = ["AwaitedProxy", "Holder", "Proxy", "Session", "Watch", "call", "proxy_for"]
 
 open = open_for_asyncio  # noqa: A001 - in `__all__`, it would hide the built-in
 

@@ -67,6 +67,7 @@ struct Noted {
 
 impl StepNotes {
     fn is_unrecorded(&self, class: &str, method: &str) -> bool {
+        let method = concoord_protocol::facet::name_in_python(method);
         let methods = self.unrecorded.get(class);
         methods.is_some_and(|it| it.as_ref().is_none_or(|it| it.contains(method)))
     }

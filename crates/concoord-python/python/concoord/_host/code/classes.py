@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import enum
+import functools
 import hashlib
 import os
 import sys
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._facets import Facet, Reach
 from concoord._host import rules
 from concoord._host.code import renames, signatures
+from concoord._host.code.facets import Facets
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
 from concoord._host.code.importer import Importer
 from concoord._host.code.index_keys import KeyReader
@@ -45,6 +48,9 @@ if TYPE_CHECKING:
 
 CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 """Set by `concoord.testing`: check that read-only methods change nothing, which slows each call."""
+
+FACETS_MAX = 256
+"""How many facets of a class are remembered. Clients may ask for any name."""
 
 LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
 """Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
@@ -114,7 +120,7 @@ class HostedClass:
             method: Method(
                 method,
                 attribute,
-                self._checking(attribute) if method in read_only else attribute.__get__,
+                self._checking(attribute.__get__) if method in read_only else attribute.__get__,
                 is_read_only=method in read_only,
                 atomicity=Atomicity.of(attribute),
                 is_internal=method in internal,
@@ -123,6 +129,8 @@ class HostedClass:
             )
             for method, attribute in (callables_of(cls) | internal).items()
         }
+        self._facets = Facets(cls)
+        self.facet = functools.lru_cache(FACETS_MAX)(self._facet)
         members = {key: it for base in reversed(cls.__mro__) for key, it in vars(base).items()}
         functions = (key for key, it in members.items() if type(it) is FunctionType)
         self._atomic = {key: members[key] for key in functions if hasattr(members[key], ATOMIC)}
@@ -136,6 +144,27 @@ class HostedClass:
         self.lost_hook_replacement = lost_hook_replacement(cls)
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
         self.format = RecordFormat(self.serializer)
+
+    def _facet(self, method: str) -> Method | None:
+        """Return what the driver calls for a facet, if the call may use it."""
+        facet = Facet.of(method)
+        # Replicas first need it in different steps, and a signature may run code.
+        with determinism.Apart():
+            found = self._facets.find(facet)
+            if found is None:
+                return None
+            attribute, bind, is_internal = found
+            is_read_only = facet.reach is not Reach.WRITE
+            return Method(
+                method,
+                attribute,
+                self._checking(bind) if is_read_only else bind,
+                is_read_only=is_read_only,
+                atomicity=Atomicity.of(attribute),
+                is_internal=is_internal,
+                wants_command=wants_command(attribute),
+                refusal=None,
+            )
 
     def atomicity(self, method: str) -> Atomicity:
         """Examine the method of a timer or hook. An attribute of the object may replace it."""
@@ -181,11 +210,11 @@ class HostedClass:
         with determinism.unguarded():
             return hashlib.sha256(pickling.dumps(self.serializer.to_value(instance))).digest()
 
-    def _checking(self, attribute: Any) -> Any:
+    def _checking(self, bind: Callable[[Any, type], Any]) -> Any:
         """Return `Method.bind` for a read-only method."""
         if not self._checks_reads:
-            return attribute.__get__
-        return lambda it, cls: _checked(attribute.__get__(it, cls), lambda: self.digest(it))
+            return bind
+        return lambda it, cls: _checked(bind(it, cls), lambda: self.digest(it))
 
     def check_method(self, instance: Any, name: str, method: str, must_exist: bool) -> None:
         """Report a timer's method that an object certainly lacks. This runs none of its code."""

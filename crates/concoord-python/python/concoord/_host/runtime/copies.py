@@ -11,7 +11,7 @@ from concoord._host import rules
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
-from concoord._values import errors
+from concoord._values import errors, iterators
 
 T = TypeVar("T")
 
@@ -34,11 +34,16 @@ def copy(value: T) -> T:
     before = pickled_mappings
     # A deep value is pickled by a thread.
     with unguarded():
-        pickled = pickling.dumps(value)
+        pickled = _dumps(value)
     if pickled_mappings != before:
         raise TypeError(NOT_SENT)
     copied: T = pickle.loads(pickled)  # noqa: S301 - pickled here
     return copied
+
+
+def can_copy(value: Any) -> bool:
+    """Return whether `copy` takes a value."""
+    return _pickle_of(value) is not None
 
 
 def detached(value: Any) -> Any:
@@ -76,6 +81,23 @@ def replace_parts(error: BaseException, parts: list[tuple[Any, bytes | None, Any
         for slot, part in _filled_slots(each).items():
             with contextlib.suppress(KeyError, AttributeError):  # unchanged, or read-only
                 slot.__set__(each, copies[id(part)])
+
+
+def _dumps(value: Any) -> bytes:
+    """Pickle a value. Views arrive as their items, as they would in a message."""
+    try:
+        return pickling.dumps(value)
+    except TypeError:
+        if not rules.current.sends_common_values:
+            raise
+    return pickling.dumps(value, reducer_override=_reduce_view)
+
+
+def _reduce_view(part: Any) -> Any:
+    if isinstance(part, iterators.MAPPING_VIEWS):
+        return dict, (dict(part),)
+    is_built_in = isinstance(part, iterators.BUILT_IN_VIEWS)
+    return (list, (list(part),)) if is_built_in else NotImplemented
 
 
 def _parts_of(error: BaseException) -> tuple[Any, ...]:

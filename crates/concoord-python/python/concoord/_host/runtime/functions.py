@@ -2,25 +2,39 @@
 
 from __future__ import annotations
 
+import abc
+import collections.abc
 import functools
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from concoord._host.runtime import determinism, scope
+from concoord import _forwarding
+from concoord._facets import MISSING, OPERATORS, declared, has_operator
+from concoord._host import rules
+from concoord._host.runtime import copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._in_process import InProcess
-from concoord._interface import ATOMIC
+from concoord._indexing import wraps_list
+from concoord._interface import ATOMIC, is_explicit
 from concoord._old_names import keep_old_name
+from concoord._values.iterators import as_argument, is_iterator
 from concoord._waits import add_timer, check_timer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from concoord._concoord import Running
+    from concoord._forwarding import ObjectName
 
 F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
 
 SESSIONS = range(1 << 64)
+
+_FURTHER_OPERATORS = OPERATORS - {
+    "__len__", "__contains__", "__getitem__", "__bool__", "__str__", "__repr__", "__format__",
+    "__call__", "__next__", "__index__",
+}  # fmt: skip
+"""The last three would make every reference pass for a function, an iterator and a number."""
 
 NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and get it in a method"
 NOT_WITHOUT_CALL = "a constructor also runs without a call of a client: use {} in a method"
@@ -65,14 +79,23 @@ def without_atomic(function: Any) -> Any:
     return function.__wrapped__ if function.__code__ is atomic(atomic).__code__ else function
 
 
-def get(cls: type[T], name: str = "") -> T:
+def get(cls: type[T], name: ObjectName = "", **arguments: Any) -> T:
     """Return another hosted object, whose methods then run as part of the current call.
 
     An atomic method may call any method of it, and a read-only method only read-only ones.
-    Arguments and results are copies. The first call that may change the object creates it.
+    Arguments and results are copies. The first call that may change the object creates it. With
+    further arguments, it is created now unless it exists.
     """
-    running_for("concoord.get").check_get(cls, name)
-    return cast("T", Reference(cls, name))
+    if not rules.current.has_facets and arguments:
+        raise TypeError(f"get() got an unexpected keyword argument {next(iter(arguments))!r}")
+    text: Any = _forwarding.name_text(name) if rules.current.has_facets else name
+    running_for("concoord.get").check_get(cls, text)
+    reference = Reference(cls, text)
+    if arguments and is_explicit(cls):
+        raise TypeError(f"objects of {cls.__name__} need concoord.create(proxy, ...)")
+    if arguments:
+        reference._concoord_create((), arguments)  # noqa: SLF001 - hidden from users
+    return cast("T", reference)
 
 
 def hosted_class(name: str, function: str) -> type[Any]:
@@ -146,7 +169,7 @@ def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> i
 
 
 class Reference(InProcess):
-    """An object that `get` has returned. It has the public methods of its class."""
+    """An object that `get` has returned. `follow_rules` gives it its further operators."""
 
     __slots__ = ("_concoord_class", "_concoord_name")
 
@@ -154,12 +177,27 @@ class Reference(InProcess):
         """Refer to the object with that name."""
         self._concoord_class, self._concoord_name = cls, name
 
-    def __getattr__(self, method: str) -> Callable[..., Any]:
-        """Return a method."""
+    def __getattr__(self, method: str) -> Any:
+        """Return a method, or a copy of an attribute."""
+        if rules.current.has_facets and not method.startswith("_"):
+            if not _forwarding.is_method(self._concoord_class, method):
+                self._concoord_check(method)
+            return _forwarding.attribute(self, method)
         if method.startswith("_") or not callable(getattr(self._concoord_class, method, None)):
             message = f"{self!r} has no public method '{method}'; its attributes are out of reach"
             raise AttributeError(message)
         return functools.partial(_call, self, method)
+
+    def _concoord_check(self, attribute: str) -> None:
+        """Let `hasattr` be false where other objects are out of reach."""
+        try:
+            running_for("concoord.get").check_get(self._concoord_class, self._concoord_name)
+        except RuntimeError as error:
+            raise AttributeError(f"'{attribute}' of {self!r} is out of reach: {error}") from None
+
+    def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        kwargs = {name: _as_argument(it) for name, it in kwargs.items()}
+        return _call(self, method, *map(_as_argument, args), **kwargs)
 
     def _concoord_exists(self) -> bool:
         return running_for("concoord.get").exists(self._concoord_class, self._concoord_name)
@@ -174,15 +212,15 @@ class Reference(InProcess):
 
     def __len__(self) -> int:
         """Call the method of the object."""
-        return cast("int", _call(self, "__len__"))
+        return cast("int", _operate(self, "__len__"))
 
     def __contains__(self, item: object) -> bool:
         """Call the method of the object."""
-        return bool(_call(self, "__contains__", item))
+        return bool(_operate(self, "__contains__", item))
 
     def __getitem__(self, key: object) -> Any:
         """Call the method of the object."""
-        return _call(self, "__getitem__", key)
+        return _operate(self, "__getitem__", key)
 
     def __bool__(self) -> bool:
         """Return True, without a call of `__len__`."""
@@ -205,9 +243,86 @@ class Reference(InProcess):
         return f"<{self._concoord_class.__qualname__} {self._concoord_name!r:.200}>"
 
 
+def follow_rules() -> None:
+    """Add the operators of version 4 to `Reference`, or remove them.
+
+    Before it, Python's own errors and fallbacks are the results.
+    """
+    for name in _FURTHER_OPERATORS:
+        if rules.current.has_facets:
+            setattr(Reference, name, _LOOPS.get(name) or _forwarding.operator(name))
+        elif name in vars(Reference):
+            delattr(Reference, name)
+    # `isinstance(reference, Iterable)` must not depend on whether this worker has asked before.
+    for cls in vars(collections.abc).values():
+        if isinstance(cls, abc.ABCMeta):
+            cls._abc_caches_clear()  # type: ignore[attr-defined]
+
+
+class _Indexed:
+    """Lets Python iterate over an object by its indexes, as it does before version 4."""
+
+    def __init__(self, reference: Reference) -> None:
+        self._reference = reference
+
+    def __len__(self) -> int:
+        return len(self._reference)
+
+    def __getitem__(self, index: int) -> Any:
+        return self._reference[index]
+
+
+def _iterate(reference: Reference) -> Any:
+    """Keep to the indexes where they are right, and the object's own iteration is not possible."""
+    cls = reference._concoord_class  # noqa: SLF001 - hidden from users
+    is_indexed = has_operator(cls, "__getitem__")
+    if is_indexed and declared(cls, "__iter__") is MISSING:
+        return iter(_Indexed(reference))
+    try:
+        return _forwarding.operator("__iter__")(reference)
+    except RuntimeError as error:
+        agrees = issubclass(cls, collections.abc.Sequence) or wraps_list(cls)
+        if is_indexed and agrees and "__iter__, which is not read-only" in str(error):
+            return iter(_Indexed(reference))
+        raise
+
+
+def _reverse(reference: Reference) -> Any:
+    cls = reference._concoord_class  # noqa: SLF001 - hidden from users
+    is_sequence = issubclass(cls, collections.abc.Sequence)
+    if is_sequence or declared(cls, "__reversed__") is MISSING:
+        return reversed(_Indexed(reference))
+    return _forwarding.operator("__reversed__")(reference)
+
+
+_LOOPS = {"__iter__": _iterate, "__reversed__": _reverse}
+
+
+def _as_argument(value: Any) -> Any:
+    """Read an iterator, unless it can be pickled. Then it arrives as a copy."""
+    return value if not is_iterator(value) or copies.can_copy(value) else as_argument(value)
+
+
+def _operate(reference: Reference, name: str, *args: Any) -> Any:
+    cls = reference._concoord_class  # noqa: SLF001 - hidden from users
+    if rules.current.has_facets and has_operator(cls, name):
+        return _forwarding.call(reference, _forwarding.method_for(cls, name), *args)
+    if rules.current.has_facets and name == "__contains__" and has_operator(cls, "__iter__"):
+        return args[0] in iter(cast("Any", reference))
+    if rules.current.has_facets and name == "__len__":
+        # `list` ignores only this error when it asks for the length.
+        raise _NoLengthError(f"{cls.__name__} has no public method '__len__'")
+    return _call(reference, name, *args)
+
+
+class _NoLengthError(TypeError, AttributeError):
+    """The class has no `__len__`."""
+
+
 def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
     cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
     return running_for("concoord.get").call(cls, name, method, args, kwargs)
 
 
+follow_rules()
 keep_old_name(__name__)

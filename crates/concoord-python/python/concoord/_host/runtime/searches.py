@@ -4,23 +4,33 @@ from __future__ import annotations
 
 import base64
 import binascii
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from concoord._argument_types import check_type
 from concoord._concoord import sort_key
 from concoord._host.runtime import key_kinds, key_texts
-from concoord._host.runtime.functions import running_for
+from concoord._host.runtime.functions import get, running_for
 from concoord._host.runtime.key_texts import Range
 from concoord._host.runtime.sorted_dict import END, after, check_bound
 from concoord._host.runtime.zoned_keys import AWARE, values_as_stored
-from concoord._index import COUNTED_MAX, PAGE_ROWS_MAX, Index, Row, Search, indexes_of
+from concoord._index import (
+    AN_INDEX,
+    COUNTED_MAX,
+    PAGE_ROWS_MAX,
+    Index,
+    Row,
+    Search,
+    indexes_of,
+    only_name,
+)
 from concoord._interface import READ_ONLY
 from concoord.exception import TooLargeError
 
 if TYPE_CHECKING:
     from concoord._concoord import RecordRange
+    from concoord._index import IndexOf
 
-AN_INDEX = "an index, such as Order.by_customer"
+T = TypeVar("T")
 
 
 def find(
@@ -47,6 +57,12 @@ def find(
         message = f"a method finds at most {PAGE_ROWS_MAX:,} rows at a time: use limit= and after="
         raise TooLargeError(message)
     return [Row(*it) for it in rows]
+
+
+def one(index: IndexOf[T], /, *values: object) -> T | None:
+    """Return the object with these values in an index, or `None`, as `Session.one` does."""
+    name = only_name(index, find(index, *values, limit=2))
+    return None if name is None else get(index.owner, name)
 
 
 def count(index: Index, /, *values: object, start: object = None, stop: object = None) -> int:

@@ -1,0 +1,132 @@
+//! Finds the *common values* of Python, such as a `deque` or an array of numpy.
+//!
+//! They are encoded as instances of a reserved module, so that all releases can store them and pass them on.
+//! But a worker before version 4 and a client before release 2.3 would make stand-ins of them. Those calls
+//! get the error that they had before these values could travel.
+
+use super::{Arguments, Exception, Instance, Value};
+use crate::call::{Call, Outcome};
+use crate::operation::Operation;
+use crate::transaction;
+
+/// The module of these instances. Python has no such module.
+pub const MODULE: &str = "concoord.common";
+
+/// The uncompared attribute in which a worker gives the error for an older client. A value in a built-in
+/// object lacks it: an error would lose the item of a queue.
+pub const ERROR: &str = "__error__";
+
+/// Replaces the method of a call that a cluster before version 4 must not run. All releases refuse it.
+pub const TOO_NEW: &str = "_this_argument_needs_release_2_3";
+
+impl Outcome {
+    /// Replaces the result of a hosted method by a `TypeError` if it has a common value.
+    pub fn refuse_common_values(&mut self) {
+        let Self::Returned(encoded) = self else { return };
+        let Some(value) = has_module(encoded).then(|| Value::decode(encoded).ok()).flatten() else {
+            return;
+        };
+        let Some(reason) = find(&value, &error_of) else { return };
+        let error = Exception::builtin("TypeError", format!("the result: {reason}"));
+        *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
+    }
+}
+
+/// Returns whether the arguments of a call have a common value, or those of the calls of a transaction.
+pub(super) fn is_in(call: &Call) -> bool {
+    if !has_module(&call.arguments) {
+        return false;
+    }
+    if call.method == Operation::Transaction.method() {
+        return transaction::calls(call).is_ok_and(|calls| calls.iter().any(is_in));
+    }
+    let Ok(arguments) = Arguments::decode(&call.arguments) else { return false };
+    let keyword = arguments.keyword.iter().map(|(_, value)| value);
+    arguments.positional.iter().chain(keyword).any(|value| find(value, &|_| Some("")).is_some())
+}
+
+fn has_module(encoded: &[u8]) -> bool {
+    super::may_have_instances(encoded)
+        && encoded.windows(MODULE.len()).any(|window| window == MODULE.as_bytes())
+}
+
+fn error_of(instance: &Instance) -> Option<&str> {
+    match instance.uncompared.iter().find(|(name, _)| name == ERROR) {
+        Some((_, Value::Str(reason))) => Some(reason),
+        _ => None,
+    }
+}
+
+/// Returns the first text that `pick` has for a common value.
+fn find<'a>(value: &'a Value, pick: &dyn Fn(&'a Instance) -> Option<&'a str>) -> Option<&'a str> {
+    let within = |part: &'a Value| find(part, pick);
+    let named = |parts: &'a [(String, Value)]| parts.iter().find_map(|(_, part)| within(part));
+    if let Value::List(items) | Value::Tuple(items) | Value::Set(items) | Value::FrozenSet(items) =
+        value
+    {
+        items.iter().find_map(within)
+    } else if let Value::Map(pairs) = value {
+        pairs.iter().find_map(|(key, item)| within(key).or_else(|| within(item)))
+    } else if let Value::Exception(exception) = value {
+        let attributes = || named(&exception.details.as_ref()?.attributes);
+        exception.args.iter().find_map(within).or_else(attributes)
+    } else if let Value::Instance(instance) = value {
+        let own = if instance.module == MODULE { pick(instance) } else { None };
+        own.or_else(|| named(&instance.fields)).or_else(|| named(&instance.uncompared))
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::call::ObjectName;
+    use crate::value::InstanceKind;
+
+    fn nested_range(uncompared: Vec<(String, Value)>) -> Value {
+        let range = Instance {
+            kind: InstanceKind::Dataclass,
+            hashable: true,
+            ordered: false,
+            module: MODULE.into(),
+            name: "range".into(),
+            fields: Vec::new(),
+            uncompared,
+        };
+        Value::Map(vec![("key".into(), Value::List(vec![Value::Instance(Box::new(range))]))])
+    }
+
+    fn calls_with(value: Value) -> [Call; 2] {
+        let encode = |it| Arguments { positional: vec![it], keyword: vec![] }.encode().unwrap();
+        let arguments = encode(value);
+        let inner = encode(transaction::argument(&ObjectName::default(), "put", &arguments, None));
+        let method = Operation::Transaction.method().into();
+        [
+            Call { method: "put".into(), arguments, ..Call::default() },
+            Call { method, arguments: inner, ..Call::default() },
+        ]
+    }
+
+    #[test]
+    fn older_cluster_refuses_common_values_but_not_their_bytes() {
+        for call in calls_with(nested_range(vec![])) {
+            assert_eq!(call.before_version_4().unwrap().method, TOO_NEW);
+        }
+        for call in calls_with(Value::Bytes(nested_range(vec![]).encode().unwrap().to_vec())) {
+            assert_eq!(call.before_version_4(), None);
+        }
+    }
+
+    #[test]
+    fn older_client_gets_an_error_only_from_a_worker() {
+        let for_older = |value: Value| {
+            let mut outcome = Outcome::Returned(value.encode().unwrap());
+            outcome.refuse_common_values();
+            outcome
+        };
+        assert!(matches!(for_older(nested_range(vec![])), Outcome::Returned(_)));
+        let marked = nested_range(vec![(ERROR.into(), "cannot encode range".into())]);
+        assert!(matches!(for_older(marked), Outcome::Raised(_)));
+    }
+}

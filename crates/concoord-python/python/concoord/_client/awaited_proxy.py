@@ -1,0 +1,204 @@
+"""The proxies that the `get` of a session for asyncio returns.
+
+Python awaits neither an assignment nor `len`, `in`, `bool` or `for`. These raise an error that has
+the form to await, such as `await cart.__len__()`.
+"""
+
+from __future__ import annotations
+
+import functools
+import typing
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
+
+from concoord import _forwarding
+from concoord._block import open_block
+from concoord._client import class_identity, loop_calls, tracing
+from concoord._client.object_proxy import (
+    BaseObjectProxy,
+    explained,
+    new_proxy,
+    sendable,
+    usual_proxy,
+)
+from concoord._facets import BINARY, OPERATORS, BeyondReachError, has_operator
+from concoord.exception import NoSuchMethodError
+
+if TYPE_CHECKING:
+    from collections.abc import (
+        AsyncIterator,
+        Awaitable,
+        Callable,
+        Coroutine,
+        Generator,
+        Iterable,
+    )
+
+    from _typeshed import SupportsGetItem
+
+K = TypeVar("K")
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+_EXPRESSIONS = BINARY | {
+    "__getitem__", "__call__", "__neg__", "__pos__", "__abs__", "__invert__", "__round__",
+}  # fmt: skip
+"""The operators whose result Python passes on, so that it can be awaited."""
+
+_BY_NAME = OPERATORS - {"__repr__", "__format__"}
+
+
+class Attribute:
+    """A name that is no method of the class. `await` it to read it, or call it."""
+
+    __slots__ = ("_name", "_proxy")
+
+    def __init__(self, proxy: AwaitedProxy[Any], name: str) -> None:
+        """Make no call yet."""
+        self._proxy = proxy
+        self._name = name
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        """Return a copy of the attribute."""
+        return self._read().__await__()
+
+    async def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call what the attribute contains."""
+        return await (await self._read())(*args, **kwargs)
+
+    def __bool__(self) -> NoReturn:
+        """Report the missing `await`."""
+        raise TypeError(f"an attribute is read with `await proxy.{self._name}`")
+
+    def __repr__(self) -> str:
+        """Report the missing `await`."""
+        return f"<await {self._proxy!r}.{self._name}>"
+
+    async def _read(self) -> Any:
+        *attempts, last = _forwarding.reads_of(self._proxy._concoord_class, self._name)  # noqa: SLF001
+        for method in attempts:
+            try:
+                return await _read(self._proxy, self._name, method)
+            except BeyondReachError:
+                continue
+        return await _read(self._proxy, self._name, last)
+
+
+class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
+    """The proxy of an object for asyncio. `await` its calls and its attributes."""
+
+    __slots__ = ()
+
+    @classmethod
+    def _for_class(cls, hosted: type) -> Any:
+        return _proxy_class(hosted)
+
+    def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        args, kwargs = sendable(args, kwargs)
+        # Join at once, so that a call without `await` is not lost.
+        if (block := open_block()) is not None:
+            class_identity.settle(self)
+            return block.join(self._client, method, args, kwargs)
+        return self._send(method, args, kwargs)
+
+    async def _send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        self._use(await class_identity.resolved(self._client, is_awaited=True))
+        send = functools.partial(loop_calls.call, self._client, method, args, kwargs)
+        try:
+            if tracing.is_on():
+                return await tracing.awaited(self._client, self._class, method, send)
+            return await send()
+        except NoSuchMethodError as error:
+            raise explained(error, self._concoord_class, method) from None
+
+    if TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Attribute: ...
+
+        async def __getitem__(self: AwaitedProxy[SupportsGetItem[K, R]], key: K) -> R: ...
+
+    else:
+
+        def __getattribute__(self, name: str) -> Any:
+            """Return a method or an `Attribute`. An operator that is named is a method, too."""
+            cls = type(self)._concoord_class  # noqa: SLF001 - of this class
+            is_operator = name in _BY_NAME and has_operator(cls, name)
+            if name.startswith("_") and not is_operator:
+                return object.__getattribute__(self, name)
+            if is_operator or _forwarding.is_method(cls, name):
+                return functools.partial(_call, self, _forwarding.method_for(cls, name))
+            if open_block() is not None:
+                return _read(self, name, _forwarding.reads_of(cls, name)[0])
+            return Attribute(self, name)
+
+    async def __aiter__(self: AwaitedProxy[Iterable[R]]) -> AsyncIterator[R]:
+        """Yield the items of the object, as they were at one moment."""
+        if not has_operator(self._concoord_class, "__iter__"):
+            raise TypeError(f"{self._concoord_class.__name__!r} object is not iterable")
+        for item in await _call(self, _forwarding.method_for(self._concoord_class, "__iter__")):
+            yield item
+
+
+def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
+    """Return the result of `get` for asyncio."""
+    cls = typing.get_origin(cls) or cls
+    if usual := usual_proxy(cls, "concoord.aio"):
+        return usual(name=_forwarding.name_text(name), session=session, **arguments)
+    return new_proxy(_proxy_class(cls), session, name, arguments)
+
+
+def call(
+    proxy: AwaitedProxy[T],
+    method: Callable[Concatenate[T, P], R],
+    /,
+    *args: P.args,
+    **kwargs: P.kwargs,
+) -> Coroutine[Any, Any, R]:
+    """Call a method in a form that type checkers can check.
+
+    >>> await concoord.aio.call(cart, Cart.add, "tea")
+    """
+    sent: Coroutine[Any, Any, R] = getattr(proxy, method.__name__)(*args, **kwargs)
+    return sent
+
+
+def _call(proxy: AwaitedProxy[Any], method: str, /, *args: Any, **kwargs: Any) -> Any:
+    sent = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - of this module
+    return _converted(sent, functools.partial(_forwarding.received, proxy))
+
+
+def _read(proxy: AwaitedProxy[Any], name: str, method: str) -> Any:
+    sent = proxy._concoord_send(method, (), {})  # noqa: SLF001 - of this module
+    return _converted(sent, functools.partial(_forwarding.received_attribute, proxy, name, _call))
+
+
+def _converted(sent: Any, convert: Callable[[Any], Any]) -> Any:
+    return _forwarding.converted(sent, convert) if open_block() else _awaited(sent, convert)
+
+
+async def _awaited(sent: Awaitable[Any], convert: Callable[[Any], Any]) -> Any:
+    return convert(await sent)
+
+
+@functools.lru_cache(maxsize=1024)
+def _proxy_class(cls: type) -> Any:
+    names = _forwarding.operators_of(cls)
+    if has_operator(cls, "__bool__") or has_operator(cls, "__len__"):
+        names.append("__bool__")
+    operators = {name: _operator(name) for name in names if name != "__format__"}
+    own = {"__slots__": (), "__doc__": cls.__doc__, "_concoord_class": cls}
+    return type(cls.__name__, (AwaitedProxy,), {**operators, **own})
+
+
+def _operator(name: str) -> Callable[..., Any]:
+    def forward(proxy: AwaitedProxy[Any], /, *args: Any, **kwargs: Any) -> Any:
+        cls = proxy._concoord_class  # noqa: SLF001 - of this module
+        joins = name in ("__setitem__", "__delitem__") and open_block() is not None
+        if name in _EXPRESSIONS or joins:
+            return _call(proxy, _forwarding.method_for(cls, name), *args, **kwargs)
+        awaited = name if has_operator(cls, name) else "__len__"
+        advice = "async for" if name == "__iter__" else f"await proxy.{awaited}(...)"
+        raise TypeError(f"Python can't await this operator: write `{advice}`")
+
+    return forward

@@ -1,0 +1,166 @@
+"""The proxies that `Session.get` returns. All their public names are those of the object."""
+
+from __future__ import annotations
+
+import importlib
+import typing
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+
+from concoord import _forwarding
+from concoord._argument_types import check_type
+from concoord._client import class_identity, tracing
+from concoord._client.class_modules import READY_MADE
+from concoord._concoord import BUILTIN_CLASSES, Client
+from concoord._facets import Facet
+from concoord._forwarding import Forwarding
+from concoord._interface import CREATE, is_explicit
+from concoord._values.iterators import as_argument
+from concoord.exception import NoSuchMethodError
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+P = TypeVar("P", bound="BaseObjectProxy")
+
+
+class BaseObjectProxy(Forwarding):
+    """What the proxies for threads and for asyncio share. Nothing here makes a call."""
+
+    __slots__ = ("__weakref__", "_call", "_client")
+
+    _class: ClassVar[str] = ""
+    _client: Client
+    _call: Any
+
+    def __init_subclass__(cls) -> None:
+        """Name the class for `Client`."""
+        if "_concoord_class" in vars(cls):
+            cls._class = class_identity.defining_name(cls._concoord_class)
+
+    def __init__(self, client: Client) -> None:
+        """Call the object through this client."""
+        self._use(client)
+
+    @classmethod
+    def _for_class(cls, hosted: type) -> type[Self]:
+        """Return the subclass for the objects of a class."""
+        proxy: type[Self] = _forwarding.with_operators(typing.cast("type", cls), hosted)
+        return proxy
+
+    def _use(self, client: Client) -> None:
+        object.__setattr__(self, "_client", client)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        """Refuse the assignment. A batch replaces `_call`."""
+        if name != "_call":
+            _forwarding.refuse_assignment(self, name)
+        object.__setattr__(self, name, value)
+
+    def __delattr__(self, name: str) -> None:
+        """Refuse the deletion."""
+        _forwarding.refuse_assignment(self, name)
+
+    def __dir__(self) -> list[str]:
+        """Return the public names of the class."""
+        return [it for it in dir(self._concoord_class) if not it.startswith("_")]
+
+    def __eq__(self, other: object) -> bool:
+        """Return whether both have the same class and name."""
+        if not isinstance(other, BaseObjectProxy):
+            return NotImplemented
+        return (self._class, self._client.name) == (other._class, other._client.name)
+
+    def __hash__(self) -> int:
+        """Hash the class and the name."""
+        return hash((self._class, self._client.name))
+
+    def __repr__(self) -> str:
+        """Return the class and the name."""
+        return f"<{self._concoord_class.__qualname__} {self._client.name!r}>"
+
+    def __copy__(self) -> Self:
+        """Return the proxy, which has no state."""
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the proxy without its connection. The copy connects for itself."""
+        client = self._client
+        address = client.bootstrap, client.timeout, client.name
+        base = type(self).__base__
+        return _copied, (base, self._concoord_class, address, client.guard, client.creation)
+
+
+class ObjectProxy(BaseObjectProxy):
+    """The proxy for threads."""
+
+    __slots__ = ()
+
+    def _use(self, client: Client) -> None:
+        super()._use(client)
+        self._call = tracing.calls_of(client, self._class)
+
+    def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        class_identity.settle(self)
+        args, kwargs = sendable(args, kwargs)
+        try:
+            return self._call(method, *args, **kwargs)
+        except NoSuchMethodError as error:
+            raise explained(error, self._concoord_class, method) from None
+
+    __getattr__ = _forwarding.attribute
+    __bool__ = _forwarding.truth
+    __str__ = _forwarding.text
+
+
+def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
+    """Return the result of `Session.get`."""
+    cls = typing.get_origin(cls) or cls
+    if usual := usual_proxy(cls, "concoord.proxy"):
+        return usual(name=_forwarding.name_text(name), session=session, **arguments)
+    proxy = new_proxy(ObjectProxy._for_class(cls), session, name, arguments)  # noqa: SLF001
+    if arguments:
+        _forwarding.call(proxy, CREATE, **arguments)
+    return proxy
+
+
+def usual_proxy(cls: Any, package: str) -> Any:
+    """Return the proxy class in a package for a built-in or ready-made class, and else `None`."""
+    check_type("cls", cls, type, "a class")
+    is_own = cls.__module__.startswith(("concoord.object.", "concoord.proxy", "concoord.aio"))
+    built_in = (it.rpartition(".")[2] for it in BUILTIN_CLASSES)
+    if is_own and cls.__name__ in {*READY_MADE, *built_in}:
+        return getattr(importlib.import_module(package), cls.__name__)
+    # A class that `proxy_for` or `concoord object` has made.
+    return cls if hasattr(cls, "_open_client") else None
+
+
+def new_proxy(proxy: type[P], session: Any, name: Any, arguments: dict[str, Any]) -> P:
+    """Return a proxy in a session. With arguments, its first call creates the object."""
+    name = _forwarding.name_text(name)
+    check_type("name", name, str, "a str, an int or a UUID")
+    client: Client = session._client.object(proxy, name)  # noqa: SLF001 - of this package
+    if arguments and is_explicit(proxy._concoord_class):  # noqa: SLF001 - of this module
+        raise TypeError(f"objects of {client.class_name} need concoord.create(proxy, ...)")
+    return proxy(client.created_with(arguments) if arguments else client)
+
+
+def sendable(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Replace the arguments that are iterators by their items."""
+    return tuple(map(as_argument, args)), {name: as_argument(it) for name, it in kwargs.items()}
+
+
+def explained(error: NoSuchMethodError, cls: type, method: str) -> NoSuchMethodError:
+    """Return the error for a facet that the replicas have refused."""
+    if ":" not in method or method not in str(error):
+        return error
+    return NoSuchMethodError(
+        f"clients can't use {cls.__name__}.{Facet.of(method).name}: it is internal, the cluster "
+        "has other code, or not all replicas have release 2.3"
+    )
+
+
+def _copied(base: Any, cls: type, address: tuple[Any, ...], guard: Any, creation: Any) -> Any:
+    bootstrap, timeout, name = address
+    proxy = base._for_class(cls)  # noqa: SLF001 - of this module
+    client = class_identity.lazy_client(bootstrap, timeout, proxy, name)
+    return proxy(client.with_parts(guard, creation))

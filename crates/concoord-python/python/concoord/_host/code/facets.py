@@ -1,0 +1,180 @@
+"""Runs the facets of hosted objects. `concoord._facets` says what these are."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Sized
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._facets import (
+    BINARY,
+    CONTAINERS,
+    IN_PLACE,
+    MISSING,
+    OPERATORS,
+    BeyondReachError,
+    Facet,
+    Kind,
+    Reach,
+    declared,
+    has_operator,
+    kind_of,
+    reach_of,
+)
+from concoord._host.runtime import results
+from concoord._host.runtime.functions import atomic, without_atomic
+from concoord._inherited_mark import INTERNAL
+from concoord._interface import ATOMIC
+from concoord._values import instances, iterators
+from concoord._values.marks import Mark
+from concoord.exception import ResultTooLargeError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+INDEXES_MAX = 100_000
+"""A loop by indexes ends after so many items, unless the object has a greater length."""
+
+
+class Runnable(NamedTuple):
+    """How the driver calls a facet."""
+
+    attribute: Any
+    """What the class stores for a method, and otherwise `None`."""
+    bind: Callable[[Any, type], Any]
+    is_internal: bool
+
+
+class Facets:
+    """The facets of a hosted class."""
+
+    def __init__(self, cls: type) -> None:
+        """Examine the class."""
+        self._cls = cls
+        self._internal = INTERNAL.methods_of(cls)
+        self._atomic_generators: dict[str, Any] = {}
+
+    def find(self, facet: Facet) -> Runnable | None:
+        """Return `None` if a call may not use the facet, or not with its reach."""
+        name = facet.name
+        if name.startswith("_"):
+            is_operator = name in OPERATORS and has_operator(self._cls, name)
+            if not is_operator or not facet.is_called:
+                return None
+        if self._is_foreign_class_method(name):
+            return None
+        is_internal = name in self._internal
+        if not facet.is_called:
+            return Runnable(None, lambda it, _: lambda: self._read(it, facet), is_internal)
+        kind = kind_of(self._cls, name)
+        # An ordinary method has one name, for rights, blocks and the history.
+        if kind is Kind.ORDINARY or facet.reach < reach_of(self._cls, name):
+            return None
+        if kind is Kind.METHOD:
+            attribute = self._method(name)
+            return Runnable(attribute, functools.partial(_bind, attribute, name), is_internal)
+        if name == "__iter__":
+            is_internal = "__getitem__" in self._internal
+            return Runnable(None, lambda it, _: lambda: _by_index(it), is_internal)
+        if facet.reach is not Reach.WRITE:
+            return None
+        return Runnable(None, lambda it, _: self._attribute(it, name), is_internal)
+
+    def _is_foreign_class_method(self, name: str) -> bool:
+        """Return whether a library adds this class method. Pydantic's `parse_raw` can unpickle."""
+        if type(declared(self._cls, name)) is not classmethod:
+            return False
+        owner = next(it for it in self._cls.__mro__ if name in vars(it))
+        packages = {it.__module__.partition(".")[0] for it in (owner, self._cls)}
+        return owner not in CONTAINERS and len(packages) > 1
+
+    def _method(self, name: str) -> Any:
+        """Return what the class stores. An atomic generator must end within its savepoint."""
+        found = declared(self._cls, name)
+        if not inspect.isfunction(found) or not hasattr(found, ATOMIC):
+            return found
+        generator = without_atomic(found)
+        if not inspect.isgeneratorfunction(generator):
+            return found
+
+        @functools.wraps(generator)
+        def run(*args: Any, **kwargs: Any) -> Any:
+            return results.items_of(generator(*args, **kwargs))
+
+        return self._atomic_generators.setdefault(name, atomic(run))
+
+    def _attribute(self, instance: Any, name: str) -> Any:
+        value = getattr(instance, name)
+        if inspect.ismethod(value) and value.__name__ in INTERNAL.methods_of(type(value.__self__)):
+            raise AttributeError(f"{self._cls.__name__} has no public method '{name}'")
+        return value
+
+    def _read(self, instance: Any, facet: Facet) -> Any:
+        if facet.reach < self._reach_to_read(instance, facet.name):
+            raise BeyondReachError(f"{self._cls.__name__}.{facet.name} is no stored attribute")
+        value = self._attribute(instance, facet.name)
+        if value is instance:
+            return Mark.ITSELF
+        if not callable(value) or instances.can_encode(type(value)):
+            return value
+        if iterators.is_view(value, instance):
+            return Mark.CALLABLE, iterators.contents(value)
+        return Mark.METHOD if kind_of(self._cls, facet.name) is Kind.ORDINARY else Mark.CALLABLE
+
+    def _reach_to_read(self, instance: Any, name: str) -> Reach:
+        cls = self._cls
+        kind = kind_of(cls, name)
+        if inspect.isfunction(declared(cls, "__getattribute__")):
+            return reach_of(cls, "__getattribute__")
+        if kind is Kind.PROPERTY:
+            return reach_of(cls, name)
+        stored = self._stored(instance, name, kind)
+        if stored is not MISSING:
+            return Reach.WRITE if _is_lazy(stored, instance) else Reach.STORED
+        if kind in (Kind.NOTHING, Kind.SLOT):
+            is_dynamic = has_operator(cls, "__getattr__")
+            return reach_of(cls, "__getattr__") if is_dynamic else Reach.STORED
+        # The state does not show what belongs to the class.
+        return Reach.WRITE if _is_lazy(declared(cls, name), instance) else Reach.READ
+
+    def _stored(self, instance: Any, name: str, kind: Kind) -> Any:
+        if kind is not Kind.SLOT:
+            return vars(instance).get(name, MISSING) if self._cls.__dictoffset__ else MISSING
+        try:
+            return declared(self._cls, name).__get__(instance)
+        except AttributeError:
+            return MISSING
+
+
+def _by_index(instance: Any) -> Iterator[Any]:
+    """Iterate over an object without `__iter__`, whose `__getitem__` may take any key."""
+    for count, item in enumerate(instance):
+        if count == INDEXES_MAX and not (isinstance(instance, Sized) and count < len(instance)):
+            name = type(instance).__name__
+            raise ResultTooLargeError(f"a loop over {name} may never end: give it an __iter__")
+        yield item
+
+
+def _is_lazy(value: Any, instance: Any) -> bool:
+    """Return whether the items of a value are read by running code."""
+    if instances.can_encode(type(value)):
+        return False
+    return iterators.is_iterator(value) or iterators.is_view(value, instance)
+
+
+def _bind(attribute: Any, name: str, instance: Any, cls: type) -> Callable[..., Any]:
+    get = getattr(type(attribute), "__get__", None)
+    method = attribute if get is None else get(attribute, instance, cls)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        result = method(*args, **kwargs)
+        if result is NotImplemented and name in BINARY | IN_PLACE:
+            types = " and ".join(repr(type(it).__name__) for it in (instance, *args))
+            raise TypeError(f"unsupported operand type(s) for {name}: {types}")
+        if result is not instance:
+            return result
+        return results.items_of(result) if name == "__iter__" else Mark.ITSELF
+
+    call.__qualname__ = f"{cls.__qualname__}.{name}"
+    return call

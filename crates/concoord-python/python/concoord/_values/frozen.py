@@ -1,0 +1,169 @@
+"""Makes the copy of an attribute refuse changes, which would be lost."""
+
+from __future__ import annotations
+
+import collections
+import copy
+import dataclasses
+import enum
+import sys
+from typing import TYPE_CHECKING, Any, NoReturn
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+ADVICE = (
+    "this is a copy of an attribute, so the change would be lost: call a method of the object "
+    "that makes it, or change a .copy()"
+)
+
+_CHANGES = (
+    "__setitem__", "__delitem__", "__iadd__", "__isub__", "__imul__", "__ior__", "__iand__",
+    "__ixor__", "append", "appendleft", "extend", "extendleft", "insert", "remove", "pop",
+    "popleft", "popitem", "clear", "sort", "reverse", "rotate", "update", "subtract", "setdefault",
+    "move_to_end", "add", "discard", "difference_update", "intersection_update",
+    "symmetric_difference_update",
+)  # fmt: skip
+
+_OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
+"""Some bases would build the result of these in their subclass."""
+
+_SCALARS = frozenset({str, int, float, bytes, bool, type(None)})
+
+
+def frozen(value: Any) -> Any:
+    """Return a value whose containers refuse changes. It takes over the parts of this one."""
+    return _frozen(value, {})
+
+
+def frozen_callable(items: list[Any] | dict[Any, Any], call: Callable[..., Any]) -> Any:
+    """As `frozen`, for the items of a view that can also be called, as `graph.edges` can."""
+    result = _CALLABLE[type(items)](frozen(items))
+    result.call = call
+    return result
+
+
+def unfrozen(value: Any) -> Any:
+    """Return a plain container with the same items. Return all other values as they are."""
+    base = _BASES.get(type(value))
+    return value if base is None else _filled(_empty_like(value, base), base, value)
+
+
+def _frozen(value: Any, seen: dict[int, tuple[Any, Any]]) -> Any:
+    """`seen` has each value with its result, since a copy within a worker may have cycles."""
+    cls = type(value)
+    if cls in _SCALARS or issubclass(cls, enum.Enum):
+        return value
+    if id(value) in seen:
+        return seen[id(value)][1]
+    if cls in _FROZEN:
+        result = _empty_like(value, _FROZEN[cls])
+        seen[id(value)] = value, result
+        if cls is set:
+            return _filled(result, cls, value)
+        if issubclass(cls, dict):
+            return _filled(result, cls, {key: _frozen(it, seen) for key, it in value.items()})
+        return _filled(result, cls, [_frozen(it, seen) for it in value])
+    if cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_fields")):
+        result = tuple.__new__(cls, [_frozen(it, seen) for it in value])
+        if cls.__dictoffset__:
+            vars(result).update(vars(value))
+        return result
+    seen[id(value)] = value, value
+    for name in _fields(value):
+        object.__setattr__(value, name, _frozen(getattr(value, name), seen))
+    if cls is getattr(sys.modules.get("numpy"), "ndarray", None):
+        value.setflags(write=False)
+    return value
+
+
+def _fields(value: Any) -> list[str]:
+    """Return the fields of a stand-in, a pydantic model, a dataclass or an attrs class."""
+    cls = type(value)
+    if hasattr(cls, "__concoord_origin__") or hasattr(cls, "__pydantic_validator__"):
+        return list(getattr(value, "__dict__", ()))
+    if dataclasses.is_dataclass(cls):
+        fields = dataclasses.fields(cls)
+    else:
+        fields = getattr(cls, "__attrs_attrs__", ())
+    return [it.name for it in fields if hasattr(value, it.name)]
+
+
+def _empty_like(value: Any, cls: Any) -> Any:
+    if issubclass(cls, collections.deque):
+        return cls((), value.maxlen)
+    if issubclass(cls, collections.defaultdict):
+        return cls(value.default_factory)
+    return cls.__new__(cls)
+
+
+def _filled(empty: Any, base: Any, items: Any) -> Any:
+    if issubclass(base, dict):
+        for key, item in items.items():
+            base.__setitem__(empty, key, item)
+    elif base is set:
+        set.update(empty, items)
+    else:
+        base.extend(empty, items)
+    return empty
+
+
+def _refuse(*_: object, **__: object) -> NoReturn:
+    raise TypeError(ADVICE)
+
+
+def _call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+    return self.call(*args, **kwargs)
+
+
+def _plain_copy(self: Any) -> Any:
+    return copy.deepcopy(self)
+
+
+def _of_copy(name: str) -> Any:
+    return lambda self, other: getattr(unfrozen(self), name)(other)
+
+
+def _default(self: Any, key: object) -> Any:
+    if self.default_factory is None:
+        raise KeyError(key)
+    return frozen(self.default_factory())
+
+
+def _frozen_class(base: Any) -> type:
+    members: dict[str, Any] = {
+        "__slots__": (),
+        "copy": _plain_copy,
+        "__copy__": _plain_copy,
+        "__reduce_ex__": _reduced,
+        "__repr__": lambda self: repr(unfrozen(self)),
+    }
+    members |= {name: _refuse for name in _CHANGES if hasattr(base, name)}
+    members |= {name: _of_copy(name) for name in _OF_COPY if hasattr(base, name)}
+    if base is collections.defaultdict:
+        members["__missing__"] = _default
+    return type(f"frozen_{base.__name__}", (base,), members)
+
+
+def _reduced(self: Any, protocol: int) -> Any:
+    """Make pickles and copies plain."""
+    plain = unfrozen(self)
+    if type(plain) is list:
+        return list, (), None, iter(plain)
+    if type(plain) is dict:
+        return dict, (), None, None, iter(plain.items())
+    return plain.__reduce_ex__(protocol)
+
+
+_FROZEN: dict[type, type] = {
+    base: _frozen_class(base)
+    for base in (
+        list, dict, set, collections.deque, collections.OrderedDict, collections.Counter,
+        collections.defaultdict,
+    )
+}  # fmt: skip
+_CALLABLE: dict[type, type] = {
+    base: type("frozen_view", (_FROZEN[base],), {"__slots__": ("call",), "__call__": _call})
+    for base in (list, dict)
+}
+_BASES = {cls: base for base, cls in (*_FROZEN.items(), *_CALLABLE.items())}

@@ -1,0 +1,67 @@
+"""A cluster with replicas of 2.2 refuses facets and common values, and its copies stay equal."""
+
+import collections
+import contextlib
+import shutil
+
+import pytest
+from long.released.builds import python_of
+from market import Cart, Clerk
+from support.cluster import DURABLE, NEVER_ALONE, THIS_BUILD, Cluster
+from support.paths import CLASSES
+
+import concoord
+from concoord.exception import NoSuchMethodError
+
+# The time includes the build of the old release.
+pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
+
+ATTEMPTS = "attribute", "operator", "method in C", "iterable", "number", "encode"
+HOSTED = "-omarket.Clerk", "-omarket.Cart", "-omarket.Stock"
+
+OLD_CLIENT = """
+import sys, concoord
+try:
+    concoord.connect(sys.argv[1]).recent()
+except TypeError as error:
+    print(error)
+"""
+
+
+def results_of_version_3(cluster):
+    with contextlib.closing(concoord.Session(cluster.bootstrap)) as db:
+        clerk = db.get(Clerk)
+        with pytest.raises(NoSuchMethodError, match=r"release 2\.3"):
+            _ = db.get(Cart).ticket
+        with pytest.raises(TypeError, match=r"release 2\.3"):
+            db.get(Cart).add(collections.deque())
+        with pytest.raises(TypeError, match=r"release 2\.3"), db.transaction():
+            db.get(Cart).add(range(3))
+        for method in clerk.recent, clerk.keys, clerk.lazy:
+            with pytest.raises(TypeError, match="cannot encode"):
+                method()
+        return [clerk.attempt(it) for it in ATTEMPTS]
+
+
+@pytest.mark.parametrize("first", ["old", "new"])
+def test_new_calls_begin_with_the_last_replica(tmp_path, monkeypatch, first):
+    monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
+    shutil.copy(CLASSES / "market.py", tmp_path)
+    old = python_of("2.2"), "-m", "concoord"
+    with Cluster(tmp_path, DURABLE, NEVER_ALONE, *HOSTED, size=3) as cluster:
+        cluster.serve(range(3), program=old)
+        expected = results_of_version_3(cluster)
+        for n in (0, 1) if first == "new" else (2, 1):
+            cluster.stop(n)
+            cluster.serve([n], program=THIS_BUILD)
+            assert results_of_version_3(cluster) == expected
+            cluster.compare()
+        last = 2 if first == "new" else 0
+        cluster.stop(last)
+        cluster.serve([last], program=THIS_BUILD)
+        cluster.until(lambda: cluster.status()["version"] == 4)
+        with contextlib.closing(concoord.Session(cluster.bootstrap)) as db:
+            assert db.get(Cart).add(range(3)).items == [range(3)]
+        printed = cluster.output("-c", OLD_CLIENT, cluster.bootstrap, program=old[:1])
+        assert printed == "the result: cannot encode collections.deque\n"
+        cluster.compare()
