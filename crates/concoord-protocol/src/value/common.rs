@@ -27,7 +27,8 @@ impl Outcome {
             return;
         };
         let Some(reason) = find(&value, &error_of) else { return };
-        let error = Exception::builtin("TypeError", format!("the result: {reason}"));
+        let text = format!("the result: {reason}. The call has run, and nothing was undone");
+        let error = Exception::builtin("TypeError", text);
         *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
     }
 }

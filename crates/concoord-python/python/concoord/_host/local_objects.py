@@ -485,6 +485,7 @@ class _Proxy(InProcess):
     def __repr__(self) -> str:
         return f"<{self._concoord_class.__qualname__} {self._key.name!r}>"
 
+    def __bool__(self) -> bool:
+        return True
+
     __delattr__ = _forwarding.refuse_assignment
-    __bool__ = _forwarding.truth
-    __str__ = _forwarding.text

@@ -384,7 +384,7 @@ fn spawn(command: &[OsString], spool_folder: Option<&Path>) -> io::Result<Proces
         .env("LC_ALL", "C.UTF-8")
         .env("TZ", "UTC")
         .env(TUNABLES, tunables())
-        .env(WorkerSpec::SPOOL_VARIABLE, spool_folder.unwrap_or(Path::new("")))
+        .env(WorkerSpec::SPOOL_VARIABLE, spool_folder.map(Path::as_os_str).unwrap_or_default())
         .stdin(Stdio::from(OwnedFd::from(theirs)))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -7,6 +7,7 @@ whether a value is the same for all objects.
 from __future__ import annotations
 
 import ast
+import builtins
 import collections
 import datetime
 import decimal
@@ -37,11 +38,11 @@ class Constant(NamedTuple):
 
     text: str
     code: CodeType
-    constructor: FunctionType
+    namespace: dict[str, Any]
 
     def create(self) -> Any:
         """Return a value that no other object has."""
-        return eval(self.code, self.constructor.__globals__)  # noqa: S307 - of the hosted class
+        return eval(self.code, self.namespace)  # noqa: S307 - of the hosted class
 
 
 @functools.cache
@@ -65,7 +66,7 @@ def constants_of(cls: type) -> dict[str, Constant]:
             if _is_attribute_of(definition, target) and _is_constant(value, constructor):
                 code = compile(ast.Expression(value), constructor.__code__.co_filename, "eval")
                 name = _mangled(base, target.attr)
-                found[name] = Constant(ast.unparse(value), code, constructor)
+                found[name] = Constant(ast.unparse(value), code, constructor.__globals__)
         if "__init__" not in constructor.__code__.co_names:
             break
     # Any other use may change the value.
@@ -76,7 +77,7 @@ def _definition_of(function: Any) -> ast.FunctionDef | None:
     if type(function) is not FunctionType:
         return None
     # Not `inspect.getsource`, which prefers a file of this host to the cluster's.
-    name = function.__globals__.get("__name__")
+    name = function.__globals__.get("__name__", "")
     loader = getattr(sys.modules.get(name), "__loader__", None)
     try:
         source = loader.get_source(name) or ""  # type: ignore[union-attr]
@@ -87,7 +88,7 @@ def _definition_of(function: Any) -> ast.FunctionDef | None:
         return None
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.FunctionDef) and node.name == code.co_name:
-            first_line = min(it.lineno for it in (node, *node.decorator_list))
+            first_line = min([node.lineno, *(it.lineno for it in node.decorator_list)])
             if first_line == code.co_firstlineno and code.co_argcount:
                 return node
     return None
@@ -187,7 +188,7 @@ def _named(node: ast.expr, constructor: FunctionType) -> object:
             *code.co_cellvars,
             *code.co_freevars,
         ):
-            return constructor.__globals__.get(name, constructor.__builtins__.get(name, node))
+            return constructor.__globals__.get(name, getattr(builtins, name, node))
         case ast.Attribute(owner, name) if (found := _named(owner, constructor)) is not owner:
             return getattr(found, name, node)
     return node

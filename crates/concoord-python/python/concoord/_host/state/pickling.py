@@ -54,9 +54,13 @@ class File(Protocol[Result_co]):
         """Return all that was written."""
 
 
+_IN_MEMORY: Callable[[], File[Any]] = io.BytesIO
+
+
 def dumps(value: Any, **hooks: Hook) -> bytes:
     """Pickle a value, however deep it is. `hooks` replace attributes of `pickle.Pickler`."""
-    return collect(value, io.BytesIO, hooks)
+    pickled: bytes = collect(value, _IN_MEMORY, hooks)
+    return pickled
 
 
 def collect(value: Any, new_file: Callable[[], File[Result]], hooks: dict[str, Hook]) -> Result:
@@ -65,7 +69,7 @@ def collect(value: Any, new_file: Callable[[], File[Result]], hooks: dict[str, H
         hooks.setdefault("dispatch_table", {**copyreg.dispatch_table, **reducers})
     try:
         try:
-            if new_file is io.BytesIO and not hooks:
+            if new_file is _IN_MEMORY and not hooks:
                 return pickle.dumps(value, PROTOCOL)  # type: ignore[return-value]
             return _dump(_compiled_pickler, value, new_file(), hooks)
         except RecursionError:
