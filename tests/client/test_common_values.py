@@ -148,7 +148,8 @@ def test_exception_keeps_the_repr_of_a_common_value(db):
 def test_older_client_gets_the_error_of_its_release(address, method, kind):
     with contextlib.closing(RawClient(address, version=3)) as client:
         error = decode(client.call("", method, ending=RAISED))
-    assert (type(error), str(error)) == (TypeError, f"the result: cannot encode {kind}")
+    assert type(error) is TypeError
+    assert str(error).startswith(f"the result: cannot encode {kind}. The call has run")
 
 
 @pytest.mark.heavy

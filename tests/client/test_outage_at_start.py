@@ -28,7 +28,9 @@ def test_all_that_have_a_timeout_or_are_lazy_outlast_a_plain_session() -> None:
 
         def run(command: str, *words: str) -> None:
             options = [command, "-b", address, "--timeout=50s", *words]
-            subprocess.run([*CONCOORD, *options], check=True, stdout=subprocess.DEVNULL)
+            done = subprocess.run([*CONCOORD, *options], check=False, capture_output=True)
+            # `status` may reach the replica before that serves calls, and then says so.
+            assert done.returncode in ({0, 9} if command == "status" else {0}), done
 
         threads = stack.enter_context(ThreadPoolExecutor(5))
         waiting = [threads.submit(increment, session) for session in lazy]

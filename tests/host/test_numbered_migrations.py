@@ -159,6 +159,8 @@ OTHERS = [
     "self.x = []; self.x.append(name)",
     "self.x = 0; self.fill()",
     "self.x = 0; print(self)",
+    "self.x = 0; super().fill()",
+    "self.x = 0; self.__dict__.update(name)",
     "if name: self.x = 0",
     "if name: return\n        self.x = 0",
 ]

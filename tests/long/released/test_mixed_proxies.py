@@ -63,5 +63,5 @@ def test_new_calls_begin_with_the_last_replica(tmp_path, monkeypatch, first):
         with contextlib.closing(concoord.Session(cluster.bootstrap)) as db:
             assert db.get(Cart).add(range(3)).items == [range(3)]
         printed = cluster.output("-c", OLD_CLIENT, cluster.bootstrap, program=old[:1])
-        assert printed == "the result: cannot encode collections.deque\n"
+        assert printed.startswith("the result: cannot encode collections.deque. The call has run")
         cluster.compare()

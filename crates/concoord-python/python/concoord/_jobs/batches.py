@@ -6,7 +6,6 @@ in later turns of a loop, or in siblings that have queued behind it.
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING
 
 from concoord._jobs import sites
@@ -23,11 +22,17 @@ class Batches:
     """What the batches of one run have in common."""
 
     def __init__(self, ledger: Ledger) -> None:
-        """Note what the task had asked for before anything failed."""
-        tries = ledger.tries[:]
-        first_failure = min((it.ended for it in ledger.failed[:]), default=math.inf)
-        self.usual = {_work_of(it) for it in tries if it.asked < first_failure}
-        self.first_steps = set({it.asker: it for it in reversed(tries)}.values())
+        """Note what has come first."""
+        tries = ledger.tries[::-1]
+        seen = (it for it in ledger.failed[::-1] if not it.is_hidden)
+        self._first_asks = {_work_of(it): it.asked for it in tries}
+        self._first_failures = {_work_of(it): it.ended for it in seen}
+        self.first_steps = set({it.asker: it for it in tries}.values())
+
+    def is_usual(self, step: Try, failure: Try) -> bool:
+        """Return whether the task had asked for such a step before any had failed like this one."""
+        first_failure = self._first_failures.get(_work_of(failure), failure.ended)
+        return self._first_asks.get(_work_of(step), step.asked) < first_failure
 
 
 class Batch:
@@ -57,12 +62,11 @@ class Batch:
         return step if is_pause or any(it.has(step.site) for it in self._turned) else None
 
     def _repeats(self, step: Try) -> bool:
-        work = _work_of(step)
-        if work == _work_of(self._failure) or work in self._batches.usual:
+        if self._batches.is_usual(step, self._failure):
             return True
         # A `while` loop that calls other functions is rather a state machine.
         return step.site == self._failure.site and self._loop is not None and self._loop.has_items
 
 
 def _work_of(step: Try) -> Work:
-    return step.site, step.function
+    return step.site[step.guessed_calls :], step.function

@@ -269,7 +269,11 @@ class Run:
         return step
 
     def _note_kin(self, step: Try) -> None:
-        step.site = self._sites.setdefault(site := strands.site_of(step.asker), site)
+        starter = self.strands.starter_of(step.asker)
+        own = sites.current()
+        step.site = self._sites.setdefault(starter + own, starter + own)
+        if own and not step.asker.strand.is_pooled:
+            step.guessed_calls = len(starter)
         step.ancestry = strands.pass_on(step)
         reaction = self.siblings.note(step, self.ledger.failed[:])
         if reaction and step.outcome:
@@ -289,7 +293,7 @@ class Run:
 
         self._has_used_pool = True
         step = self.strands.enclosing_step
-        site = strands.site_of(self.strands.asker()) if self.is_strict else ()
+        site = self.strands.starter_of(self.strands.asker()) + sites.current()
         strand = Strand(step, is_pooled=True, site=site, handled=sys.exc_info()[1])
         branch = branches.current.get()
         context = contextvars.copy_context()

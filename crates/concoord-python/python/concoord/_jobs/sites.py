@@ -7,6 +7,7 @@ import functools
 import inspect
 import linecache
 import sys
+from types import BuiltinFunctionType, FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
@@ -64,8 +65,8 @@ def of_waiting(task: asyncio.Task[Any]) -> Site:
     """Return where another task is suspended."""
     frames = []
     awaited: Any = task.get_coro()
-    while getattr(awaited, "cr_frame", None):
-        frames.append(awaited.cr_frame)
+    while frame := getattr(awaited, "cr_frame", None):
+        frames.append(frame)
         awaited = awaited.cr_await
     return _site_of(frames)
 
@@ -82,9 +83,12 @@ def identity(function: Any) -> object:
     """Return what is equal for the function of each item, such as a lambda in a loop."""
     while type(function) is functools.partial:
         function = function.func
-    if inspect.isroutine(function) or inspect.isclass(function):
-        return getattr(function, "__code__", None) or function.__qualname__
-    return type(function).__qualname__
+    if inspect.ismethod(function):
+        function = function.__func__
+    if isinstance(function, FunctionType):
+        return function.__code__
+    has_name = isinstance(function, type | BuiltinFunctionType)
+    return (function if has_name else type(function)).__qualname__
 
 
 @functools.lru_cache(maxsize=1024)

@@ -31,12 +31,22 @@ class Strands:
         self._outside = Strand(None)
         self._inside = self._outside
         self._older: set[threading.Thread] = set()
+        self._starters: dict[Asker, sites.Site] = {}
 
     def asker(self) -> Asker:
         """Return the caller."""
         # A plain thread inherits no context.
         is_older = threading.current_thread() in self._older
         return Asker(_current.get() or (self._outside if is_older else self._inside), runner())
+
+    def starter_of(self, caller: Asker) -> sites.Site:
+        """Return the site of the code that has started the caller, as far as that is known."""
+        owner = caller.strand.owner
+        if not isinstance(owner, asyncio.Task) or caller.is_owner:
+            return caller.strand.site
+        if caller not in self._starters:
+            self._starters[caller] = sites.of_waiting(owner)
+        return self._starters[caller]
 
     @property
     def enclosing_step(self) -> Try | None:
@@ -86,14 +96,6 @@ def pass_on(step: Try) -> Mapping[Asker, int]:
     if _current.get() is not None:
         current_ancestry.set(ancestry)
     return ancestry
-
-
-def site_of(caller: Asker) -> sites.Site:
-    """Return the site of the caller, after that of the code which has started it."""
-    owner = caller.strand.owner
-    if isinstance(owner, asyncio.Task) and not caller.is_owner:
-        return sites.of_waiting(owner) + sites.current()
-    return caller.strand.site + sites.current()
 
 
 def runner() -> object:

@@ -31,6 +31,8 @@ CONTAINERS = (
     *(list, dict, set, frozenset, tuple, bytearray, SortedDict),
     *(collections.deque, collections.Counter, collections.OrderedDict, collections.defaultdict),
 )
+BY_ANY_NAME = {"__dict__", "setattr", "__setattr__", "vars"}
+"""With these, a method may change any attribute."""
 
 
 class Constant(NamedTuple):
@@ -61,7 +63,10 @@ def constants_of(cls: type) -> dict[str, Constant]:
         own = [it for it in ast.walk(definition) if _is_attribute_of(definition, it)]
         names = [_mangled(base, it.attr) for it in own]  # type: ignore[attr-defined]
         mentions.update(names)
-        mentions.update(_used_by_methods(cls, names))
+        used = _used_by_methods(cls, names)
+        if not BY_ANY_NAME.isdisjoint([*names, *used]):
+            return {}
+        mentions.update(used)
         for target, value in _assignments(definition):
             if _is_attribute_of(definition, target) and _is_constant(value, constructor):
                 code = compile(ast.Expression(value), constructor.__code__.co_filename, "eval")
@@ -107,8 +112,10 @@ def _passes_itself_on(method: ast.FunctionDef) -> bool:
     """Return whether a function other than a constructor gets the object, and may change it."""
     for node in ast.walk(method):
         match node:
-            case ast.Call(ast.Attribute(_, "__init__") | ast.Name("super")):
+            case ast.Call(ast.Attribute(_, "__init__") | ast.Name("super" | "type" | "isinstance")):
                 continue
+            case ast.Call(ast.Attribute(ast.Call(ast.Name("super")))):
+                return True
             case ast.Call(_, arguments, keywords):
                 if any(_is_self(method, it) for it in (*arguments, *(it.value for it in keywords))):
                     return True

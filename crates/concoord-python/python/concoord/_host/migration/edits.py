@@ -8,9 +8,16 @@ from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host.code.index_keys import assigned_in
-from concoord._host.migration.checks import MigrationError, assigned_by_class, hook_of, migrating
+from concoord._host.migration.checks import (
+    MIGRATE,
+    MigrationError,
+    assigned_by_class,
+    hook_of,
+    migrating,
+)
 from concoord._host.migration.constants import Constant, constants_of
 from concoord._host.migration.rollback import Direction
+from concoord._numbered import migrations_of
 
 if TYPE_CHECKING:
     from concoord._host.code.classes import HostedClass
@@ -129,8 +136,11 @@ class Edit:
 
 @functools.cache
 def _assigned_anywhere(cls: type) -> set[str]:
+    """Leave out the migrations, which keep the names of their time."""
+    migrations = [getattr(cls, MIGRATE, None), *migrations_of(cls).values()]
     members = (it for base in cls.__mro__ for it in vars(base).values())
-    return {name for it in members for name in assigned_in(it)}
+    methods = (it for it in members if all(it is not other for other in migrations))
+    return {name for it in methods for name in assigned_in(it)}
 
 
 def _has_default(cls: type, name: str) -> bool:
