@@ -15,7 +15,7 @@ import pytest
 from market import Cart, Clerk, Shelf, Stock
 
 import concoord
-from concoord.exception import AccessDeniedError, ConcoordError
+from concoord.exception import AccessDeniedError, ConcoordError, ObjectCrashedError
 from concoord.testing import Cluster
 
 CONCOORD = sys.executable, "-m", "concoord"
@@ -101,6 +101,23 @@ def test_error_names_the_right_and_methods_need_none(session_with):
         _ = db.get(Cart).total
     assert len(db.get(Cart, "mine").add("tea")) == 1
     assert db.get(Clerk).attempt("attribute") == []
+
+
+def test_results_that_could_not_travel_need_the_right(session_with):
+    for method in "recent", "keys":
+        with pytest.raises(TypeError, match="needs a token with --attributes"):
+            getattr(session_with("call *").get(Clerk), method)()
+        assert len(getattr(session_with("call *, attributes *").get(Clerk), method)()) == 1
+
+
+def test_block_of_a_facet_holds_for_each_reach(address, session_with):
+    cart = session_with("call *, attributes *").get(Cart, "blocked")
+    for name in "take_all", "_write:total":
+        words = "calls", "block", f"Cart.{name}", "--name=blocked", "-b", address
+        subprocess.run([*CONCOORD, *words], check=True)
+    for use in lambda: cart.take_all(), lambda: cart.total:
+        with pytest.raises(ObjectCrashedError, match="blocked"):
+            use()
 
 
 def test_right_to_attributes_lists_and_finds_nothing(session_with):

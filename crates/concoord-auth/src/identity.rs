@@ -50,6 +50,14 @@ pub enum Identity {
 }
 
 impl Identity {
+    /// Returns whether it may get the results that could not travel in release 2.2. A method such as
+    /// `items` may show much that its token was never meant to see.
+    #[must_use]
+    pub fn gets_common_values(&self) -> bool {
+        let Self::Client { rights, .. } = self else { return true };
+        rights.has_any(Right::Attributes)
+    }
+
     /// Checks whether this identity may call a method of an object.
     ///
     /// `class` is the dotted name of the class, also for the default object.

@@ -81,6 +81,12 @@ impl Rights {
         self
     }
 
+    /// Returns whether it has this very right, for any object.
+    #[must_use]
+    pub fn has_any(&self, right: Right) -> bool {
+        self.0.iter().any(|(granted, _)| *granted == right)
+    }
+
     /// Returns whether a client with these rights may call the method.
     ///
     /// `class` is the dotted name of the class, also for the default object.

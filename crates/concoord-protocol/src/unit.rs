@@ -8,6 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::call::{CallId, ObjectName};
+use crate::facet::name_in_python;
 
 /// Loading an object for a timer or a hook counts as this method. It is blocked if several objects of a
 /// class fail to load. Then only calls run the timers and hooks of that class.
@@ -150,7 +151,7 @@ impl MethodName {
     /// Whether it is this one.
     #[must_use]
     pub fn is(&self, class: &str, method: &str) -> bool {
-        self.method == method && self.class == class
+        name_in_python(&self.method) == name_in_python(method) && self.class == class
     }
 }
 

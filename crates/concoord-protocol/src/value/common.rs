@@ -20,14 +20,15 @@ pub const ERROR: &str = "__error__";
 pub const TOO_NEW: &str = "_this_argument_needs_release_2_3";
 
 impl Outcome {
-    /// Replaces the result of a hosted method by a `TypeError` if it has a common value.
-    pub fn refuse_common_values(&mut self) {
+    /// Replaces the result of a hosted method by a `TypeError` if it has a common value. `needed` is what
+    /// the client lacks.
+    pub fn refuse_common_values(&mut self, needed: &str) {
         let Self::Returned(encoded) = self else { return };
         let Some(value) = has_module(encoded).then(|| Value::decode(encoded).ok()).flatten() else {
             return;
         };
         let Some(reason) = find(&value, &error_of) else { return };
-        let text = format!("the result: {reason}. The call has run, and nothing was undone");
+        let text = format!("the result: {reason}. The call has run, but its result needs {needed}");
         let error = Exception::builtin("TypeError", text);
         *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
     }
@@ -123,7 +124,7 @@ mod tests {
     fn older_client_gets_an_error_only_from_a_worker() {
         let for_older = |value: Value| {
             let mut outcome = Outcome::Returned(value.encode().unwrap());
-            outcome.refuse_common_values();
+            outcome.refuse_common_values("release 2.3");
             outcome
         };
         assert!(matches!(for_older(nested_range(vec![])), Outcome::Returned(_)));

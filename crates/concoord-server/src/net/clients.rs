@@ -473,11 +473,13 @@ impl Clients {
         if let Answer::Reply { sequence, .. } | Answer::Parked { sequence } = answer {
             self.metrics.call_answered(sequence, &client.calls);
         }
-        if let Answer::Reply { outcome, .. } = &mut answer
-            && client.version < Version::V4
-        {
-            outcome.make_plain();
-            outcome.refuse_common_values();
+        if let Answer::Reply { outcome, .. } = &mut answer {
+            if client.version < Version::V4 {
+                outcome.make_plain();
+                outcome.refuse_common_values("release 2.3");
+            } else if !client.authorizer.identity().gets_common_values() {
+                outcome.refuse_common_values("a token with --attributes");
+            }
         }
         // The core knows neither the sockets nor the publishers.
         if let Answer::Status(status) = &mut answer {

@@ -1,6 +1,7 @@
 //! What a worker knows about all objects of a class. Each class has one record for that.
 
 use bytes::Bytes;
+use concoord_protocol::facet::name_in_python;
 use concoord_protocol::unit::Block;
 use pyo3::prelude::*;
 
@@ -185,7 +186,8 @@ impl Headers {
 
     pub(crate) fn is_blocked(&self, key: &Key, method: &str) -> bool {
         self.of(&key.class, |header| {
-            let mut blocks = header.blocks.iter().filter(|block| block.method == method);
+            let is_meant = |blocked| name_in_python(blocked) == name_in_python(method);
+            let mut blocks = header.blocks.iter().filter(|block| is_meant(&block.method));
             blocks.any(|block| block.name.as_ref().is_none_or(|name| **name == *key.name))
         })
     }
