@@ -5,11 +5,13 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 from support.folders import OPEN, SHOP, Project
 from support.needs import require
+from support.paths import CONCOORD
 from support.servers import reserved_port
 from support.waiting import until
 
@@ -30,7 +32,7 @@ class Cart:
 
 if __name__ == "__main__":
     db = concoord.open("./data", Cart)
-    print(concoord.proxy_for(Cart)(session=db, name="ada").add("tea"))
+    print(db.get(Cart, "ada").add("tea"))
 """
 
 
@@ -158,6 +160,25 @@ def test_forked_child_keeps_the_folder_and_restarts_its_replica(project: Project
         assert child.ask("cart.add(2)") == "2"
         project.kill_replica()
         assert child.ask("cart.add(3)") == "3"
+
+
+def test_fork_installs_no_code_under_its_parent(project: Project) -> None:
+    edit = "open('shop.py', 'a').write('# an edit')"
+    fork = f"import os\nif os.fork(): os.wait()\nelse: {edit}; concoord.open('./data', shop)"
+    assert "another program has" in project.python("-c", OPEN + fork).stderr
+
+
+def test_command_runs_the_jobs_of_a_folder(project: Project) -> None:
+    tasks = "from concoord.proxy import Jobs\njobs = Jobs('127.0.0.1:1', name='q')\n"
+    project.write("tasks.py", tasks + "@jobs.task\ndef double(job, it): return 2 * it")
+    command = [*CONCOORD, "worker", "tasks:jobs", "-b", "./data"]
+    with project.running(OPEN) as program:
+        assert program.ask("(handle := db.jobs('q').start('double', args=[2])).status()") == "ready"
+        with subprocess.Popen(command, cwd=project.folder) as worker:
+            try:
+                assert program.ask("handle.result()") == "4"
+            finally:
+                worker.terminate()
 
 
 def test_folder_stays_open_until_its_last_session_is_closed(project: Project) -> None:

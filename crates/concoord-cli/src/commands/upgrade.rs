@@ -305,7 +305,10 @@ fn look_ahead(
         return match rehearse(client, options, first) {
             Ok(_) => Ok(None),
             Err(Failure { exit: Exit::Refused, message }) => Ok(Some(message)),
-            Err(failure) => Err(failure),
+            Err(Failure { message, .. }) => {
+                note(format!("Warning: the rehearsal has not ended: {message}"));
+                Ok(None)
+            }
         };
     }
     if let Some(folder) = &options.backups

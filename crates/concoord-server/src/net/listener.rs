@@ -134,6 +134,10 @@ impl Listener {
             Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
                 let (stream, _) = accepted?;
                 let uid = stream.peer_cred()?.uid();
+                // A folder belongs to its user, whatever tokens that user's key has signed.
+                if self.tcp.is_none() && uid != 0 && uid != geteuid().as_raw() {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
                 let stream = AsyncStream::of_unix_socket(OwnedFd::from(stream.into_std()?).into())?;
                 return Ok(Accepted::Local { stream, uid });
             }
@@ -229,6 +233,7 @@ impl Acceptor {
                         }
                         strangers.add(accepted.source(), Rc::clone(&self).handshake(accepted));
                     }
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                     Err(error) => {
                         tracing::warn!("a connection can't be accepted: {error}");
                         tokio::time::sleep(ACCEPT_PAUSE).await;

@@ -109,6 +109,9 @@ impl DevCluster {
         if let Some(data_dir) = &self.data_dir {
             // It leaves the terminal's session, which the leader of a process group can't do.
             command.arg(data_dir).args(["--alone", "-a", "127.0.0.1"]);
+            if !data_dir.join("identity").exists() {
+                command.args(["--packages", "patch"]);
+            }
             command.env(CONSOLE_VARIABLE, self.console_file());
         } else {
             command.arg(self.folder.join(port)).args(["-b", &self.bootstrap()]).process_group(0);

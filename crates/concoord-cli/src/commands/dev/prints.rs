@@ -41,5 +41,7 @@ impl Prints {
 /// Returns what a worker has printed, if the line is such a record.
 fn printed(line: &str) -> Option<&str> {
     let (_time, record) = line.split_once(' ')?;
-    record.trim_start().strip_prefix("INFO worker: ")
+    let (level, text) = record.trim_start().split_once(" worker: ")?;
+    // A printed line that begins with a level is logged at that level.
+    (level == "INFO" || text.contains(MARK)).then_some(text)
 }

@@ -22,8 +22,7 @@ def run_with_folder(arguments: list[str]) -> int:
         return run(arguments, sys.executable)
     name = arguments[index].removeprefix("--boot=")
     try:
-        with opening(Path(name).expanduser().resolve(), (), _TIMEOUT_SECONDS) as opened:
-            address = opened.folder.address
+        address = address_for(name)
     except FolderError as error:
         sys.stderr.write(f"concoord: {error}\n")
         return _EXIT_STORAGE
@@ -35,6 +34,19 @@ def run_with_folder(arguments: list[str]) -> int:
         leave_all_folders()
 
 
+def address_for(name: str) -> str:
+    """Return the value of `-b`. If that is a folder, keep it open, and return its address."""
+    if not _is_folder(name):
+        return name
+    with opening(Path(name).expanduser().resolve(), (), _TIMEOUT_SECONDS) as opened:
+        return opened.folder.address
+
+
+def _is_folder(name: str) -> bool:
+    identity = Path(name, "identity")
+    return name.startswith(FOLDER_STARTS) and os.access(identity.expanduser(), os.F_OK)
+
+
 def _index_of_folder(arguments: list[str]) -> int | None:
     # A replica can't join a folder. `worker` becomes another program, which opens it itself.
     if arguments[1] in {"replica", "worker"}:
@@ -44,7 +56,6 @@ def _index_of_folder(arguments: list[str]) -> int | None:
             break
         if word.startswith("--boot=") or arguments[index - 1] in {"-b", "--boot"}:
             name = word.removeprefix("--boot=")
-            identity = Path(name, "identity").expanduser()
-            if name.startswith(FOLDER_STARTS) and os.access(identity, os.F_OK):
+            if _is_folder(name):
                 return index
     return None

@@ -34,7 +34,7 @@ class Folder:
     def __init__(self, path: Path) -> None:
         """Open the folder at an absolute path, or create it."""
         self.path = path
-        _create(path)
+        _create(path, 0o700)
         self.descriptor = os.open(f"{path}/.", os.O_RDONLY)
         self._status = os.fstat(self.descriptor)
         # No other folder gets these numbers while a program or the replica has this one open.
@@ -79,16 +79,18 @@ class Folder:
     def check_no_other_replica(self) -> None:
         """Refuse a folder that a replica has locked. Call this while none of `open` can run."""
         try:
-            lock = os.open("lock", os.O_RDONLY, dir_fd=self.descriptor)
+            with no_fork:
+                lock = PrivateFile(os.open("lock", os.O_RDONLY, dir_fd=self.descriptor))
         except FileNotFoundError:
             return
-        with open(lock, errors="replace") as file:  # noqa: PTH123 - no path
+        with lock:
             end = time.monotonic() + _DYING_SECONDS
-            while not try_lock(lock, fcntl.LOCK_SH):
+            while not try_lock(lock.descriptor, fcntl.LOCK_SH):
                 if time.monotonic() > end:
+                    process = os.read(lock.descriptor, 20).decode(errors="replace").strip()
                     raise FolderError(
-                        f"{self.path} is in use by a replica (process {file.read(20).strip()}): "
-                        "open its address instead, or stop it"
+                        f"{self.path} is in use by a replica (process {process}): open its "
+                        "address instead, or stop it"
                     )
                 time.sleep(POLL_SECONDS)
 
@@ -102,12 +104,12 @@ class Folder:
         os.close(self.descriptor)
 
 
-def _create(path: Path) -> None:
+def _create(path: Path, mode: int) -> None:
     """Create a folder with its parents, so that they survive a loss of power."""
     if path.exists():
         return
-    _create(path.parent)
-    path.mkdir(exist_ok=True)
+    _create(path.parent, 0o777)
+    path.mkdir(mode, exist_ok=True)
     parent = os.open(path.parent, os.O_RDONLY)
     try:
         os.fsync(parent)

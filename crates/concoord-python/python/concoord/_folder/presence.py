@@ -30,6 +30,12 @@ _RETRY_SECONDS = 5
 _END_SECONDS_MAX = 10
 """How long the last program waits for the end of the replica."""
 
+_QUIET_SECONDS = 30
+"""After this time, a program says why it waits."""
+
+_ANSWER_SECONDS_MAX = 300
+"""How long it waits for the replica of another program, whatever the timeout of its calls."""
+
 _by_address: dict[str, _Presence] = {}
 
 
@@ -54,7 +60,7 @@ def opening(path: Path, classes: Sequence[str], timeout: float) -> Iterator[Open
             client = Client.patient(folder.address, timeout)
             try:
                 with folder.gate() as gate:
-                    wait_for_lock(gate.descriptor)
+                    _pass_gate(gate.descriptor, path)
                     yield _enter(folder, client, classes)
             except BaseException:
                 client.close()
@@ -79,6 +85,16 @@ def leave_all_folders() -> None:
     while _by_address:
         _, presence = _by_address.popitem()
         presence.leave()
+
+
+def _pass_gate(gate: int, path: Path) -> None:
+    """Wait for the lock. Its holder may be migrating the objects, so there is no limit."""
+    end = time.monotonic() + _QUIET_SECONDS
+    while not try_lock(gate):
+        if time.monotonic() > end:
+            sys.stderr.write(f"concoord: waiting for another program that is opening {path}\n")
+            wait_for_lock(gate)
+        time.sleep(POLL_SECONDS)
 
 
 def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
@@ -108,7 +124,7 @@ def _wait_for_replica(
     launcher: Launcher, folder: Folder, classes: Sequence[str], timeout: float
 ) -> None:
     """Start the replica, or wait for another program's. That one may die at any moment."""
-    end = time.monotonic() + timeout
+    end = time.monotonic() + min(timeout, _ANSWER_SECONDS_MAX)
     with contextlib.closing(Client.patient(folder.address, 0.5)) as probe:
         while True:
             launcher.start_replica_if_none(classes)
@@ -139,6 +155,8 @@ class _Presence:
         self._launcher = Launcher(folder)
         self._watcher: threading.Thread | None = None
         self._has_left = threading.Event()
+        self.has_forked = False
+        """If so, the lock does not tell whether another process has the folder open."""
 
     def join(self) -> bool:
         """Wait until no replica is ending. Return whether another program has the folder open."""
@@ -146,7 +164,7 @@ class _Presence:
         is_alone = try_lock(self._programs)
         wait_for_lock(self._programs, fcntl.LOCK_SH)
         self._console.claim()
-        return not is_alone
+        return self.has_forked or not is_alone
 
     def watch(self) -> None:
         """From now on, start the replica again whenever it has ended, and show its output."""
@@ -202,9 +220,14 @@ class _Presence:
             return is_held and try_lock(programs.descriptor, fcntl.LOCK_SH)
 
 
+def _note_fork() -> None:
+    for presence in list(_by_address.values()):
+        presence.has_forked = True
+
+
 def _watch_after_fork() -> None:
     for presence in _by_address.values():
         presence.watch_after_fork()
 
 
-os.register_at_fork(after_in_child=_watch_after_fork)
+os.register_at_fork(before=_note_fork, after_in_child=_watch_after_fork)

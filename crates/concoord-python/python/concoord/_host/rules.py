@@ -90,6 +90,8 @@ class Rules:
     """An operator can restore an object in several calls, and several objects in a transaction."""
     repeats_jobs_of_timers: bool = True
     """A timer that fires again starts its jobs with the same step keys."""
+    knows_newer_classes: bool = True
+    """A class may have numbered migrations, or be explicit because of its constructor."""
     leaves_per_key_to_task: bool = True
     """`start_job` passes `per_key` only if it is given."""
     sends_common_values: bool = True
@@ -116,6 +118,7 @@ VERSION_3 = dataclasses.replace(
     puts_items_away=False,
     restores_in_parts=False,
     repeats_jobs_of_timers=False,
+    knows_newer_classes=False,
     leaves_per_key_to_task=False,
     sends_common_values=False,
     has_facets=False,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 
+from concoord._folder.commands import address_for
 from concoord._host.code import class_names
 from concoord._host.code.load import LoadError, load_module
 from concoord._jobs.tasks import Registry
@@ -43,7 +44,7 @@ def main() -> int:
     try:
         jobs = find_jobs(module_name, variable)
         if boot:
-            jobs.connect_to(*boot)  # type: ignore[attr-defined]
+            jobs.connect_to(*map(address_for, boot))  # type: ignore[attr-defined]
         # This does nothing if the module has set up logging itself.
         handler = logging.StreamHandler()
         handler.setFormatter(HarmlessFormatter("%(asctime)s %(levelname)s %(message)s"))

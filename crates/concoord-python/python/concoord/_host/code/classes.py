@@ -29,6 +29,7 @@ from concoord._host.state.serializer import ObjectSerializer, describe
 from concoord._index import indexes_of
 from concoord._interface import (
     ATOMIC,
+    EXPLICIT,
     READ_ONLY,
     callables_of,
     interface_of,
@@ -303,8 +304,12 @@ class Classes(dict[str, HostedClass]):
         for name, hosted in self.items():
             if hosted.key_readers or hosted.is_explicit:
                 determinism.check_version_3(f"{name} has indexes or explicit creation, which")
-            if hosted.migrations:
-                determinism.check_version_3(f"{name} has numbered migrations, which")
+            is_implied = hosted.is_explicit and not hasattr(hosted.cls, EXPLICIT)
+            if (hosted.migrations or is_implied) and not rules.current.knows_newer_classes:
+                what = (
+                    "numbered migrations" if hosted.migrations else "a constructor with arguments"
+                )
+                raise RuntimeError(f"{name} has {what}: that needs cluster version 4")
 
     def can_wake(self) -> bool:
         """Return whether any method gets its `Command`, and so could wake a parked call."""

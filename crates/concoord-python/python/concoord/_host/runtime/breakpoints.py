@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from types import FrameType
 
 CONSOLE_VARIABLE = "CONCOORD_CONSOLE"
+_GLANCE_SECONDS = 0.1
 
 
 def install() -> None:
@@ -62,11 +63,31 @@ def _debugger(console: Path) -> Any:
     return Debugger(stdout=sys.stdout, skip=["concoord.*"], nosigint=True, readrc=False)
 
 
+class _Keyboard:
+    """Reads the terminal until another program takes the console over."""
+
+    def __init__(self, console: Path) -> None:
+        self._console = console
+        self._claimed_ns = console.stat().st_mtime_ns
+        self._terminal = _open_terminal(console)
+
+    def readline(self) -> str:
+        import select
+
+        while self._console.stat().st_mtime_ns == self._claimed_ns:
+            if select.select([self._terminal], [], [], _GLANCE_SECONDS)[0]:
+                return os.read(self._terminal, 4096).decode(errors="replace")
+        return ""
+
+    def close(self) -> None:
+        os.close(self._terminal)
+
+
 @contextlib.contextmanager
 def _at_prompt(console: Path, debugger: Any) -> Iterator[None]:
     with (
         console.with_name("breakpoint").open("w") as lock,
-        open(_open_terminal(console), errors="replace") as debugger.stdin,
+        contextlib.closing(_Keyboard(console)) as debugger.stdin,
         open(_open_terminal(console), "w", 1, errors="replace") as debugger.stdout,
     ):
         fcntl.flock(lock, fcntl.LOCK_EX)
