@@ -95,7 +95,7 @@ pub(crate) fn set(
     new: Option<&Record>,
     budget: &mut Budget,
 ) -> Result<Option<Record>> {
-    // The new value is in memory already.
+    // Spool the old value only if a new one occupies memory, too.
     let folder = new.and_then(|_| Path::new(to.path()?).parent());
     let (mut id, old) = get(to, table, key, folder)?.unzip();
     let [old_bytes, new_bytes] = [old.as_ref(), new].map(|it| it.map_or(0, |it| it.value.len()));

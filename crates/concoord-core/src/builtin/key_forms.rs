@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use concoord_protocol::value::{DEFAULTS, Instance, InstanceKind, Value, may_have_instances};
 
 use super::stored_value::{Key, StoredValue};
+use crate::object::Warning;
 
 /// A search tries each subset of at most so many fields: the last ones, where new fields usually are.
 const FIELDS_MAX: usize = 4;
@@ -75,7 +76,7 @@ impl StoredShapes {
         }
     }
 
-    /// The limit bounds the work for a call. Beyond it, a search misses some shape anyway.
+    /// The limit bounds the work for a call. With more shapes than a search tries, one is named anyway.
     fn of_class(&self, class: &str) -> impl Iterator<Item = &Shape> {
         let from_first = self.0.range(Shape { class: class.into(), ..Shape::default() }..);
         let shapes = from_first.map(|(shape, _)| shape).take_while(move |it| it.class == class);
@@ -111,9 +112,9 @@ impl KeyForms {
         })
     }
 
-    /// Returns a class of this key that has changed since some key was stored, so that none of the forms
+    /// Names a class of this key that has changed since some key was stored, so that none of the forms
     /// would find that one.
-    pub(super) fn changed_class(mut self, stored: &StoredShapes) -> Option<String> {
+    pub(super) fn changed_class(mut self, stored: &StoredShapes) -> Option<Warning> {
         let mut present = BTreeMap::new();
         each_instance(&mut self.value, &mut |instance| {
             if let Some(shape) = Shape::of(instance) {
@@ -133,7 +134,7 @@ impl KeyForms {
             let mut others = stored.of_class(&new.class).filter(|it| !present.contains_key(it));
             others.any(|old| has_changed(old, new, defaulted))
         });
-        changed.map(|(new, _)| new.class.clone())
+        changed.map(|(new, _)| Warning::ChangedKeyClass(new.class.clone()))
     }
 
     fn without(&self, omitted: &[&Field]) -> Key {

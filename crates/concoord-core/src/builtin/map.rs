@@ -259,11 +259,11 @@ impl Object for Map {
             return None;
         }
         let key = Key::of(&Value::decode(sent).ok()?).ok()?;
-        let class = self.entries.changed_class(&key)?;
+        let warning = self.entries.changed_class(&key)?;
         if self.entries.get(&self.entries.resolve(key, Version::V4)).is_some() {
             return None;
         }
-        Some(Warning::ChangedKeyClass(class))
+        Some(warning)
     }
 
     fn sends_changes(&self) -> bool {

@@ -19,7 +19,7 @@ use super::key_forms::{KeyForms, StoredShapes, have_same_fields};
 use super::stored_value::{Key, StoredValue};
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Container, Context, ItemChange, Items, ListedItem, SavedItem};
+use crate::object::{BoundCall, Container, Context, ItemChange, Items, ListedItem, SavedItem, Warning};
 
 /// Maximum bytes of an id that is saved within the key of its entry.
 const SHORT_ID_BYTES_MAX: usize = 256;
@@ -246,8 +246,8 @@ impl<T: TableItem> Table<T> {
         self.iter().map(|(key, _)| key)
     }
 
-    /// Returns a class of this key that had other fields, or another module, when some key was stored.
-    pub(crate) fn changed_class(&self, key: &Key) -> Option<String> {
+    /// Names a class of this key that had other fields, or another module, when some key was stored.
+    pub(crate) fn changed_class(&self, key: &Key) -> Option<Warning> {
         KeyForms::of(key).changed_class(&self.shapes)
     }
 

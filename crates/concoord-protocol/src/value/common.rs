@@ -7,7 +7,6 @@
 use super::{Arguments, Exception, Instance, Value};
 use crate::call::{Call, Outcome};
 use crate::operation::Operation;
-use crate::transaction;
 
 /// The module of these instances. Python has no such module.
 pub const MODULE: &str = "concoord.common";
@@ -36,15 +35,25 @@ impl Outcome {
 
 /// Returns whether the arguments of a call have a common value, or those of the calls of a transaction.
 pub(super) fn is_in(call: &Call) -> bool {
-    if !has_module(&call.arguments) {
-        return false;
+    if call.method != Operation::Transaction.method() {
+        return is_in_arguments(&call.arguments);
     }
-    if call.method == Operation::Transaction.method() {
-        return transaction::calls(call).is_ok_and(|calls| calls.iter().any(is_in));
-    }
-    let Ok(arguments) = Arguments::decode(&call.arguments) else { return false };
+    let is_in_call = |inner: &Value| {
+        let Value::List(parts) = inner else { return false };
+        parts.iter().any(|part| matches!(part, Value::Bytes(it) if is_in_arguments(it)))
+    };
+    suspect(&call.arguments).is_some_and(|calls| calls.positional.iter().any(is_in_call))
+}
+
+fn is_in_arguments(encoded: &[u8]) -> bool {
+    let Some(arguments) = suspect(encoded) else { return false };
     let keyword = arguments.keyword.iter().map(|(_, value)| value);
     arguments.positional.iter().chain(keyword).any(|value| find(value, &|_| Some("")).is_some())
+}
+
+/// Decodes arguments only if they may have a common value.
+fn suspect(encoded: &[u8]) -> Option<Arguments> {
+    has_module(encoded).then(|| Arguments::decode(encoded).ok())?
 }
 
 fn has_module(encoded: &[u8]) -> bool {
@@ -84,6 +93,7 @@ fn find<'a>(value: &'a Value, pick: &dyn Fn(&'a Instance) -> Option<&'a str>) ->
 mod tests {
     use super::*;
     use crate::call::ObjectName;
+    use crate::transaction;
     use crate::value::InstanceKind;
 
     fn nested_range(uncompared: Vec<(String, Value)>) -> Value {

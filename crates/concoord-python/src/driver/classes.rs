@@ -100,24 +100,22 @@ impl Class {
     }
 
     /// Returns a method, or what stands for a [`Facet`].
-    pub(crate) fn method(&self, name: &str) -> Option<Arc<Method>> {
+    pub(crate) fn method(&self, py: Python<'_>, name: &str) -> Option<Arc<Method>> {
         if Facet::of(name).is_none() {
             return self.methods.get(name).cloned();
         }
         // This runs no code of the class, and so can fail only for lack of memory or stack.
-        Python::attach(|py| {
-            let facet = self.python.facet(py, name);
-            let facet = facet.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()??;
-            facet.extract().ok().map(Arc::new)
-        })
+        let facet = self.python.facet(py, name);
+        let facet = facet.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()??;
+        facet.extract().ok().map(Arc::new)
     }
 
-    pub(crate) fn public_method(&self, name: &str) -> Option<Arc<Method>> {
-        self.method(name).filter(|method| !method.is_internal)
+    pub(crate) fn public_method(&self, py: Python<'_>, name: &str) -> Option<Arc<Method>> {
+        self.method(py, name).filter(|method| !method.is_internal)
     }
 
-    pub(crate) fn has_public_read(&self, name: &str) -> bool {
-        self.public_method(name).is_some_and(|method| method.is_read_only)
+    pub(crate) fn has_public_read(&self, py: Python<'_>, name: &str) -> bool {
+        self.public_method(py, name).is_some_and(|method| method.is_read_only)
     }
 }
 

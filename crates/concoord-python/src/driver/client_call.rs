@@ -59,7 +59,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
 
     /// The log contains a read if that acknowledges replies. Its object then counts as changed, too.
     pub(super) fn access(&self, key: &Key) -> Access {
-        let method = key.class.public_method(&self.call.method);
+        let method = key.class.public_method(self.py, &self.call.method);
         if method.is_some_and(|it| it.changes_nothing()) {
             Access::LoggedRead
         } else {
@@ -116,7 +116,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         } else if let Some(object) = frame.changed() {
             self.call_changing(frame, object)?
         } else {
-            let method = frame.key.class.public_method(&self.call.method);
+            let method = frame.key.class.public_method(self.py, &self.call.method);
             self.call_read_only(frame, &method.expect("only a method is run as a read"))?
         };
         self.end_or_park(frame, returned)
@@ -145,7 +145,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
                 Ok(py.None().into_bound(py))
             });
         }
-        let Some(method) = frame.key.class.public_method(&call.method) else {
+        let Some(method) = frame.key.class.public_method(self.py, &call.method) else {
             return Err(Failure::no_such_method(call));
         };
         self.change(frame, method.atomicity, |given| {
@@ -278,7 +278,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         if let Some(kwargs) = &kwargs
             && let Ok(Some(called)) = kwargs.get_item("call")
             && let Ok(method) = called.extract::<String>()
-            && key.class.has_public_read(&method)
+            && key.class.has_public_read(self.py, &method)
         {
             counted_as.method = method;
         }
@@ -299,7 +299,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
 
     /// Returns `None` if the method may change its object.
     fn read_if_possible(&self, frame: &Frame) -> Result<Option<Outcome>, Failure> {
-        let Some(method) = frame.key.class.public_method(&self.call.method) else {
+        let Some(method) = frame.key.class.public_method(self.py, &self.call.method) else {
             return Ok(None);
         };
         let is_json = is_marked(&self.call.arguments);

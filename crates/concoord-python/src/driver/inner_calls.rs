@@ -69,7 +69,7 @@ impl<'a, 'py> Target<'a, 'py> {
 
     pub(super) fn call(&self, name: &str, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
         let class = &self.key.class.name;
-        let Some(method) = self.key.class.method(name) else {
+        let Some(method) = self.key.class.method(arguments.py(), name) else {
             let name = name_in_python(name);
             return Err(PyAttributeError::new_err(format!(
                 "{class} has no public method '{name}'"

@@ -41,7 +41,7 @@ pub(super) fn run(
 fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
     let ClientCall { py, runner, call, .. } = *client_call;
     let key = prepare(py, runner, call);
-    let is_read = key.as_ref().is_ok_and(|key| key.class.has_public_read(&call.method));
+    let is_read = key.as_ref().is_ok_and(|key| key.class.has_public_read(client_call.py, &call.method));
     runner.notes().begin_part(call, is_read);
     let reply = match key {
         Ok(key) => {
@@ -66,7 +66,7 @@ fn prepare(py: Python<'_>, runner: &Runner, call: &MethodCall) -> PyResult<Key> 
 fn access(client_call: &ClientCall<'_, '_>, key: &Key) -> Access {
     let ClientCall { py, runner, call, .. } = *client_call;
     let objects = runner.objects();
-    if key.class.has_public_read(&call.method) {
+    if key.class.has_public_read(client_call.py, &call.method) {
         // All replicas load the object, even if the call is then refused.
         objects.find(py, key);
         return Access::Only(Mode::Read);
