@@ -29,7 +29,7 @@ class Almanac:
 
 
 class Lax:
-    async def pages(self):
+    def pages(self):
         yield 1
 
     async def fetch(self):

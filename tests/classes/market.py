@@ -50,12 +50,12 @@ class Cart:
     def currency(cls):
         return cls.CURRENCY
 
-    def take_all(self):
+    def take_all(self):  # concoord: ignore
         while self.items:
             yield self.items.pop()
 
     @concoord.atomic
-    def take_until(self, bad):
+    def take_until(self, bad):  # concoord: ignore
         while self.items:
             if (item := self.items.pop()) == bad:
                 raise ValueError(bad)

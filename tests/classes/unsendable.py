@@ -84,7 +84,7 @@ class Shop:
         yield
 
     @staticmethod
-    def generator():
+    def bad_generator():
         yield
 
     @concoord.readonly

@@ -12,10 +12,10 @@ import urllib.parse
 import urllib.request
 
 import pytest
-from market import Cart, Clerk, Shelf, Stock
+from market import Cart, Clerk, Stock
 
 import concoord
-from concoord.exception import AccessDeniedError, ConcoordError, ObjectCrashedError
+from concoord.exception import AccessDeniedError, ObjectCrashedError
 from concoord.testing import Cluster
 
 CONCOORD = sys.executable, "-m", "concoord"
@@ -41,7 +41,7 @@ numbers = itertools.count()
 
 @pytest.fixture(scope="module")
 def address():
-    with Cluster(1, [Cart, Clerk, Shelf, Stock]) as cluster:
+    with Cluster(1, [Cart, Clerk, Stock]) as cluster:
         with contextlib.closing(concoord.Session(cluster.address)) as db:
             concoord.create(db.get(Cart, "ada"), "ada")
         yield cluster.address
@@ -154,13 +154,6 @@ def test_call_does_no_more_than_its_name_allows(address, method):
 def test_search_calls_no_facet(session_with, method):
     with pytest.raises(TypeError, match="no read-only method"):
         list(session_with("admin *").find(Cart.by_owner, "ada", call=method))
-
-
-def test_older_proxy_with_an_older_token_iterates_only_where_that_is_right(session_with):
-    db = session_with("call *")
-    assert list(concoord.proxy_for(Shelf)(session=db)) == ["a", "b"]
-    with pytest.raises(ConcoordError, match="--attributes"):
-        list(concoord.proxy_for(Cart)(session=db))
 
 
 def test_gateway_calls_no_facet(address):

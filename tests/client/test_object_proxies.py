@@ -17,7 +17,13 @@ from market import Cart, Clerk, Dynamic, Lookup, Plain, Shelf, Stock
 
 import concoord
 from concoord import aio
-from concoord.exception import FenceError, ResultTooLargeError, TooLargeError, TransactionError
+from concoord.exception import (
+    ConcoordWarning,
+    FenceError,
+    ResultTooLargeError,
+    TooLargeError,
+    TransactionError,
+)
 from concoord.object.jobs import Jobs
 from concoord.proxy import Lock, Semaphore
 from concoord.testing import Cluster, LocalObjects
@@ -61,7 +67,8 @@ def test_all_public_names_belong_to_the_object(db, name):
 
 def test_operators_are_those_of_the_class(db, name):
     cart = same = db.get(Cart, name)
-    assert not cart
+    is_local = isinstance(db, LocalObjects)
+    assert bool(cart) is is_local
     cart += ["tea", "jam"]
     cart[0] = "milk"
     assert cart is same
@@ -72,7 +79,7 @@ def test_operators_are_those_of_the_class(db, name):
         ["milk", "jam"] * 2,
     )
     assert "jam" in cart
-    assert str(cart) == f"{cart}" == "milk and jam"
+    assert str(cart) == f"{cart}" == (repr(cart) if is_local else "milk and jam")
     with pytest.raises(TypeError, match="unsupported operand"):
         cart - 1
     plain = db.get(Plain, "p")
@@ -185,7 +192,8 @@ def test_methods_use_other_objects_in_the_same_way(db):
 
 
 def test_read_only_method_still_iterates_by_read_only_indexes(db):
-    assert db.get(Clerk).books() == (["a", "b"], ["b", "a"])
+    with pytest.warns(ConcoordWarning, match="indexes of Shelf"):
+        assert db.get(Clerk).books() == (["a", "b"], ["b", "a"])
 
 
 def test_stored_copy_of_an_attribute_survives_an_undo(db, name):

@@ -376,8 +376,8 @@ def test_field_without_an_encoding_is_named(shop: Any) -> None:
         shop.echo(Page(items=[object()]))
 
 
-def test_range_never_reaches_a_validator(shop: Any) -> None:
-    with pytest.raises(ValueError, match="can't contain a range"):
+def test_long_range_never_reaches_a_validator(shop: Any) -> None:
+    with pytest.raises(ValueError, match="more than 4 MiB"):
         shop.echo(Page.model_construct(items=range(10**18)))
 
 

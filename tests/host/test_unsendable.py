@@ -41,7 +41,7 @@ def test_local_objects_report_them_and_refuse_only_calls_that_must_fail(collecto
     objects = LocalObjects(Shop)
     assert named(" ".join(collector.findings)) == BAD
     shop = objects.get(Shop)
-    for method in [*(name for name in BAD if "result" not in name), "silenced"]:
+    for method in [*(name for name in BAD if "async" in name), "silenced"]:
         with pytest.raises(TypeError, match=f"Shop.{method} is a.*would not run it"):
             getattr(shop, method)()
     assert objects.names(Shop) == []
@@ -53,7 +53,7 @@ def test_local_objects_report_them_and_refuse_only_calls_that_must_fail(collecto
 @pytest.mark.parametrize(("version", "words"), [(1, "cannot encode"), (2, "would not run it")])
 def test_worker_hosts_the_class_and_keeps_the_errors_of_version_1(version, words) -> None:
     with WorkerProcess("unsendable.Shop", version=version) as worker:
-        assert words in str(worker.call("generator").error)
+        assert words in str(worker.call("bad_generator").error)
         assert words in str(worker.read("bad_async_generator").error)
         assert worker.call("add") == 1
 

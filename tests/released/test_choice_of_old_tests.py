@@ -4,7 +4,7 @@ from textwrap import dedent
 from types import SimpleNamespace
 
 import pytest
-from long.released.old_suites import python_definitions, rust_definitions
+from long.released.old_suites import old_conftest, python_definitions, rust_definitions
 from long.released.old_suites.exclusions import FILE, Exclusions
 from long.released.old_suites.tree import RELEASES
 from long.released.old_suites.verdict import Outcome, check
@@ -218,6 +218,21 @@ def test_exclusion_that_matches_nothing_fails():
     assert Exclusions.parse(text, "2.1").remaining(tests, ".py") == tests
     with pytest.raises(AssertionError, match="matches nothing"):
         Exclusions.parse(text, "2.0").remaining(tests, ".py")
+
+
+def test_exclusion_of_a_case_keeps_the_other_cases(monkeypatch):
+    test = "tests/test_a.py::test_it"
+    exclusions = Exclusions.parse("2.0 corrected: a reason\n    test_a.py::test_it[a?b]", "2.0")
+    assert exclusions.remaining([test], ".py") == [test]
+    monkeypatch.setenv("OLD_SUITE_EXCLUDED_CASES", " ".join(exclusions.cases))
+    items = [
+        SimpleNamespace(nodeid=f"{test}[{it}]", callspec=SimpleNamespace(id=it))
+        for it in ("a b", "c")
+    ]
+    old_conftest.pytest_collection_modifyitems(items)
+    assert [it.callspec.id for it in items] == ["c"]
+    with pytest.raises(AssertionError, match="matches nothing"):
+        old_conftest.pytest_collection_modifyitems(items)
 
 
 @pytest.mark.parametrize("line", ["test_a.py", "test_a.py: old -> new"])

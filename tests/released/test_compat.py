@@ -232,7 +232,7 @@ def test_later_rules_of_the_check_are_notes():
         done = run("check", "--json", name, code=14, folder=CLASSES)
         return [each["rule"] for each in json.loads(done.stdout)]
 
-    assert rules("almanac.Lax") == ["async", "async", "readonly", "network"]
+    assert rules("almanac.Lax") == ["generator", "async", "readonly", "network"]
     with compat("2.0"):
         assert run("check", "almanac.Lax", folder=CLASSES).stderr.count(": note: ") == 4
         assert rules("almanac.Wrong") == ["host"]

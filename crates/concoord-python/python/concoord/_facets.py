@@ -47,6 +47,12 @@ READERS = BINARY | {
 }  # fmt: skip
 """The facets of the `CONTAINERS` that only read."""
 
+_CALLED_BY_READERS = {
+    "__getitem__", "__setitem__", "__missing__", "__getattribute__", "__iter__", "__len__",
+    "__contains__", "items", "keys", "most_common",
+}  # fmt: skip
+"""Readers may call these of a subclass, as `OrderedDict.copy` calls the first two."""
+
 MISSING: Any = object()
 
 _METHOD_TYPES = (staticmethod, classmethod, functools.partialmethod, functools.singledispatchmethod)
@@ -151,11 +157,10 @@ def _is_listed_reader(cls: type, name: str) -> bool:
     owner = next((it for it in cls.__mro__ if name in vars(it)), None)
     if name not in READERS or owner not in CONTAINERS:
         return False
-    if name == "__getitem__" and declared(cls, "__missing__") is not MISSING:
+    looks_up = name == "__getitem__" or owner is collections.Counter
+    if looks_up and declared(cls, "__missing__") is not MISSING:
         is_counted = declared(cls, "__missing__") is collections.Counter.__missing__
         if not is_counted and not _is_marked(declared(cls, "__missing__")):
             return False
-    # A reader in C may call these of a subclass, as `OrderedDict.copy` calls `__getitem__`.
-    called = {"__getitem__", "__iter__", "__len__", "__contains__", "items", "keys"}
     own = (vars(it) for it in cls.__mro__[:-1] if it not in CONTAINERS)
-    return all(_is_marked(each[it]) for each in own for it in called & each.keys())
+    return all(_is_marked(each[it]) for each in own for it in _CALLED_BY_READERS & each.keys())

@@ -23,6 +23,7 @@ from concoord._facets import (
     kind_of,
     reach_of,
 )
+from concoord._values import own_copies
 from concoord._values.frozen import frozen, frozen_callable
 from concoord._values.marks import Mark
 
@@ -33,6 +34,12 @@ ObjectName = str | int | uuid.UUID
 
 _SPECIAL = {"__bool__", "__str__", "__repr__"}
 """Python has these for all objects, so each kind of proxy decides what they do."""
+
+_AT_ONCE = {
+    "__len__", "__contains__", "__iter__", "__reversed__", "__format__", "__int__", "__float__",
+    "__complex__", "__index__",
+}  # fmt: skip
+"""Python itself uses the results of these operators."""
 
 
 class Forwarding:
@@ -45,6 +52,9 @@ class Forwarding:
     def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Make a call, or add it to the open transaction."""
         raise NotImplementedError
+
+    def _concoord_need_result(self, what: str) -> None:
+        """Raise an error if the next call would return `None` in place of its result."""
 
 
 def name_text(name: Any) -> Any:
@@ -86,7 +96,7 @@ def reads_of(cls: type, name: str) -> list[str]:
 
 def received(proxy: Any, result: Any) -> Any:
     """Return what the caller gets for the result of a method."""
-    return proxy if result is Mark.ITSELF else result
+    return proxy if result is Mark.ITSELF or own_copies.take(result) else result
 
 
 def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value: Any) -> Any:
@@ -121,6 +131,7 @@ def attribute(proxy: Forwarding, name: str) -> Any:
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
     if is_method(cls, name):
         return functools.partial(call, proxy, method_for(cls, name))
+    proxy._concoord_need_result(f"the attribute '{name}'")  # noqa: SLF001 - of this module
     *attempts, last = reads_of(cls, name)
     convert = functools.partial(received_attribute, proxy, name, call)
     for method in attempts:
@@ -141,14 +152,19 @@ def truth(proxy: Forwarding) -> bool:
     """Return `bool` of the object."""
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
     name = next((it for it in ("__bool__", "__len__") if has_operator(cls, it)), None)
-    return name is None or bool(call(proxy, method_for(cls, name)))
+    return name is None or bool(_call_at_once(proxy, name))
 
 
 def text(proxy: Forwarding) -> str:
     """Return `str` of the object. Python's default has an address, so the proxy replaces it."""
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
     name = next((it for it in ("__str__", "__repr__") if has_operator(cls, it)), None)
-    return repr(proxy) if name is None else str(call(proxy, method_for(cls, name)))
+    return repr(proxy) if name is None else str(_call_at_once(proxy, name))
+
+
+def _call_at_once(proxy: Forwarding, name: str) -> Any:
+    proxy._concoord_need_result(name)  # noqa: SLF001 - of this module
+    return call(proxy, method_for(proxy._concoord_class, name))  # noqa: SLF001 - of this module
 
 
 def operator(name: str) -> Callable[..., Any]:
@@ -160,6 +176,8 @@ def operator(name: str) -> Callable[..., Any]:
             if name in BINARY | IN_PLACE:
                 return NotImplemented
             raise TypeError(f"{cls.__name__!r} object has no operator {name}")
+        if name in _AT_ONCE:
+            proxy._concoord_need_result(name)  # noqa: SLF001 - of this module
         result = call(proxy, method_for(cls, name), *args, **kwargs)
         if name in ("__iter__", "__reversed__"):
             return iter(result)

@@ -97,7 +97,7 @@ def interface_of(cls: type) -> Interface:
     """Return the interface of a class: its public methods, in order of definition."""
     methods = [_method(cls, INIT, inspect.getattr_static(cls, "__init__"))]
     if is_explicit(cls):
-        # This tells all proxies that their own arguments must create no object.
+        # This tells proxies without the class that their own arguments must create no object.
         methods.append(methods[0]._replace(name=CREATE, returns="bool"))
     methods += [_method(cls, name, attribute) for name, attribute in callables_of(cls).items()]
     return Interface(f"{module_name(cls)}.{cls.__qualname__}", _doc(cls), methods)
@@ -125,9 +125,12 @@ def callables_of(cls: type, *, internal: bool = False) -> dict[str, Any]:
 
 def is_explicit(cls: type) -> bool:
     """Return whether a class has only the objects that `concoord.create` has made."""
-    if hasattr(cls, EXPLICIT):
-        return bool(getattr(cls, EXPLICIT))
-    return _needs_arguments(cls)
+    return is_declared_explicit(cls) if hasattr(cls, EXPLICIT) else _needs_arguments(cls)
+
+
+def is_declared_explicit(cls: type) -> bool:
+    """Return whether a class says so itself. Then the arguments of a proxy create no object."""
+    return bool(getattr(cls, EXPLICIT, False))
 
 
 def _needs_arguments(cls: type[Any]) -> bool:

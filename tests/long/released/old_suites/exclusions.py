@@ -25,6 +25,8 @@ class Exclusions:
     """Those of one release. Each must match something."""
 
     patterns: list[str]
+    cases: list[str]
+    """The patterns that end in `[CASE]`. `old_conftest.py` applies them."""
 
     @classmethod
     def parse(cls, text: str, release: str) -> Exclusions:
@@ -43,11 +45,12 @@ class Exclusions:
             assert all(".py::" in it or ".rs::" in it for it in line.split()), f"no test: {line}"
             if release in releases:
                 patterns += line.split()
-        return cls(patterns)
+        cases = [it for it in patterns if it.endswith("]")]
+        return cls([it for it in patterns if it not in cases], cases)
 
     def remaining(self, tests: list[str], suffix: str) -> list[str]:
         """Return the tests that are not excluded, given all of the files with that suffix."""
-        for pattern in self.patterns:
+        for pattern in self.patterns + [it.partition("[")[0] for it in self.cases]:
             if f"{suffix}::" in pattern:
                 assert matching(tests, [pattern]), f"the exclusion {pattern} matches nothing"
         excluded = set(matching(tests, self.patterns))

@@ -1,5 +1,6 @@
 """Becomes the `conftest.py` in the root of a release. It reports to `PythonSuite`."""
 
+import fnmatch
 import os
 from pathlib import Path
 
@@ -10,6 +11,15 @@ import concoord
 
 def pytest_configure() -> None:
     assert Path(concoord.__file__).parent == Path(os.environ["OLD_SUITE_PACKAGE"])
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    for pattern in os.environ["OLD_SUITE_EXCLUDED_CASES"].split():
+        test, _, case = pattern.removesuffix("]").partition("[")
+        cases = [it for it in items if fnmatch.fnmatch(it.nodeid.partition("[")[0], f"*/{test}")]
+        excluded = [it for it in cases if fnmatch.fnmatch(it.callspec.id, case)]
+        assert excluded or not cases, f"the exclusion {pattern} matches nothing"
+        items[:] = [it for it in items if it not in excluded]
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from long.released.old_suites.exclusions import FILE, Exclusions
 from long.released.old_suites.python_definitions import tests_folder
 from long.released.old_suites.verdict import Outcome
 from support.paths import ROOT
@@ -20,13 +21,15 @@ PACKAGE = ROOT / "crates/concoord-python/python/concoord"
 
 
 class PythonSuite:
-    """A test is a function, with all its parameters."""
+    """A test is a function, with all its cases that are not excluded."""
 
     def __init__(self, tree: Tree, package: Path = PACKAGE) -> None:
         self._tree = tree
         self._alone: set[str] = set()
         self._report = tree.folder / "report"
         self._variables = {"OLD_SUITE_PACKAGE": package, "OLD_SUITE_REPORT": self._report}
+        cases = Exclusions.parse(FILE.read_text(), tree.release).cases
+        self._variables["OLD_SUITE_EXCLUDED_CASES"] = " ".join(cases)
         if package != PACKAGE:
             self._variables["PYTHONPATH"] = package.parent
         shutil.copy(Path(__file__).with_name("old_conftest.py"), tree.folder / "conftest.py")

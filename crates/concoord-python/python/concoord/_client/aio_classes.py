@@ -56,7 +56,9 @@ def proxy_for(cls: type) -> Any:
 @functools.lru_cache(maxsize=1024)
 def _proxy_class(cls: type, _functions: object) -> Any:
     class_identity.defining_name(cls)
-    return awaited_class(interface_of(cls), Proxy)
+    proxy = awaited_class(interface_of(cls), Proxy)
+    proxy._concoord_class = cls  # noqa: SLF001 - of this package
+    return proxy
 
 
 def awaited_class(interface: Interface, base: type) -> Any:

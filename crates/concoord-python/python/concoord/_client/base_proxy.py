@@ -14,7 +14,7 @@ from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.subscriptable import Subscriptable
 from concoord._duration import Duration
-from concoord._interface import CREATE, INIT, signature_of
+from concoord._interface import CREATE, INIT, is_declared_explicit, signature_of
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
@@ -54,7 +54,8 @@ class BaseProxy(Subscriptable):
         if arguments:
             if (init := getattr(type(self), INIT, None)) is None:
                 raise TypeError(f"{type(self).__name__} takes no arguments")
-            if hasattr(type(self), CREATE):
+            cls = self._concoord_class
+            if hasattr(type(self), CREATE) if cls is None else is_declared_explicit(cls):
                 raise TypeError(f"objects of {self._class} need concoord.create(proxy, ...)")
             signature_of(init).bind(None, **arguments)
         if session is None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from concoord._block import refuse_in_block
 from concoord._client.green import wait_for
+from concoord.exception import TransactionError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -90,6 +91,13 @@ class Batching:
         if batch is None:
             return self._call(method, *args, **kwargs)
         return batch.add(Call(method, args, kwargs))
+
+
+def refuse_in_batch(proxy: Batched, what: str) -> None:
+    """Raise an error while this thread collects the calls of a proxy."""
+    call = proxy._call  # noqa: SLF001 - of this package
+    if isinstance(call, Batching) and threading.get_ident() in call.batches:
+        raise TransactionError(f"{what} needs its result at once, and can't be used in a batch")
 
 
 def _batching(proxy: Batched) -> Batching:

@@ -1,7 +1,7 @@
 """Iterates over the proxies of `proxy_for`, `connect` and `concoord object`.
 
 These have `__getitem__`, so Python would ask for the items 0, 1, 2 and so on. That needs neither
-release 2.3 nor the right to attributes, and so stays wherever it is known to be right.
+release 2.3 nor the right to attributes, and so stays where the class's own iteration is refused.
 """
 
 from __future__ import annotations
@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._block import refuse_in_block
 from concoord._facets import MISSING, Facet, Reach, declared, reach_of
-from concoord._indexing import wraps_list
-from concoord._program_warnings import warn
+from concoord._program_warnings import show
 from concoord.exception import AccessDeniedError, NoSuchMethodError, ResultTooLargeError
 
 if TYPE_CHECKING:
@@ -34,13 +33,13 @@ def iterate(proxy: Any) -> Iterator[Any]:
     try:
         return iter(_own_items(proxy, cls))
     except (AccessDeniedError, NoSuchMethodError, ResultTooLargeError) as error:
-        if cls is None:
-            warn(f"the loop uses the indexes of {type(proxy).__name__}, and not its own order")
-        elif declared(cls, "__iter__") is not MISSING and not wraps_list(cls):
+        if cls is not None and issubclass(cls, collections.abc.Mapping):
             if isinstance(error, NoSuchMethodError):
                 message = f"a loop over {cls.__name__} needs release 2.3 on all replicas"
                 raise NoSuchMethodError(message) from None
             raise
+    if cls is None or declared(cls, "__iter__") is not MISSING:
+        show([f"the loop uses the indexes of {type(proxy).__name__}, and not its own order"])
     return _by_index(proxy)
 
 

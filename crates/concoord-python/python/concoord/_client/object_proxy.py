@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 from concoord import _forwarding
 from concoord._argument_types import check_type
 from concoord._client import class_identity, tracing
+from concoord._client.batch import refuse_in_batch
 from concoord._client.class_modules import READY_MADE
 from concoord._concoord import BUILTIN_CLASSES, Client
 from concoord._facets import Facet
 from concoord._forwarding import Forwarding
-from concoord._interface import CREATE, is_explicit
+from concoord._interface import CREATE, is_declared_explicit
 from concoord._values.iterators import as_argument
 from concoord.exception import NoSuchMethodError
 
@@ -107,6 +108,9 @@ class ObjectProxy(BaseObjectProxy):
         except NoSuchMethodError as error:
             raise explained(error, self._concoord_class, method) from None
 
+    def _concoord_need_result(self, what: str) -> None:
+        refuse_in_batch(self, what)
+
     __getattr__ = _forwarding.attribute
     __bool__ = _forwarding.truth
     __str__ = _forwarding.text
@@ -139,7 +143,7 @@ def new_proxy(proxy: type[P], session: Any, name: Any, arguments: dict[str, Any]
     name = _forwarding.name_text(name)
     check_type("name", name, str, "a str, an int or a UUID")
     client: Client = session._client.object(proxy, name)  # noqa: SLF001 - of this package
-    if arguments and is_explicit(proxy._concoord_class):  # noqa: SLF001 - of this module
+    if arguments and is_declared_explicit(proxy._concoord_class):  # noqa: SLF001 - of this module
         raise TypeError(f"objects of {client.class_name} need concoord.create(proxy, ...)")
     return proxy(client.created_with(arguments) if arguments else client)
 
@@ -154,8 +158,8 @@ def explained(error: NoSuchMethodError, cls: type, method: str) -> NoSuchMethodE
     if ":" not in method or method not in str(error):
         return error
     return NoSuchMethodError(
-        f"clients can't use {cls.__name__}.{Facet.of(method).name}: it is internal, the cluster "
-        "has other code, or not all replicas have release 2.3"
+        f"clients can't use {cls.__name__}.{Facet.of(method).name}: it is internal or an alias "
+        "of an unrecorded method, the cluster has other code, or not all replicas have release 2.3"
     )
 
 

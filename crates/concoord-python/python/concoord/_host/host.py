@@ -337,6 +337,7 @@ class Host:
 
 def _forget_last_call() -> None:
     call_budget.steps = 0
+    call_budget.unsent_bytes = 0
     caller_warnings.clear()
     instances.take_mark_of_stand_ins()
 

@@ -29,7 +29,7 @@ from concoord._host.runtime.copies import copy, detached
 from concoord._host.state import pickling, sentinels
 from concoord._in_process import InProcess
 from concoord._index import AN_INDEX, Index, Row, Search, only_name
-from concoord._interface import CREATE, EXPLICIT, FIND, REMOVE, module_name, needed_by
+from concoord._interface import CREATE, FIND, REMOVE, is_declared_explicit, module_name, needed_by
 from concoord._module_classes import classes_in
 from concoord._values.effort import call_budget
 from concoord._values.iterators import as_argument
@@ -185,7 +185,7 @@ class LocalObjects:
     def get(self, cls: type[T], /, name: ObjectName = "", **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         key = self._key(cls, name)
-        if arguments and getattr(cls, EXPLICIT, False):
+        if arguments and is_declared_explicit(cls):
             raise TypeError(f"objects of {key.class_name} need concoord.create(proxy, ...)")
         if arguments:
             self._call(key, None, CREATE, **arguments)

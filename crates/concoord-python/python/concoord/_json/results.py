@@ -14,6 +14,7 @@ from concoord._json import models
 from concoord._json.shape import SINGLE
 from concoord._values import common, iterators
 from concoord._values.kinds import attributes_of, is_named_tuple
+from concoord._values.own_copies import OwnCopy
 from concoord.exception import ResultTooLargeError
 
 DEPTH_MAX = 96
@@ -41,7 +42,7 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
         raise ValueError(message)
     if id(value) in seen:
         return seen[id(value)][1]
-    value = common.unfrozen(value)
+    value = value.value if type(value) is OwnCopy else common.unfrozen(value)
     cls, data = type(value), value
     if models.is_pydantic(cls):
         data = models.dump(value)

@@ -7,15 +7,19 @@ first functions. A receiver builds only the types that are named here.
 from __future__ import annotations
 
 import collections
+import math
 import sys
 from collections import abc
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host import rules
 from concoord._values import arrays
 from concoord._values.frozen import unfrozen as unfrozen
-from concoord._values.iterators import BUILT_IN_VIEWS, MAPPING_VIEWS, Items, Substitute
+from concoord._values.iterators import BUILT_IN_VIEWS, BYTES_MAX, MAPPING_VIEWS, Items, Substitute
 from concoord._values.marks import Mark
+
+if TYPE_CHECKING:
+    from concoord._values.effort import Budget
 
 MODULE = "concoord.common"
 
@@ -111,11 +115,19 @@ def build(name: str, fields: dict[str, Any], numpy: Any) -> Any:
     raise ValueError(f"these are not the fields of a {name:.40}")
 
 
-def is_endless(value: Any) -> bool:
-    """Return whether a value may have far more items than bytes."""
-    if arrays.is_array(value):
-        return bool(value.size == 0 and len(value) > 0)
-    return type(value) is range
+def count_unsent_items(value: Any, budget: Budget) -> None:
+    """Count a range or an empty array as the list of its items. Raise `ValueError` at the limit."""
+    if type(value) is range:
+        item_bytes = 1 + max(value.start.bit_length(), value.stop.bit_length()) // 8
+        # `len` fails for the longest ranges.
+        budget.unsent_bytes += len(value[: BYTES_MAX + 1]) * item_bytes
+    elif arrays.is_array(value) and value.size == 0:
+        budget.unsent_bytes += math.prod(filter(None, value.shape))
+    if budget.unsent_bytes > BYTES_MAX:
+        raise ValueError(
+            "as lists, the ranges and empty arrays of a call would take more than 4 MiB: send "
+            "their bounds"
+        )
 
 
 def _named_fields(value: Any) -> tuple[str, dict[str, Any]]:

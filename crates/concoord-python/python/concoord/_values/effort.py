@@ -42,6 +42,8 @@ class Budget:
     """The steps that several validations have taken together."""
 
     steps = 0
+    unsent_bytes = 0
+    """What the items of ranges and empty arrays would have taken."""
 
 
 call_budget = Budget()

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import copy
+import copyreg
 import dataclasses
 import enum
 import sys
+import types
 from typing import TYPE_CHECKING, Any, NoReturn
 
 if TYPE_CHECKING:
@@ -31,9 +34,22 @@ _OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
 _SCALARS = frozenset({str, int, float, bytes, bool, type(None)})
 
 
+class _Seen(dict[int, tuple[Any, Any]]):
+    """Has each value with its result, since a copy within a worker may have cycles."""
+
+    def __init__(self) -> None:
+        self.instances: list[Any] = []
+        """Those whose attributes are not frozen yet."""
+
+
 def frozen(value: Any) -> Any:
     """Return a value whose containers refuse changes. It takes over the parts of this one."""
-    return _frozen(value, {})
+    seen = _Seen()
+    result = _frozen(value, seen)
+    # No recursion, since a chain of instances may be long.
+    while seen.instances:
+        _freeze_attributes(seen.instances.pop(), seen)
+    return result
 
 
 def frozen_callable(items: list[Any] | dict[Any, Any], call: Callable[..., Any]) -> Any:
@@ -49,8 +65,7 @@ def unfrozen(value: Any) -> Any:
     return value if base is None else _filled(_empty_like(value, base), base, value)
 
 
-def _frozen(value: Any, seen: dict[int, tuple[Any, Any]]) -> Any:
-    """`seen` has each value with its result, since a copy within a worker may have cycles."""
+def _frozen(value: Any, seen: _Seen) -> Any:
     cls = type(value)
     if cls in _SCALARS or issubclass(cls, enum.Enum):
         return value
@@ -70,11 +85,31 @@ def _frozen(value: Any, seen: dict[int, tuple[Any, Any]]) -> Any:
             vars(result).update(vars(value))
         return result
     seen[id(value)] = value, value
-    for name in _fields(value):
-        object.__setattr__(value, name, _frozen(getattr(value, name), seen))
+    seen.instances.append(value)
     if cls is getattr(sys.modules.get("numpy"), "ndarray", None):
         value.setflags(write=False)
     return value
+
+
+def _freeze_attributes(value: Any, seen: _Seen) -> None:
+    cls = type(value)
+    for name in _fields(value):
+        object.__setattr__(value, name, _frozen(getattr(value, name), seen))
+    if not _is_ordinary(cls):
+        return
+    if cls.__dictoffset__:
+        vars(value).update({name: _frozen(it, seen) for name, it in vars(value).items()})
+    members = (it for base in cls.__mro__ for it in vars(base).values())
+    for slot in (it for it in members if type(it) is types.MemberDescriptorType):
+        with contextlib.suppress(AttributeError):  # it is empty
+            slot.__set__(value, _frozen(slot.__get__(value), seen))
+
+
+def _is_ordinary(cls: Any) -> bool:
+    """Return whether a copy is surely a new instance. That of a logger or a class is shared."""
+    hooks = "__new__", "__reduce__", "__reduce_ex__", "__setstate__"
+    is_usual = all(getattr(cls, it, None) is getattr(object, it, None) for it in hooks)
+    return is_usual and cls not in copyreg.dispatch_table
 
 
 def _fields(value: Any) -> list[str]:

@@ -9,7 +9,6 @@ stand-in (`standin.py`).
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import contextvars
 import datetime
@@ -34,6 +33,7 @@ from concoord._values import (
     generics,
     iterators,
     named_tuples,
+    own_copies,
     pydantic_models,
 )
 from concoord._values.adapter import (
@@ -45,6 +45,7 @@ from concoord._values.adapter import (
     Values,
 )
 from concoord._values.annotated_classes import Fitter
+from concoord._values.effort import call_budget
 from concoord._values.kinds import adapter_of, fields_of, is_model
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
 
@@ -70,9 +71,6 @@ _local_modules: contextvars.ContextVar[Container[str] | None] = contextvars.Cont
 
 _has_stand_ins = False
 """It only saves the search for them in most arguments, and so may be true without one."""
-
-_has_endless = False
-"""Whether this call has decoded a value such as a range. It saves a search in each model."""
 
 _misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")
 
@@ -127,6 +125,9 @@ def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attrib
     cls = type(value)
     if cls is Placeholder:
         value._refuse()  # noqa: SLF001 - of this package
+    if cls is own_copies.OwnCopy:
+        parts = serialize(value.value)
+        return parts and (*parts[:-1], [*parts[-1], (own_copies.ATTRIBUTE, True)])
     if cls is Record:
         _, (origin, fields, others) = value.__reduce__()
         return (*cast("Origin", origin), list(fields.items()), list(others.items()))
@@ -164,16 +165,33 @@ def deserialize(
     is_argument: bool = False,
 ) -> Any:
     """Create an instance of the class, or a stand-in if the class is missing or has changed."""
-    global _has_stand_ins, _has_endless
     named = dict(fields)
     further = dict(others)
+    is_own_copy = False
+    if rules.current.sends_common_values:
+        is_own_copy = further.pop(own_copies.ATTRIBUTE, None) is True
     if module == common.MODULE and rules.current.sends_common_values:
         # Replicas must agree, so a worker needs the import by hosted code.
         numpy = sys.modules["numpy"] if find("numpy", "ndarray") else None
         if (value := common.build(name, named, numpy)) is not NotImplemented:
-            _has_endless |= common.is_endless(value)
+            if is_argument:
+                common.count_unsent_items(value, call_budget)
             return value
         further.clear()
+    origin = Origin(kind, hashable, ordered, module, name)
+    value = _instance_or_stand_in(origin, named, further, is_argument=is_argument)
+    if is_own_copy and not rules.is_worker:
+        own_copies.note(value)
+    return value
+
+
+def _instance_or_stand_in(
+    origin: Origin, named: Values, further: Values, *, is_argument: bool
+) -> Any:
+    global _has_stand_ins
+    kind = origin.kind
+    module = origin.module
+    name = origin.name
     sent_names = []
     if rules.current.revives_stand_ins:
         sent_names = former_names.sent_in(further.pop(former_names.ATTRIBUTE, None))
@@ -186,7 +204,6 @@ def deserialize(
         instance = _build(cls, kind, dict(values), dict(further), is_argument=is_argument)
         if instance is not None:
             return instance
-    origin = Origin(kind, hashable, ordered, module, name)
     stand_in = Row(origin, named) if kind == NAMED_TUPLE else Record(origin, named, further)
     if cls is not None:
         _misfits.get([]).append(stand_in)
@@ -197,8 +214,7 @@ def deserialize(
 
 def take_mark_of_stand_ins() -> bool:
     """Return whether an argument may have got a stand-in since the last call."""
-    global _has_stand_ins, _has_endless
-    _has_endless = False
+    global _has_stand_ins
     had_stand_ins = _has_stand_ins
     _has_stand_ins = False
     return had_stand_ins
@@ -301,8 +317,6 @@ def _build(cls: type, kind: int, fields: Values, others: Values, *, is_argument:
         return adapter.build(cls, fields, others, is_argument=is_argument)
     if inspect.isabstract(cls):
         return None
-    if _has_endless and (is_argument or BUILT not in others):
-        _refuse_endless(fields, set())
     try:
         if adapter is pydantic_models and generics.ARGUMENTS in others:
             cls = generics.apply(cls, others[generics.ARGUMENTS], _find_argument)
@@ -312,27 +326,6 @@ def _build(cls: type, kind: int, fields: Values, others: Values, *, is_argument:
             raise
         # A validator may raise anything. For a `ValueError`, a client gets an `Unreadable`.
         raise ValueError(repr(error)) from error
-
-
-def _refuse_endless(value: Any, seen: set[int]) -> None:
-    """Raise an error for a part that a validator would turn into a list of any length."""
-    if common.is_endless(value):
-        raise ValueError("a model can't contain a range, or an array of empty rows: send a list")
-    cls: Any = type(value)
-    if id(value) in seen:
-        return
-    seen.add(id(value))
-    parts: Any = ()
-    if issubclass(cls, dict):
-        parts = [*value, *value.values()]
-    elif issubclass(cls, (list, tuple, set, frozenset, collections.deque)):
-        parts = value
-    elif cls is Record:
-        parts = vars(value).values()
-    elif fields_of(cls) is not None:
-        parts = [getattr(value, name, None) for name in fields_of(cls) or ()]
-    for part in parts:
-        _refuse_endless(part, seen)
 
 
 def _find_argument(module: str, name: str) -> type | None:

@@ -10,6 +10,7 @@ import weakref
 from typing import Any
 
 from concoord._concoord import encode_within
+from concoord._values.lazy_dicts import LAZY_DICTS
 from concoord.exception import ResultTooLargeError, TooLargeError
 
 BYTES_MAX = 4 << 20
@@ -72,7 +73,8 @@ def is_view(value: Any, owner: Any = None) -> bool:
         return False
     if cls.__name__.endswith("View") and cls is not type(owner):
         return True
-    parts = list(vars(value).values()) if cls.__dictoffset__ and owner is not None else []
+    has_dict = cls.__dictoffset__ and not issubclass(cls, LAZY_DICTS)
+    parts = list(vars(value).values()) if has_dict and owner is not None else []
     if issubclass(cls, collections.abc.Mapping):
         return any(owner is (it() if type(it) is weakref.ref else it) for it in parts)
     # A node of a tree refers to its parent.

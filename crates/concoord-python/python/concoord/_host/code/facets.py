@@ -22,9 +22,10 @@ from concoord._facets import (
     kind_of,
     reach_of,
 )
+from concoord._host.code.marked_code import MarkedCode
 from concoord._host.runtime import results
 from concoord._host.runtime.functions import atomic, without_atomic
-from concoord._inherited_mark import INTERNAL
+from concoord._inherited_mark import INTERNAL, UNRECORDED
 from concoord._interface import ATOMIC
 from concoord._values import instances, iterators
 from concoord._values.marks import Mark
@@ -52,7 +53,8 @@ class Facets:
     def __init__(self, cls: type) -> None:
         """Examine the class."""
         self._cls = cls
-        self._internal = INTERNAL.methods_of(cls)
+        self._internal = MarkedCode(INTERNAL, cls)
+        self._unrecorded = MarkedCode(UNRECORDED, cls)
         self._atomic_generators: dict[str, Any] = {}
 
     def find(self, facet: Facet) -> Runnable | None:
@@ -64,7 +66,11 @@ class Facets:
                 return None
         if self._is_foreign_class_method(name):
             return None
-        is_internal = name in self._internal
+        entry = self._entry(facet)
+        if self._is_exposed(declared(self._cls, entry), name):
+            return None
+        is_internal = name in self._internal.names
+        is_internal |= self._internal.is_behind(declared(self._cls, entry))
         if not facet.is_called:
             return Runnable(None, lambda it, _: lambda: self._read(it, facet), is_internal)
         kind = kind_of(self._cls, name)
@@ -75,11 +81,25 @@ class Facets:
             attribute = self._method(name)
             return Runnable(attribute, functools.partial(_bind, attribute, name), is_internal)
         if name == "__iter__":
-            is_internal = "__getitem__" in self._internal
             return Runnable(None, lambda it, _: lambda: _by_index(it), is_internal)
         if facet.reach is not Reach.WRITE:
             return None
-        return Runnable(None, lambda it, _: self._attribute(it, name), is_internal)
+        return Runnable(None, lambda it, _: self._attribute(it, facet), is_internal)
+
+    def _entry(self, facet: Facet) -> str:
+        """Return the name of the member whose code a facet runs first."""
+        if facet.name == "__iter__" and declared(self._cls, "__iter__") is MISSING:
+            return "__getitem__"
+        return facet.name
+
+    def _is_exposed(self, code: Any, name: str) -> bool:
+        """Return whether the history would show an unrecorded method that runs under a name."""
+        is_hidden = name in self._unrecorded.names or hasattr(self._cls, UNRECORDED.attribute)
+        return not is_hidden and self._unrecorded.is_behind(code)
+
+    def _may_run(self, code: Any, name: str) -> bool:
+        """Return whether code may run for an attribute. Only the object knows what that is."""
+        return not self._internal.is_behind(code) and not self._is_exposed(code, name)
 
     def _is_foreign_class_method(self, name: str) -> bool:
         """Return whether a library adds this class method. Pydantic's `parse_raw` can unpickle."""
@@ -104,16 +124,28 @@ class Facets:
 
         return self._atomic_generators.setdefault(name, atomic(run))
 
-    def _attribute(self, instance: Any, name: str) -> Any:
-        value = getattr(instance, name)
-        if inspect.ismethod(value) and value.__name__ in INTERNAL.methods_of(type(value.__self__)):
-            raise AttributeError(f"{self._cls.__name__} has no public method '{name}'")
-        return value
+    def _attribute(self, instance: Any, facet: Facet) -> Any:
+        cls = self._cls
+        name = facet.name
+        if self._may_run(declared(cls, "__getattribute__"), name):
+            # `getattr` also calls `__getattr__` for a property that raises `AttributeError`.
+            is_dynamic = self._is_dynamic(name) and facet.reach >= reach_of(cls, "__getattr__")
+            read: Any = getattr if is_dynamic else type(instance).__getattribute__
+            value = read(instance, name)
+            called = value, declared(type(value), "__call__")
+            if all(self._may_run(it, name) for it in called):
+                return value
+        raise AttributeError(f"{cls.__name__} has no public method '{name}'")
+
+    def _is_dynamic(self, name: str) -> bool:
+        """Return whether `__getattr__` may run for a name."""
+        found = declared(self._cls, "__getattr__")
+        return has_operator(self._cls, "__getattr__") and self._may_run(found, name)
 
     def _read(self, instance: Any, facet: Facet) -> Any:
         if facet.reach < self._reach_to_read(instance, facet.name):
             raise BeyondReachError(f"{self._cls.__name__}.{facet.name} is no stored attribute")
-        value = self._attribute(instance, facet.name)
+        value = self._attribute(instance, facet)
         if value is instance:
             return Mark.ITSELF
         if not callable(value) or instances.can_encode(type(value)):
@@ -133,8 +165,7 @@ class Facets:
         if stored is not MISSING:
             return Reach.WRITE if _is_lazy(stored, instance) else Reach.STORED
         if kind in (Kind.NOTHING, Kind.SLOT):
-            is_dynamic = has_operator(cls, "__getattr__")
-            return reach_of(cls, "__getattr__") if is_dynamic else Reach.STORED
+            return reach_of(cls, "__getattr__") if self._is_dynamic(name) else Reach.STORED
         # The state does not show what belongs to the class.
         return Reach.WRITE if _is_lazy(declared(cls, name), instance) else Reach.READ
 

@@ -70,8 +70,7 @@ def faults(cls: type) -> Iterator[Fault]:
         if str(function.__module__).partition(".")[0] in sys.stdlib_module_names:
             continue
         fault = lazy.get(name) or _result_fault(cls, name, function)
-        # The proxies of `Session.get` run a generator.
-        if fault is not None and fault.rule != "generator" and not _is_silenced(function):
+        if fault is not None and not _is_silenced(function):
             yield fault
 
 

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import abc
 import collections.abc
 import functools
+import gc
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord import _forwarding
 from concoord._facets import MISSING, OPERATORS, declared, has_operator
-from concoord._host import rules
+from concoord._host import caller_warnings, rules
 from concoord._host.runtime import copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._in_process import InProcess
-from concoord._indexing import wraps_list
-from concoord._interface import ATOMIC, is_explicit
+from concoord._interface import ATOMIC, is_declared_explicit
 from concoord._old_names import keep_old_name
 from concoord._values.iterators import as_argument, is_iterator
 from concoord._waits import add_timer, check_timer
@@ -34,7 +33,7 @@ _FURTHER_OPERATORS = OPERATORS - {
     "__len__", "__contains__", "__getitem__", "__bool__", "__str__", "__repr__", "__format__",
     "__call__", "__next__", "__index__",
 }  # fmt: skip
-"""The last three would make every reference pass for a function, an iterator and a number."""
+"""With the last three, a reference would be sent or used as a function, an iterator or a number."""
 
 NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and get it in a method"
 NOT_WITHOUT_CALL = "a constructor also runs without a call of a client: use {} in a method"
@@ -91,7 +90,7 @@ def get(cls: type[T], name: ObjectName = "", **arguments: Any) -> T:
     text: Any = _forwarding.name_text(name) if rules.current.has_facets else name
     running_for("concoord.get").check_get(cls, text)
     reference = Reference(cls, text)
-    if arguments and is_explicit(cls):
+    if arguments and is_declared_explicit(cls):
         raise TypeError(f"objects of {cls.__name__} need concoord.create(proxy, ...)")
     if arguments:
         reference._concoord_create((), arguments)  # noqa: SLF001 - hidden from users
@@ -169,9 +168,13 @@ def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> i
 
 
 class Reference(InProcess):
-    """An object that `get` has returned. `follow_rules` gives it its further operators."""
+    """An object that `get` has returned. From version 4 on, subclasses add further operators."""
 
     __slots__ = ("_concoord_class", "_concoord_name")
+
+    def __new__(cls, hosted: type, _name: str) -> Any:
+        """Choose the class, also for a reference that is unpickled."""
+        return object.__new__(_reference_class(hosted))
 
     def __init__(self, cls: type, name: str) -> None:
         """Refer to the object with that name."""
@@ -244,19 +247,26 @@ class Reference(InProcess):
 
 
 def follow_rules() -> None:
-    """Add the operators of version 4 to `Reference`, or remove them.
+    """Give the references in memory the classes that they would get if they were loaded now."""
+    for each in gc.get_objects():
+        if type.__subclasscheck__(Reference, type(each)):
+            each.__class__ = _reference_class(each._concoord_class)  # noqa: SLF001 - of this module
 
-    Before it, Python's own errors and fallbacks are the results.
-    """
-    for name in _FURTHER_OPERATORS:
-        if rules.current.has_facets:
-            setattr(Reference, name, _LOOPS.get(name) or _forwarding.operator(name))
-        elif name in vars(Reference):
-            delattr(Reference, name)
-    # `isinstance(reference, Iterable)` must not depend on whether this worker has asked before.
-    for cls in vars(collections.abc).values():
-        if isinstance(cls, abc.ABCMeta):
-            cls._abc_caches_clear()  # type: ignore[attr-defined]
+
+def _reference_class(cls: type) -> type[Reference]:
+    return _with_operators(cls) if rules.current.has_facets else Reference
+
+
+@functools.lru_cache(maxsize=1024)
+def _with_operators(cls: type) -> type[Reference]:
+    """Return a subclass with the operators of `cls`. Lists of stored types need the same name."""
+    members: dict[str, Any] = {"__slots__": (), "__module__": Reference.__module__}
+    for name in sorted(_FURTHER_OPERATORS):
+        if has_operator(cls, name) and declared(cls, name) is not MISSING:
+            members[name] = _loop(name) if name in _LOOPS else _forwarding.operator(name)
+        elif declared(cls, name) is None:
+            members[name] = None
+    return cast("type[Reference]", type(Reference.__name__, (Reference,), members))
 
 
 class _Indexed:
@@ -272,30 +282,32 @@ class _Indexed:
         return self._reference[index]
 
 
-def _iterate(reference: Reference) -> Any:
-    """Keep to the indexes where they are right, and the object's own iteration is not possible."""
-    cls = reference._concoord_class  # noqa: SLF001 - hidden from users
-    is_indexed = has_operator(cls, "__getitem__")
-    if is_indexed and declared(cls, "__iter__") is MISSING:
-        return iter(_Indexed(reference))
-    try:
-        return _forwarding.operator("__iter__")(reference)
-    except RuntimeError as error:
-        agrees = issubclass(cls, collections.abc.Sequence) or wraps_list(cls)
-        if is_indexed and agrees and "__iter__, which is not read-only" in str(error):
-            return iter(_Indexed(reference))
-        raise
+_LOOPS: dict[str, Callable[[Any], Any]] = {"__iter__": iter, "__reversed__": reversed}
 
 
-def _reverse(reference: Reference) -> Any:
-    cls = reference._concoord_class  # noqa: SLF001 - hidden from users
-    is_sequence = issubclass(cls, collections.abc.Sequence)
-    if is_sequence or declared(cls, "__reversed__") is MISSING:
-        return reversed(_Indexed(reference))
-    return _forwarding.operator("__reversed__")(reference)
+def _loop(name: str) -> Callable[[Reference], Any]:
+    """Return one of `_LOOPS`. It uses the indexes where a read-only method can't call it."""
 
+    def loop(reference: Reference) -> Any:
+        cls = reference._concoord_class  # noqa: SLF001 - hidden from users
+        is_sequence = issubclass(cls, collections.abc.Sequence)
+        if is_sequence and name == "__reversed__":
+            return reversed(_Indexed(reference))
+        try:
+            return _forwarding.operator(name)(reference)
+        except RuntimeError as error:
+            is_mapping = issubclass(cls, collections.abc.Mapping)
+            is_refused = f"{name}, which is not read-only" in str(error)
+            if is_mapping or not is_refused or not has_operator(cls, "__getitem__"):
+                raise
+        if not is_sequence:
+            caller_warnings.add(
+                f"a loop uses the indexes of {cls.__name__}, and not its own order: mark its "
+                f"{name} with @concoord.readonly"
+            )
+        return _LOOPS[name](_Indexed(reference))
 
-_LOOPS = {"__iter__": _iterate, "__reversed__": _reverse}
+    return loop
 
 
 def _as_argument(value: Any) -> Any:
@@ -324,5 +336,4 @@ def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> An
     return running_for("concoord.get").call(cls, name, method, args, kwargs)
 
 
-follow_rules()
 keep_old_name(__name__)

@@ -6,7 +6,9 @@ from typing import Any
 
 from concoord._host.runtime import copies
 from concoord._values import instances, iterators
+from concoord._values.kinds import fields_of
 from concoord._values.marks import Mark
+from concoord._values.own_copies import OwnCopy
 from concoord.exception import ResultTooLargeError
 
 
@@ -16,9 +18,10 @@ def deliverable(instance: Any, result: Any, is_shared: bool, is_inner: bool) -> 
     What could travel before version 4 stays as it is. For another object, that is all that can be
     pickled.
     """
-    cls = type(result)
+    cls: Any = type(result)
     if instances.can_encode(cls):
-        return result
+        is_own = result is instance and not is_inner and not issubclass(cls, (tuple, BaseException))
+        return OwnCopy(result) if is_own and fields_of(cls) is not None else result
     if result is instance:
         is_copied = is_inner and copies.can_copy(result)
         return result if is_copied else iterators.substitute(result, Mark.ITSELF)

@@ -15,8 +15,6 @@ import contextlib
 import datetime
 import decimal
 import enum
-import functools
-import io
 import itertools
 import pathlib
 import types
@@ -24,6 +22,7 @@ import uuid
 from typing import TYPE_CHECKING, Any
 
 from concoord._host.runtime.sorted_dict import SortedDict, pairs_at
+from concoord._values.lazy_dicts import LAZY_DICTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -48,9 +47,6 @@ INT_BITS_MAX = 300
 CONTAINERS = (dict, list, tuple, set, frozenset, collections.deque, array.array, SortedDict)
 
 PYDANTIC_SLOTS = ("__pydantic_extra__", "__pydantic_private__")
-
-LAZY_DICTS = (BaseException, functools.partial, io.BytesIO, io.StringIO)
-"""Their instances get a `__dict__` when it is first read, and that changes their pickle."""
 
 _MISSING = object()
 

@@ -1,0 +1,55 @@
+"""Finds the marked methods behind other names, such as a `partial` or a stored alias."""
+
+from __future__ import annotations
+
+import functools
+import types
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from concoord._inherited_mark import InheritedMark
+
+_WRAPPERS: dict[type, str] = {
+    types.MethodType: "__func__",
+    staticmethod: "__func__",
+    classmethod: "__func__",
+    property: "fget",
+    functools.partial: "func",
+    functools.partialmethod: "func",
+    functools.singledispatchmethod: "func",
+    functools.cached_property: "func",
+    type(functools.cache(len)): "__wrapped__",
+}
+"""The classes that only pass a call on, each with the attribute that gets it."""
+
+
+class MarkedCode:
+    """The methods of a hosted class that have a mark."""
+
+    def __init__(self, mark: InheritedMark, cls: type) -> None:
+        """Examine the class."""
+        self._mark = mark
+        self.names = mark.methods_of(cls)
+        members = (item for base in cls.__mro__ for item in vars(base).items())
+        self._methods = [it for name, it in members if name in self.names]
+
+    def is_behind(self, value: Any) -> bool:
+        """Return whether a value passes its calls to a marked method. This runs no code of it."""
+        return any(self._is_marked(it) for it in _layers(value))
+
+    def _is_marked(self, layer: Any) -> bool:
+        if any(layer is it for it in self._methods):
+            return True
+        if type(layer) is types.MethodType and type(layer.__func__) is types.FunctionType:
+            return layer.__name__ in self._mark.methods_of(type(layer.__self__))
+        return type(layer) is types.FunctionType and hasattr(layer, self._mark.attribute)
+
+
+def _layers(value: Any) -> Iterator[Any]:
+    """Yield a value, what it wraps, and so on."""
+    yield value
+    for cls, attribute in _WRAPPERS.items():
+        if issubclass(type(value), cls):
+            yield from _layers(getattr(value, attribute))
