@@ -212,6 +212,13 @@ class Clerk:
     def describe(self, value):
         return type(value).__name__
 
+    def keep_items(self, name):
+        self.copied = concoord.get(Cart, name).items
+
+    def add_to_copy(self, item):
+        self.copied.append(item)
+        return self.copied
+
     def recent(self):
         return collections.deque([1])
 

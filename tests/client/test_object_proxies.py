@@ -319,3 +319,11 @@ def test_asyncio_awaits_what_python_lets_it(address, name):
         assert type(db.jobs("mail")) is aio.Jobs
 
     asyncio.run(use())
+
+
+def test_stored_copy_of_an_attribute_is_plain_for_later_calls():
+    with Cluster(1, [Clerk, Cart]) as cluster, concoord.Session(cluster.address) as session:
+        session.get(Cart, "ada").add("tea")
+        clerk = session.get(Clerk)
+        clerk.keep_items("ada")
+        assert clerk.add_to_copy("milk") == ["tea", "milk"]

@@ -276,6 +276,17 @@ def test_migration_is_preceded_by_a_backup_that_restores(project: Project) -> No
 
 
 @pytest.mark.timeout(120)
+def test_class_that_has_moved_keeps_its_objects(project: Project) -> None:
+    program = OPEN + "print(db.get(shop.Cart, 'ada').add(1))"
+    assert project.output(program) == "1"
+    project.write("carts.py", SHOP)
+    project.write("shop.py", "from carts import Cart\n__all__ = ['Cart']")
+    assert project.output(program) == "2"
+    project.write("copied.py", SHOP)
+    done = project.python("-c", "import concoord, copied; concoord.open('./data', copied)")
+    assert "lacks the objects of carts.Cart" in done.stderr
+
+
 def test_class_is_removed_only_by_the_command(project: Project) -> None:
     project.write("shop.py", SHOP + "class Till: ...")
     project.output(OPEN + "cart.add(1)")

@@ -34,6 +34,7 @@ pub(crate) fn expand(
 /// Tells most classes from modules without the cost of starting Python.
 pub(crate) fn may_be_module(name: &str, known: &Interfaces) -> bool {
     match name.rsplit_once('.') {
+        _ if name.contains('/') => false,
         Some((_, last)) => !last.starts_with(char::is_uppercase) && known.get(name).is_none(),
         None => known.resolve(name, Prefer::Nothing).is_ok_and(|it| !it.contains('.')),
     }
@@ -49,7 +50,9 @@ fn classes_of(name: &str, python: &Path) -> Result<Vec<String>, Failure> {
     if output.status.code() == Some(Exit::Object as i32) {
         return Err(Failure::new(Exit::Object, text.trim_end()));
     }
-    Ok(text.lines().map(String::from).collect())
+    // A wrapper of Python may print other lines.
+    let is_class = |line: &&str| line.contains('.') && !line.contains(char::is_whitespace);
+    Ok(text.lines().filter(is_class).map(String::from).collect())
 }
 
 #[cfg(test)]

@@ -337,7 +337,9 @@ impl Drop for Threads {
     fn drop(&mut self) {
         // The end of the process must not wait for a disk that hangs.
         if !self.end(END_TIMEOUT) {
-            tracing::warn!("the disk does not respond; pending writes may be lost");
+            tracing::warn!(
+                "stopping before the disk has finished its writes; no answered call depends on them"
+            );
         }
     }
 }

@@ -19,7 +19,9 @@ use super::key_forms::{KeyForms, StoredShapes, have_same_fields};
 use super::stored_value::{Key, StoredValue};
 use super::tracker::{self, Tracker};
 use crate::error::RestoreError;
-use crate::object::{BoundCall, Container, Context, ItemChange, Items, ListedItem, SavedItem, Warning};
+use crate::object::{
+    BoundCall, Container, Context, ItemChange, Items, ListedItem, SavedItem, Warning,
+};
 
 /// Maximum bytes of an id that is saved within the key of its entry.
 const SHORT_ID_BYTES_MAX: usize = 256;

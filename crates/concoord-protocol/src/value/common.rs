@@ -18,15 +18,28 @@ pub const ERROR: &str = "__error__";
 /// Replaces the method of a call that a cluster before version 4 must not run. All releases refuse it.
 pub const TOO_NEW: &str = "_this_argument_needs_release_2_3";
 
+/// Why a client gets no common values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lack {
+    /// It is older than release 2.3.
+    Release,
+    /// Its token lacks the right. It still gets marks, such as that for the object itself.
+    Right,
+}
+
 impl Outcome {
-    /// Replaces the result of a hosted method by a `TypeError` if it has a common value. `needed` is what
-    /// the client lacks.
-    pub fn refuse_common_values(&mut self, needed: &str) {
+    /// Replaces the result of a hosted method by a `TypeError` if it has a common value.
+    pub fn refuse_common_values(&mut self, lack: Lack) {
         let Self::Returned(encoded) = self else { return };
         let Some(value) = has_module(encoded).then(|| Value::decode(encoded).ok()).flatten() else {
             return;
         };
-        let Some(reason) = find(&value, &error_of) else { return };
+        let pick = |it| error_of(it).filter(|_| lack == Lack::Release || it.name != "mark");
+        let Some(reason) = find(&value, &pick) else { return };
+        let needed = match lack {
+            Lack::Release => "release 2.3",
+            Lack::Right => "a token with --attributes",
+        };
         let text = format!("the result: {reason}. The call has run, but its result needs {needed}");
         let error = Exception::builtin("TypeError", text);
         *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
@@ -134,7 +147,7 @@ mod tests {
     fn older_client_gets_an_error_only_from_a_worker() {
         let for_older = |value: Value| {
             let mut outcome = Outcome::Returned(value.encode().unwrap());
-            outcome.refuse_common_values("release 2.3");
+            outcome.refuse_common_values(Lack::Release);
             outcome
         };
         assert!(matches!(for_older(nested_range(vec![])), Outcome::Returned(_)));

@@ -54,7 +54,8 @@ pub(super) fn run<'py>(
 }
 
 fn is_called_by_client(frame: &Frame, method: &Any<'_>) -> bool {
-    let called = frame.command().and_then(|call| frame.key.class.public_method(method.py(), &call.method));
+    let called =
+        frame.command().and_then(|call| frame.key.class.public_method(method.py(), &call.method));
     called.is_some_and(|called| called.attribute.is(method))
 }
 

@@ -41,7 +41,8 @@ pub(super) fn run(
 fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
     let ClientCall { py, runner, call, .. } = *client_call;
     let key = prepare(py, runner, call);
-    let is_read = key.as_ref().is_ok_and(|key| key.class.has_public_read(client_call.py, &call.method));
+    let is_read =
+        key.as_ref().is_ok_and(|key| key.class.has_public_read(client_call.py, &call.method));
     runner.notes().begin_part(call, is_read);
     let reply = match key {
         Ok(key) => {

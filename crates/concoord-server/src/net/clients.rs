@@ -26,6 +26,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, Refusing, Size};
 use concoord_protocol::retention::Retention;
 use concoord_protocol::transaction;
+use concoord_protocol::value::common::Lack;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
 
@@ -476,9 +477,9 @@ impl Clients {
         if let Answer::Reply { outcome, .. } = &mut answer {
             if client.version < Version::V4 {
                 outcome.make_plain();
-                outcome.refuse_common_values("release 2.3");
+                outcome.refuse_common_values(Lack::Release);
             } else if !client.authorizer.identity().gets_common_values() {
-                outcome.refuse_common_values("a token with --attributes");
+                outcome.refuse_common_values(Lack::Right);
             }
         }
         // The core knows neither the sockets nor the publishers.

@@ -42,6 +42,7 @@ def install(opening: Opening, classes: Sequence[str]) -> None:
         )
         return
     named = [*classes, *READY_MADE] if classes else differences
+    named += _moves(hosted, classes)
     backups = str(opening.folder.own_path)
     output = opening.launcher.run(
         ["upgrade", *named, "--json", "--backups", backups, "--python", sys.executable]
@@ -55,6 +56,25 @@ def install(opening: Opening, classes: Sequence[str]) -> None:
     for line in output.notes.splitlines():
         if line.startswith(("Warning: ", "The data before")):
             sys.stderr.write(f"concoord: {line}\n")
+
+
+def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
+    """Return the options for classes that have moved. Each would otherwise lose its objects."""
+    options = []
+    for new in (it for it in classes if it not in hosted):
+        for old in (it for it in hosted if it not in classes):
+            if _imported(old) is _imported(new) is not None:
+                options += ["--rename", f"{old}={new}"]
+            elif old.rpartition(".")[2] == new.rpartition(".")[2] and not old.startswith(
+                "concoord."
+            ):
+                warn(f"{new} is a new class, so it lacks the objects of {old}")
+    return options
+
+
+def _imported(name: str) -> object:
+    module, _, cls = name.rpartition(".")
+    return getattr(sys.modules.get(module), cls, None)
 
 
 def _differs(file: str, text: bytes, roots: Sequence[Path]) -> bool:

@@ -45,6 +45,7 @@ from concoord._json.results import plain, plain_outcome
 from concoord._unrecorded import unrecorded_methods
 from concoord._values import (
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
+    frozen,
     instances,
     partly_run,
     zones,  # noqa: F401 - the same
@@ -339,6 +340,7 @@ def _forget_last_call() -> None:
     call_budget.steps = 0
     call_budget.unsent_bytes = 0
     caller_warnings.clear()
+    frozen.thaw_all()
     instances.take_mark_of_stand_ins()
 
 

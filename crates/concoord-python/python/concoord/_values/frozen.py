@@ -1,4 +1,8 @@
-"""Makes the copy of an attribute refuse changes, which would be lost."""
+"""Makes the copy of an attribute refuse changes, which would be lost.
+
+In a worker, that ends with the call. An object may store the copy, and its record loads as a
+plain one.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,9 @@ import dataclasses
 import enum
 import sys
 import types
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
+
+from concoord._host import rules
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,6 +38,14 @@ _OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
 """Some bases would build the result of these in their subclass."""
 
 _SCALARS = frozenset({str, int, float, bytes, bool, type(None)})
+
+_of_this_call: dict[int, Any] = {}
+"""The containers that refuse changes in a worker, by their ids."""
+
+
+def thaw_all() -> None:
+    """Begin another call."""
+    _of_this_call.clear()
 
 
 class _Seen(dict[int, tuple[Any, Any]]):
@@ -74,6 +88,8 @@ def _frozen(value: Any, seen: _Seen) -> Any:
     if cls in _FROZEN:
         result = _empty_like(value, _FROZEN[cls])
         seen[id(value)] = value, result
+        if rules.is_worker:
+            _of_this_call[id(result)] = result
         if cls is set:
             return _filled(result, cls, value)
         if issubclass(cls, dict):
@@ -143,8 +159,17 @@ def _filled(empty: Any, base: Any, items: Any) -> Any:
     return empty
 
 
-def _refuse(*_: object, **__: object) -> NoReturn:
-    raise TypeError(ADVICE)
+def _is_thawed(container: Any) -> bool:
+    return rules.is_worker and id(container) not in _of_this_call
+
+
+def _refusing(change: Any) -> Any:
+    def refuse(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if not _is_thawed(self):
+            raise TypeError(ADVICE)
+        return change(self, *args, **kwargs)
+
+    return refuse
 
 
 def _call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -152,7 +177,7 @@ def _call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def _plain_copy(self: Any) -> Any:
-    return copy.deepcopy(self)
+    return unfrozen(self) if _is_thawed(self) else copy.deepcopy(self)
 
 
 def _of_copy(name: str) -> Any:
@@ -160,6 +185,8 @@ def _of_copy(name: str) -> Any:
 
 
 def _default(self: Any, key: object) -> Any:
+    if _is_thawed(self):
+        return collections.defaultdict.__missing__(self, key)
     if self.default_factory is None:
         raise KeyError(key)
     return frozen(self.default_factory())
@@ -173,7 +200,7 @@ def _frozen_class(base: Any) -> type:
         "__reduce_ex__": _reduced,
         "__repr__": lambda self: repr(unfrozen(self)),
     }
-    members |= {name: _refuse for name in _CHANGES if hasattr(base, name)}
+    members |= {name: _refusing(getattr(base, name)) for name in _CHANGES if hasattr(base, name)}
     members |= {name: _of_copy(name) for name in _OF_COPY if hasattr(base, name)}
     if base is collections.defaultdict:
         members["__missing__"] = _default
