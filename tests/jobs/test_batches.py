@@ -132,23 +132,10 @@ async def after_another_failure(job, attempt):
     await from_a_queue(job, attempt)
 
 
-async def with_one_place(job, attempt):
-    async def release_after(item):
-        await attempt(item)
-        place.release()
-
-    place = asyncio.Semaphore()
-    tasks = []
-    for item in ITEMS:
-        await place.acquire()
-        tasks.append(asyncio.create_task(release_after(item)))
-    await asyncio.gather(*tasks)
-
-
 SHAPES = [with_time_outs, in_chunks, in_pages, with_pauses, from_a_queue]
 
 
-@pytest.mark.parametrize("shape", [*SHAPES, after_another_failure, with_one_place])
+@pytest.mark.parametrize("shape", [*SHAPES, after_another_failure])
 @pytest.mark.parametrize("failing", STEPS[:3])
 def test_other_shapes_of_a_batch_go_on(jobs, shape, failing):
     async def task(job):

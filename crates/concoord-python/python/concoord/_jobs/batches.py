@@ -62,11 +62,14 @@ class Batch:
         return step if is_pause or any(it.has(step.site) for it in self._turned) else None
 
     def _repeats(self, step: Try) -> bool:
-        if self._batches.is_usual(step, self._failure):
+        failure = self._failure
+        # Another thread or task does not show whether a handler of the failure has started it.
+        is_comparable = step.asker == failure.asker or sites.is_up_to(step.site, failure.site)
+        if is_comparable and self._batches.is_usual(step, failure):
             return True
         # A `while` loop that calls other functions is rather a state machine.
-        return step.site == self._failure.site and self._loop is not None and self._loop.has_items
+        return step.site == failure.site and self._loop is not None and self._loop.has_items
 
 
 def _work_of(step: Try) -> Work:
-    return step.site[step.guessed_calls :], step.function
+    return step.site, step.function

@@ -129,8 +129,6 @@ class Try:
     """For its asker, and for those that have started it, the last `asked` that has led here."""
     site: Site = ()
     """It continues that of the code which has started its asker, as far as that is known."""
-    guessed_calls: int = 0
-    """So many at its beginning only show where the parent of an asyncio task was waiting."""
     function: object = None
     """See `sites.identity`."""
     nth: int = 0

@@ -269,11 +269,8 @@ class Run:
         return step
 
     def _note_kin(self, step: Try) -> None:
-        starter = self.strands.starter_of(step.asker)
-        own = sites.current()
-        step.site = self._sites.setdefault(starter + own, starter + own)
-        if own and not step.asker.strand.is_pooled:
-            step.guessed_calls = len(starter)
+        site = self.strands.starter_of(step.asker) + sites.current()
+        step.site = self._sites.setdefault(site, site)
         step.ancestry = strands.pass_on(step)
         reaction = self.siblings.note(step, self.ledger.failed[:])
         if reaction and step.outcome:

@@ -79,12 +79,22 @@ def _site_of(frames: Iterable[FrameType]) -> Site:
     )
 
 
+def is_up_to(site: Site, last: Site) -> bool:
+    """Return whether a site is that one, or comes before it in the same function."""
+    for call, other in zip(site, last, strict=False):
+        if call != other:
+            is_same_function = call.file == other.file and call.function_line == other.function_line
+            return is_same_function and call < other
+    return site == last
+
+
 def identity(function: Any) -> object:
     """Return what is equal for the function of each item, such as a lambda in a loop."""
     while type(function) is functools.partial:
         function = function.func
     if inspect.ismethod(function):
         function = function.__func__
+    function = inspect.getattr_static(function, "__wrapped__", function)
     if isinstance(function, FunctionType):
         return function.__code__
     has_name = isinstance(function, type | BuiltinFunctionType)
