@@ -261,6 +261,7 @@ def _reference_class(cls: type) -> type[Reference]:
 def _with_operators(cls: type) -> type[Reference]:
     """Return a subclass with the operators of `cls`. Lists of stored types need the same name."""
     members: dict[str, Any] = {"__slots__": (), "__module__": Reference.__module__}
+    members["_concoord_pickled_as"] = Reference
     for name in sorted(_FURTHER_OPERATORS):
         if has_operator(cls, name) and declared(cls, name) is not MISSING:
             members[name] = _loop(name) if name in _LOOPS else _forwarding.operator(name)

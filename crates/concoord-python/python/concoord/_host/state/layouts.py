@@ -92,7 +92,9 @@ def layout_of_instances(cls: Any) -> Layout:
     """Return the layout of the values of a class."""
     layout = Layout(cls, name_of(cls))
     opaque = layout._replace(is_opaque=True, is_data_only=False)
-    if (cls is not complex and cls in copyreg.dispatch_table) or not _loads_as_itself(cls):
+    # The subclasses of `Reference` are pickled as that class.
+    pickled_as = vars(cls).get("_concoord_pickled_as", cls)
+    if (cls is not complex and cls in copyreg.dispatch_table) or not _loads_as_itself(pickled_as):
         return opaque
     if cls in CONSTANTS or _is_library_constant(cls):
         return layout
