@@ -212,6 +212,7 @@ class Clerk:
     def describe(self, value):
         return type(value).__name__
 
+    @concoord.atomic
     def keep_items(self, name):
         self.copied = concoord.get(Cart, name).items
 

@@ -110,6 +110,18 @@ def test_results_that_could_not_travel_need_the_right(session_with):
         assert len(getattr(session_with("call *, attributes *").get(Clerk), method)()) == 1
 
 
+def test_results_that_could_not_travel_need_the_right_as_plain_json(address, tmp_path):
+    def call(rights):
+        path = tmp_path / f"token{next(numbers)}"
+        path.touch(0o600)
+        path.write_text(token(rights))
+        words = "call", "--class=Clerk", "--plain", "keys", "-b", address, "--key", path
+        return subprocess.run([*CONCOORD, *words], capture_output=True, text=True, check=False)
+
+    assert "needs a token with --attributes" in call("call *, admin Scratch").stderr
+    assert json.loads(call("call *, attributes *").stdout) == ["a"]
+
+
 def test_block_of_a_facet_holds_for_each_reach(address, session_with):
     cart = session_with("call *, attributes *").get(Cart, "blocked")
     for name in "take_all", "_write:total":

@@ -9,7 +9,7 @@ from support.processes import memory_samples
 
 import concoord
 
-MEGABYTES = 100
+MEGABYTES = 150
 
 FILLING = with_method(
     "fill(self)",
@@ -43,7 +43,8 @@ def test_replica_and_worker_together_make_one_copy_of_the_changes(site: Site, sh
             for method in ledger.fill, ledger.size:
                 method()
                 site.cluster.ask("snapshot", "save", site.folder / "backup")
-        assert max(samples) < 2.5 * MEGABYTES * 1e6
+        # The data, its copy, and the pages that a fork touches.
+        assert max(samples) < 2.8 * MEGABYTES * 1e6
         site.kill()
         site.start(0)
         assert ledger.size() == MEGABYTES * 10

@@ -55,7 +55,8 @@ impl Identity {
     #[must_use]
     pub fn gets_common_values(&self) -> bool {
         let Self::Client { rights, .. } = self else { return true };
-        rights.has_any(Right::Attributes) || rights.has_any(Right::Admin)
+        // Only the pattern for everything matches a class without a name.
+        rights.has_any(Right::Attributes) || rights.allows(Right::Admin, "", "", "")
     }
 
     /// Checks whether this identity may call a method of an object.

@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use concoord_protocol::value::{Instance, InstanceKind, Value};
+use concoord_protocol::value::{Instance, InstanceKind, Value, common};
 use serde_json::Value as Json;
 
 use super::DIGITS_MAX;
@@ -84,7 +84,8 @@ fn write(value: &Value, place: Place, to: &mut dyn Write) -> fmt::Result {
 pub(crate) fn root_of(instance: &Instance) -> Option<&Value> {
     let [(name, root)] = instance.fields.as_slice() else { return None };
     let module = instance.module.as_str();
-    let is_wrapper = module.starts_with("pydantic") || matches!(module, "pathlib" | "ipaddress");
+    let is_wrapper = module.starts_with("pydantic")
+        || matches!(module, "pathlib" | "ipaddress" | common::MODULE);
     (is_wrapper && name == "root").then_some(root)
 }
 

@@ -38,6 +38,9 @@ class Shapes(concoord.Proxy):
     def __concoordinit__(self, first, /, sides: int, name: str = '', **more: float) -> None:
         return self._call("__concoordinit__", first, sides, name, **more)
 
+    def __concoordcreate__(self, first, /, sides: int, name: str = '', **more: float) -> bool:
+        return self._call("__concoordcreate__", first, sides, name, **more)
+
     def all_kinds(self, a, /, b, c=1, *rest: int, d, e: str = 'x', **more: Decimal) -> None:
         return self._call("all_kinds", a, b, c, *rest, d=d, e=e, **more)
 
@@ -102,6 +105,9 @@ class AsyncShapes(concoord.aio.Proxy):
 
     def __concoordinit__(self, first, /, sides: int, name: str = '', **more: float) -> None:
         return self._call("__concoordinit__", first, sides, name, **more)
+
+    def __concoordcreate__(self, first, /, sides: int, name: str = '', **more: float) -> bool:
+        return self._call("__concoordcreate__", first, sides, name, **more)
 
     def all_kinds(self, a, /, b, c=1, *rest: int, d, e: str = 'x', **more: Decimal) -> None:
         return self._call("all_kinds", a, b, c, *rest, d=d, e=e, **more)

@@ -31,12 +31,11 @@ class Shapes(concoord.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | None = None,
-        *,
-        sides: int = ...,
-        **more: float,
     ) -> None: ...
 
     def __concoordinit__(self, first: Any, /, sides: int, name: str = '', **more: float) -> None: ...
+
+    def __concoordcreate__(self, first: Any, /, sides: int, name: str = '', **more: float) -> bool: ...
 
     def all_kinds(
         self,
@@ -95,9 +94,6 @@ class AsyncShapes(concoord.aio.Proxy):
         timeout: concoord.Duration = 60,
         name: str = '',
         session: concoord.Session | concoord.aio.Proxy | None = None,
-        *,
-        sides: int = ...,
-        **more: float,
     ) -> None: ...
 
     async def __concoordinit__(
@@ -108,6 +104,15 @@ class AsyncShapes(concoord.aio.Proxy):
         name: str = '',
         **more: float,
     ) -> None: ...
+
+    async def __concoordcreate__(
+        self,
+        first: Any,
+        /,
+        sides: int,
+        name: str = '',
+        **more: float,
+    ) -> bool: ...
 
     async def all_kinds(
         self,

@@ -30,6 +30,12 @@ pub enum Lack {
 impl Outcome {
     /// Replaces the result of a hosted method by a `TypeError` if it has a common value.
     pub fn refuse_common_values(&mut self, lack: Lack) {
+        let warnings = self.take_warnings();
+        self.refuse_unwarned(lack);
+        self.add_warnings(&warnings);
+    }
+
+    fn refuse_unwarned(&mut self, lack: Lack) {
         let Self::Returned(encoded) = self else { return };
         let Some(value) = has_module(encoded).then(|| Value::decode(encoded).ok()).flatten() else {
             return;
@@ -147,6 +153,7 @@ mod tests {
     fn older_client_gets_an_error_only_from_a_worker() {
         let for_older = |value: Value| {
             let mut outcome = Outcome::Returned(value.encode().unwrap());
+            outcome.add_warnings(&["it must not hide the value".into()]);
             outcome.refuse_common_values(Lack::Release);
             outcome
         };

@@ -51,21 +51,21 @@ def is_ambiguous(class_name: str) -> bool:
     return class_name in _exported
 
 
-def lazy_client(bootstrap: str, timeout: float, proxy: Any, name: str) -> Client:
+def lazy_client(bootstrap: str, timeout_seconds: float, proxy: Any, name: str) -> Client:
     """As `Client.lazy`. A replica refuses the connection if that names a class which it lacks."""
     if is_ambiguous(proxy._class):  # noqa: SLF001 - of this package
-        return Client.lazy(bootstrap, timeout, _NoClass, name).object(proxy, name)
-    return Client.lazy(bootstrap, timeout, proxy, name)
+        return Client.lazy(bootstrap, timeout_seconds, _NoClass, name).object(proxy, name)
+    return Client.lazy(bootstrap, timeout_seconds, proxy, name)
 
 
-def connected_client(bootstrap: str, timeout: float, proxy: Any, name: str) -> Client:
+def connected_client(bootstrap: str, timeout_seconds: float, proxy: Any, name: str) -> Client:
     """As `Client`, also if the cluster has another name for the class."""
     try:
-        return Client(bootstrap, timeout, proxy, name)
+        return Client(bootstrap, timeout_seconds, proxy, name)
     except RefusedError:
         own = proxy._class  # noqa: SLF001 - of this package
         if is_ambiguous(own):
-            client = hosted(lazy_client(bootstrap, timeout, proxy, name))
+            client = hosted(lazy_client(bootstrap, timeout_seconds, proxy, name))
             if client.class_name != own:
                 return client
         raise

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from concoord._concoord import Client
 from concoord._folder.launcher import READY_MADE
+from concoord._interface import main_module
 from concoord._program_warnings import warn
 from concoord.exception import FolderError
 
@@ -62,19 +64,25 @@ def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
     """Return the options for classes that have moved. Each would otherwise lose its objects."""
     options = []
     for new in (it for it in classes if it not in hosted):
-        for old in (it for it in hosted if it not in classes):
+        ending = "." + new.rpartition(".")[2]
+        for old in (
+            it for it in hosted if it.endswith(ending) and it not in (*classes, *READY_MADE)
+        ):
             if _imported(old) is _imported(new) is not None:
                 options += ["--rename", f"{old}={new}"]
-            elif old.rpartition(".")[2] == new.rpartition(".")[2] and not old.startswith(
-                "concoord."
-            ):
+            else:
                 warn(f"{new} is a new class, so it lacks the objects of {old}")
     return options
 
 
 def _imported(name: str) -> object:
+    """Return the class that the replica would get for a name, or `None`."""
     module, _, cls = name.rpartition(".")
-    return getattr(sys.modules.get(module), cls, None)
+    try:
+        found = importlib.import_module("__main__" if module == main_module() else module)
+    except Exception:  # the upgrade explains it
+        return None
+    return getattr(found, cls, None)
 
 
 def _differs(file: str, text: bytes, roots: Sequence[Path]) -> bool:

@@ -340,7 +340,8 @@ def _forget_last_call() -> None:
     call_budget.steps = 0
     call_budget.unsent_bytes = 0
     caller_warnings.clear()
-    frozen.thaw_all()
+    if rules.is_worker:
+        frozen.begin_call()
     instances.take_mark_of_stand_ins()
 
 

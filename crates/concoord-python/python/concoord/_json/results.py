@@ -55,6 +55,8 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
         if size > iterators.BYTES_MAX:
             raise ResultTooLargeError("the result takes more than 4 MiB")
         data = _plain(common.data_of(value), depth + 1, seen)
+        # The mark for the object itself shows nothing.
+        data = None if data is None else iterators.substitute(value, common.AsJson(data))
     elif cls is dict:
         data = {key: _plain(each, depth + 1, seen) for key, each in value.items()}
     elif cls in {list, tuple, set, frozenset}:

@@ -53,6 +53,12 @@ class Parts(NamedTuple):
     """Built-in objects take it for its `value`."""
 
 
+class AsJson(NamedTuple):
+    """The data of a common value in plain JSON. It stays marked, so that a server can refuse it."""
+
+    data: Any
+
+
 def least_bytes(value: Any) -> int | None:
     """Return a lower bound for the size of a common value, and `None` for any other value."""
     cls = type(value)
@@ -150,6 +156,8 @@ def _other_fields(value: Any) -> tuple[str, dict[str, Any]]:
     cls = type(value)
     if cls is Mark:
         return "mark", {"name": value.name}
+    if cls is AsJson:
+        return "json", {"root": value.data}
     if cls is Items:
         return "iterator", {"items": list(value)}
     if arrays.is_number(value):

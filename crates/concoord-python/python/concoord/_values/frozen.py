@@ -16,8 +16,6 @@ import sys
 import types
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import rules
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -39,13 +37,19 @@ _OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
 
 _SCALARS = frozenset({str, int, float, bytes, bool, type(None)})
 
-_of_this_call: dict[int, Any] = {}
-"""The containers that refuse changes in a worker, by their ids."""
+_of_this_call: dict[int, Any] | None = None
+"""The containers that refuse changes, by their ids. `None` outside of a worker, where all do."""
 
 
-def thaw_all() -> None:
-    """Begin another call."""
-    _of_this_call.clear()
+def begin_call() -> None:
+    """Let the copies of earlier calls accept changes."""
+    global _of_this_call
+    _of_this_call = {}
+
+
+def _note(container: Any) -> None:
+    if _of_this_call is not None:
+        _of_this_call[id(container)] = container
 
 
 class _Seen(dict[int, tuple[Any, Any]]):
@@ -70,6 +74,7 @@ def frozen_callable(items: list[Any] | dict[Any, Any], call: Callable[..., Any])
     """As `frozen`, for the items of a view that can also be called, as `graph.edges` can."""
     result = _CALLABLE[type(items)](frozen(items))
     result.call = call
+    _note(result)
     return result
 
 
@@ -88,8 +93,7 @@ def _frozen(value: Any, seen: _Seen) -> Any:
     if cls in _FROZEN:
         result = _empty_like(value, _FROZEN[cls])
         seen[id(value)] = value, result
-        if rules.is_worker:
-            _of_this_call[id(result)] = result
+        _note(result)
         if cls is set:
             return _filled(result, cls, value)
         if issubclass(cls, dict):
@@ -160,7 +164,7 @@ def _filled(empty: Any, base: Any, items: Any) -> Any:
 
 
 def _is_thawed(container: Any) -> bool:
-    return rules.is_worker and id(container) not in _of_this_call
+    return _of_this_call is not None and id(container) not in _of_this_call
 
 
 def _refusing(change: Any) -> Any:
