@@ -20,6 +20,8 @@ STARTERS = {"concoord._jobs.execution", "asyncio.events", "concurrent.futures.th
 
 LIBRARIES = "concoord.", "asyncio."
 
+WRAPPERS_MAX = 20
+
 
 class Position(NamedTuple):
     """A call in a function."""
@@ -90,11 +92,15 @@ def is_up_to(site: Site, last: Site) -> bool:
 
 def identity(function: Any) -> object:
     """Return what is equal for the function of each item, such as a lambda in a loop."""
-    while type(function) is functools.partial:
-        function = function.func
-    if inspect.ismethod(function):
-        function = function.__func__
-    function = inspect.getattr_static(function, "__wrapped__", function)
+    for _ in range(WRAPPERS_MAX):
+        if type(function) is functools.partial:
+            function = function.func
+        elif inspect.ismethod(function):
+            function = function.__func__
+        elif (wrapped := inspect.getattr_static(function, "__wrapped__", None)) is not None:
+            function = wrapped
+        else:
+            break
     if isinstance(function, FunctionType):
         return function.__code__
     has_name = isinstance(function, type | BuiltinFunctionType)
