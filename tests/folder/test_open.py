@@ -282,9 +282,11 @@ def test_class_that_has_moved_keeps_its_objects(project: Project) -> None:
     project.write("carts.py", SHOP)
     project.write("shop.py", "from carts import Cart\n__all__ = ['Cart']")
     assert project.output(program) == "2"
-    project.write("copied.py", SHOP)
+    project.write("carts.py", SHOP.replace("Cart", "Basket") + "Cart = Basket")
+    assert project.output(program) == "3"
+    project.write("copied.py", SHOP.replace("Cart", "Basket"))
     done = project.python("-c", "import concoord, copied; concoord.open('./data', copied)")
-    assert "lacks the objects of carts.Cart" in done.stderr
+    assert "lacks the objects of carts.Basket" in done.stderr
 
 
 def test_class_is_removed_only_by_the_command(project: Project) -> None:

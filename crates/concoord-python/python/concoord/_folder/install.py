@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from concoord._concoord import Client
 from concoord._folder.launcher import READY_MADE
+from concoord._host.code.load import hosted_import
 from concoord._interface import main_module
 from concoord._program_warnings import warn
 from concoord.exception import FolderError
@@ -64,13 +65,10 @@ def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
     """Return the options for classes that have moved. Each would otherwise lose its objects."""
     options = []
     for new in (it for it in classes if it not in hosted):
-        ending = "." + new.rpartition(".")[2]
-        for old in (
-            it for it in hosted if it.endswith(ending) and it not in (*classes, *READY_MADE)
-        ):
+        for old in (it for it in hosted if it not in (*classes, *READY_MADE)):
             if _imported(old) is _imported(new) is not None:
                 options += ["--rename", f"{old}={new}"]
-            else:
+            elif old.rpartition(".")[2] == new.rpartition(".")[2]:
                 warn(f"{new} is a new class, so it lacks the objects of {old}")
     return options
 
@@ -79,8 +77,9 @@ def _imported(name: str) -> object:
     """Return the class that the replica would get for a name, or `None`."""
     module, _, cls = name.rpartition(".")
     try:
-        found = importlib.import_module("__main__" if module == main_module() else module)
-    except Exception:  # the upgrade explains it
+        with hosted_import():
+            found = importlib.import_module("__main__" if module == main_module() else module)
+    except (Exception, SystemExit):  # the upgrade explains it
         return None
     return getattr(found, cls, None)
 
