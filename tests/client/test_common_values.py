@@ -1,4 +1,4 @@
-"""Values such as a `deque` or an array travel, within limits, and only to those who know them."""
+"""Values such as a `deque` or an array travel within limits. Older clients get an error."""
 
 from __future__ import annotations
 

@@ -45,7 +45,8 @@ impl Spool {
     /// # Errors
     /// If it has fewer.
     pub fn read(folder: Option<&Path>, from: &mut dyn Read, length: u64) -> io::Result<Bytes> {
-        let mut spool = Self::new(folder.filter(|_| length > MEMORY_BYTES_MAX as u64));
+        let is_large = length > MEMORY_BYTES_MAX as u64;
+        let mut spool = Self::new(if is_large { folder } else { None });
         spool.rest.reserve_exact(length.min(MEMORY_BYTES_MAX as u64) as usize);
         let mut from = from.take(length);
         if spool.folder.is_some() {

@@ -40,8 +40,11 @@ impl Outcome {
         let Some(value) = has_module(encoded).then(|| Value::decode(encoded).ok()).flatten() else {
             return;
         };
-        let pick = |it| error_of(it).filter(|_| lack == Lack::Release || it.name != "mark");
-        let Some(reason) = find(&value, &pick) else { return };
+        let reason = find(&value, &|instance| {
+            let is_allowed = lack == Lack::Right && instance.name == "mark";
+            if is_allowed { None } else { error_of(instance) }
+        });
+        let Some(reason) = reason else { return };
         let needed = match lack {
             Lack::Release => "release 2.3",
             Lack::Right => "a token with --attributes",

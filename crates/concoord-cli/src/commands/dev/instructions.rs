@@ -40,7 +40,7 @@ pub(super) fn instructions(
     let timeout = if cluster.terminal.is_some() { ", \"24h\"" } else { "" };
     let first_arguments = format!("\"{}\"{timeout}", cluster.bootstrap());
     // A folder keeps the default class of its first start.
-    let default = interfaces.first().filter(|_| cluster.data_dir.is_none());
+    let default = if cluster.data_dir.is_none() { interfaces.first() } else { None };
     format!(
         "{running} running. Paste this into Python:
 

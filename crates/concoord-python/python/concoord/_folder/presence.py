@@ -205,7 +205,7 @@ class _Presence:
     def _wait_for_end(self) -> None:
         end = time.monotonic() + _END_SECONDS_MAX
         with self.folder.gate() as gate, self.folder.file(REPLICA) as replica:
-            # Whoever has the gate keeps the replica, or waits for its end.
+            # The program that has the gate keeps the replica, or waits for its end.
             if not try_lock(gate.descriptor):
                 return
             while time.monotonic() < end and not try_lock(replica.descriptor):
