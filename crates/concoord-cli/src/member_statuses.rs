@@ -97,7 +97,12 @@ pub(crate) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
     let mut denial = None;
     for address in addresses(boot, timeout)? {
         match status_of(&with_address(boot, &address), timeout) {
-            Ok(status) => return Ok(status),
+            Ok(mut status) => {
+                if let Some(view) = &mut status.view {
+                    set_present_address(view, &status.replica);
+                }
+                return Ok(status);
+            }
             Err(error @ Error::Denied(_)) => denial = Some(error),
             Err(error) => failures.push(format!("{address}: {}", why(&error))),
         }
@@ -106,6 +111,15 @@ pub(crate) fn first(boot: &str, timeout: Duration) -> Result<Status, Failure> {
         return Err(denial.into());
     }
     Err(none_answers(boot, &failures.join("; ")))
+}
+
+/// A replica that has moved serves calls before the list of members has its new address.
+fn set_present_address(view: &mut View, replica: &Member) {
+    for (member, _) in &mut view.members {
+        if member.id == replica.id {
+            member.address.clone_from(&replica.address);
+        }
+    }
 }
 
 /// Replicas that are in no cluster yet tell no status, but they do answer a hello.
@@ -154,7 +168,17 @@ pub(crate) fn ask_all<'a>(boot: &str, view: &'a View, timeout: Duration) -> Vec<
 
 #[cfg(test)]
 mod tests {
+    use concoord_protocol::view::{ClusterId, ForkPoint, ReplicaId};
+
     use super::*;
+
+    #[test]
+    fn replica_that_has_just_moved_is_asked_at_its_new_address() {
+        let at = |port| Member::new(ReplicaId(1), ([127, 0, 0, 1], port).into());
+        let mut view = View::first(ClusterId(1), at(14000), ForkPoint::default());
+        set_present_address(&mut view, &at(14007));
+        assert_eq!(view.members, [(at(14007), Role::Voter)]);
+    }
 
     #[test]
     fn silent_replica_costs_one_timeout() {
