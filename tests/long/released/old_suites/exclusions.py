@@ -50,9 +50,9 @@ class Exclusions:
 
     def remaining(self, tests: list[str], suffix: str) -> list[str]:
         """Return the tests that are not excluded, given all of the files with that suffix."""
-        for pattern in self.patterns + [it.partition("[")[0] for it in self.cases]:
-            if f"{suffix}::" in pattern:
-                assert matching(tests, [pattern]), f"the exclusion {pattern} matches nothing"
+        patterns = self.patterns + [it.partition("[")[0] for it in self.cases]
+        idle = [it for it in patterns if f"{suffix}::" in it and not matching(tests, [it])]
+        assert not idle, f"these exclusions match nothing: {idle}"
         excluded = set(matching(tests, self.patterns))
         return [each for each in tests if each not in excluded]
 
