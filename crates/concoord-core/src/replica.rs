@@ -827,7 +827,10 @@ impl Replica {
                 self.bootstrap();
             }
             Phase::Joining if self.peers.code().is_loading() => {}
-            Phase::Joining if self.peers.must_create_cluster(facts) => self.bootstrap(),
+            Phase::Joining if self.peers.must_create_cluster(facts) => {
+                self.peers.warn_of_silent_founders(facts, &mut self.actions);
+                self.bootstrap();
+            }
             Phase::Joining => {
                 if let Some(exit) = self.peers.tick(facts, &mut self.actions) {
                     self.exit(exit);

@@ -305,6 +305,10 @@ impl Peers {
             && self.founding.must_create(facts)
     }
 
+    pub(crate) fn warn_of_silent_founders(&self, facts: Facts<'_>, actions: &mut Actions) {
+        self.founding.warn_of_silent(facts, actions);
+    }
+
     /// Returns the version for a cluster that this founder creates. A founder that has announced
     /// none may run an older release.
     pub(crate) fn founding_version(&self, facts: Facts<'_>) -> Version {

@@ -288,6 +288,11 @@ fn majority_without_data_founds_a_second_cluster_only_if_it_is_cut_off() {
         }
         world.run_for(30 * SECOND);
         assert_eq!(world.clusters(), clusters);
+        let has_warned = world
+            .notes
+            .iter()
+            .any(|(.., text)| text.starts_with("a new, empty cluster is founded"));
+        assert_eq!(has_warned, is_cut_off);
     }
 }
 

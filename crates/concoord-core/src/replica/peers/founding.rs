@@ -155,6 +155,19 @@ impl Founding {
             && empty.first() == Some(&&facts.config.member.address)
     }
 
+    /// Warns of the founders that may have the data of an earlier cluster, since they do not answer.
+    pub(super) fn warn_of_silent(&self, facts: Facts<'_>, actions: &mut Actions) {
+        for founder in &facts.config.founders {
+            if self.answer_of(founder, facts).is_none() {
+                let text = format!(
+                    "a new, empty cluster is founded, although {founder} does not answer. If that \
+                     replica has the data of an earlier cluster, stop this one and recover from there"
+                );
+                actions.note(Level::WARN, text);
+            }
+        }
+    }
+
     /// Performs the periodic work of a founder. `joins` is the cluster that it has found.
     pub(super) fn tick(
         &mut self,
