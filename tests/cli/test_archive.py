@@ -211,6 +211,17 @@ def test_uploads_continue_after_an_outage_and_at_another_address(bank, tmp_path)
     assert "works again" in bank.log(0)
 
 
+def test_start_with_an_empty_mount_point_is_logged(bank, tmp_path):
+    bank["a"].book(1)
+    bank.archived()
+    assert "check that it is mounted" not in bank.log(0)
+    bank.stop(0)
+    Path(bank.url).rename(tmp_path / "unmounted")
+    Path(bank.url).mkdir()
+    bank.open()
+    bank.until(lambda: "check that it is mounted" in bank.log(0))
+
+
 def test_damage_is_reported_and_a_gap_gets_a_full_backup(bank):
     times = [bank["a"].book(1) or bank.archived() for _ in range(3)]
     file = sorted(Path(bank.url).glob("*/*/*.point"))[-2]

@@ -79,6 +79,7 @@ impl Uploader {
             Ok(())
         });
         let problem = Arc::new(Problem::new(spec.location.clone()));
+        let expects_points = store.store.head().is_ok_and(|head| head.is_some());
         let thread = Thread {
             spec,
             store,
@@ -87,6 +88,7 @@ impl Uploader {
             has_worked: false,
             upkeep_at: Instant::now(),
             lacks_files_since: None,
+            expects_points,
             was_busy: false,
             problem: Arc::clone(&problem),
             reporter,
@@ -136,6 +138,8 @@ struct Thread {
     upkeep_at: Instant,
     /// Since when this follower finds no file of its cluster.
     lacks_files_since: Option<Instant>,
+    /// Whether the replica has started with a stored state, and begun no upload since.
+    expects_points: bool,
     /// Whether its last probe has met a passing error.
     was_busy: bool,
     problem: Arc<Problem>,
@@ -254,8 +258,28 @@ impl Thread {
         Err(io::Error::other("this host sees none of the leader's files: is it mounted?").into())
     }
 
+    /// An empty mount point looks like a new archive, except that the cluster has a past.
+    fn warn_of_empty_folder(&mut self) -> Result<(), ArchiveError> {
+        let Location::Folder(folder) = self.spec.location.clone() else { return Ok(()) };
+        let Some(head) = self.store.store.head()? else { return Ok(()) };
+        let cluster = facts_of(&head, 0).cluster;
+        let listed = self.open()?.files.list(&cluster.to_string());
+        if listed.is_ok_and(|files| files.is_empty()) {
+            tracing::warn!(
+                "the archive {} has no point of this cluster, so it gets a full backup. If it \
+                 should have some, check that it is mounted",
+                folder.display()
+            );
+        }
+        Ok(())
+    }
+
     /// Sets the report before the upkeep, whose failure does not undo the upload.
     fn upload(&mut self, upload: &Upload, report: &mut Report) -> Result<(), ArchiveError> {
+        if self.expects_points {
+            self.warn_of_empty_folder()?;
+            self.expects_points = false;
+        }
         let began = Instant::now();
         let had_problem = self.problem.get().is_some();
         let is_upkeep_due = began >= self.upkeep_at;
