@@ -328,7 +328,9 @@ impl Health {
 
     /// Returns the worst problem of this replica, if it has one.
     fn problem(&self, copies: &Copies, facts: Facts<'_>) -> Option<Problem> {
-        if let Some(problem) = copies.problem() {
+        // A learner offers its copy only while the leader reports that it has no worker.
+        let needs_learner = facts.is_serving_leader() && self.is_worker_stuck();
+        if !needs_learner && let Some(problem) = copies.problem() {
             return Some(problem);
         }
         if facts.now() < self.lacks_space_until {
