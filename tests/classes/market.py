@@ -173,6 +173,7 @@ class Clerk:
         actions = {
             "attribute": lambda: cart.items,
             "change": lambda: cart.items.append(1),
+            "field": lambda: setattr(cart.notes["to"][0], "lines", []),
             "operator": lambda: 2 * cart,
             "assignment": lambda: cart.__setitem__(0, 1),
             "method in C": lambda: concoord.get(Stock).clear(),

@@ -106,6 +106,17 @@ def test_equality_concerns_the_class_and_the_name(db, name):
             db.get(Cart, wrong)
 
 
+def test_assignment_within_the_copy_of_an_attribute_warns(db, name, recwarn):
+    cart = db.get(Cart, name)
+    copy.copy(cart.notes["to"][0]).lines = []
+    assert cart.notes["to"][0].lines == ["Elm Street"]
+    assert not recwarn
+    with pytest.warns(ConcoordWarning, match=r"Address\.lines was changed only in the copy"):
+        cart.notes["to"][0].lines = []
+    with pytest.warns(ConcoordWarning, match=r"Address\.lines was changed only in the copy"):
+        db.get(Clerk).attempt("field")
+
+
 def test_attribute_refuses_changes_at_every_depth(db, name):
     cart = db.get(Cart, name)
     for change in (

@@ -44,6 +44,7 @@ from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
 from concoord._unrecorded import unrecorded_methods
 from concoord._values import (
+    changed_copies,
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
     frozen,
     instances,
@@ -91,7 +92,6 @@ class Host:
     begin_entry = staticmethod(determinism.begin)
     begin_reads = staticmethod(determinism.begin_read)
     end_request = staticmethod(determinism.end)
-    take_warnings = staticmethod(caller_warnings.take)
     new_waits = ObjectWaits
     report_dropped = staticmethod(report_dropped)
 
@@ -254,6 +254,12 @@ class Host:
             f"the object of {class_name} is removed, but __concoord_removing__ has not done its "
             f"work ({type(error).__name__}). See the log of the replica"
         )
+
+    def take_warnings(self) -> list[str]:
+        """Return the warnings for the caller of the call that has just ended."""
+        for text in changed_copies.warnings_of_call():
+            caller_warnings.add(text)
+        return caller_warnings.take()
 
     def warn(self, text: str) -> None:
         """Write to the log of the replica."""

@@ -16,6 +16,8 @@ import sys
 import types
 from typing import TYPE_CHECKING, Any
 
+from concoord._values import changed_copies
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -45,6 +47,7 @@ def begin_call() -> None:
     """Let the copies of earlier calls accept changes."""
     global _of_this_call
     _of_this_call = {}
+    changed_copies.begin_call()
 
 
 def _note(container: Any) -> None:
@@ -113,10 +116,17 @@ def _frozen(value: Any, seen: _Seen) -> Any:
 
 def _freeze_attributes(value: Any, seen: _Seen) -> None:
     cls = type(value)
-    for name in _fields(value):
+    fields = _fields(value)
+    for name in fields:
         object.__setattr__(value, name, _frozen(getattr(value, name), seen))
-    if not _is_ordinary(cls):
-        return
+    if _is_ordinary(cls):
+        _freeze_ordinary(value, seen)
+    if fields or _is_ordinary(cls):
+        changed_copies.watch(value)
+
+
+def _freeze_ordinary(value: Any, seen: _Seen) -> None:
+    cls = type(value)
     if cls.__dictoffset__:
         vars(value).update({name: _frozen(it, seen) for name, it in vars(value).items()})
     members = (it for base in cls.__mro__ for it in vars(base).values())
