@@ -126,3 +126,14 @@ def test_keys_of_an_index_are_found_with_other_zone_data(diary):
         assert new.apply(call("bob", "begin", 10), call("ann", "annotate", "x")) == [None, None]
         (taken,) = new.apply(call("cem", "begin", 10))
         assert isinstance(taken.error, DuplicateError)
+
+
+def test_entry_that_moves_onto_a_taken_key_warns_its_caller(diary, capfd):
+    with diary(-8) as old:
+        old.apply(call("ann", "begin", 10))
+        tables = old.snapshot()
+    with diary(-7, tables) as new:
+        new.apply(call("bob", "begin", 10))
+        assert "share a key" not in capfd.readouterr().err
+        new.apply(call("ann", "annotate", "x"))
+    assert "two objects now share a key in the unique index" in capfd.readouterr().err

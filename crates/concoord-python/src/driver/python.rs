@@ -131,6 +131,7 @@ python_class! {
         fn read(instance: &Any<'py>) -> Option<Bound<'py, PyTuple>>;
         fn refusal(error: &Any<'py>) -> Any<'py>;
         fn warn_of(clash: Clash);
+        fn warn_of_shared_key();
     }
 }
 

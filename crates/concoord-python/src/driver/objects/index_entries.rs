@@ -34,9 +34,12 @@ pub(crate) fn update(
         }
         if let Some(new) = &new
             && let Some(common) = taken_key(objects, class, index, new)
-            && !has_only_moved(objects, object, index, new)
         {
-            on_duplicate(index, common)?;
+            if has_only_moved(objects, object, index, new) {
+                index.python.warn_of_shared_key(py)?;
+            } else {
+                on_duplicate(index, common)?;
+            }
         }
         let old_key = unlist(objects, object, index);
         if let Some(new) = new {
