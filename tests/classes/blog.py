@@ -95,6 +95,12 @@ class Post:
     def keep(self, value):
         self.draft = value
 
+    def refuse(self, value):
+        raise ValueError(value)
+
+    def announce(self, value):
+        concoord.emit(value)
+
     @concoord.readonly
     def shown(self):
         return repr(self.draft)

@@ -14,6 +14,7 @@ from support.raw_client import RawClient
 import concoord
 from concoord import standin
 from concoord._concoord import IS_PORTABLE
+from concoord.exception import ConcoordWarning
 from concoord.proxy import AtomicReference, Map, PriorityQueue, Queue
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -55,13 +56,35 @@ def test_method_computes_in_the_zone_of_its_argument(post):
 @pytest.mark.parametrize("day", [dt.date(2026, 10, 25), dt.date(2027, 3, 28)])
 def test_repeated_or_skipped_hour_arrives_with_its_offset(post, day, fold):
     time = dt.datetime.combine(day, dt.time(2, 30, fold=fold), BERLIN)
-    post.keep(time)
+    with pytest.warns(ConcoordWarning, match="repeated or skipped hour keeps its moment"):
+        post.keep(time)
     assert post.shown() == repr(dt.datetime.fromisoformat(time.isoformat())) == repr(post.kept())
+
+
+def test_result_in_a_repeated_hour_warns_its_caller(post):
+    with pytest.warns(ConcoordWarning, match="repeated or skipped hour"):
+        time = post.next_day(dt.datetime(2026, 10, 24, 2, 30, tzinfo=BERLIN))
+    assert time.isoformat() == "2026-10-25T02:30:00+02:00"
+
+
+def test_exception_keeps_the_zone(post):
+    with pytest.raises(ValueError, match="2027") as raised:
+        post.refuse(NOON)
+    assert raised.value.args[0].tzinfo is BERLIN
+
+
+def test_event_warns_of_a_lost_zone_unless_that_is_utc(post, recwarn):
+    post.announce(NOON.astimezone(ZoneInfo("UTC")))
+    post.announce(FIXED)
+    assert not recwarn
+    with pytest.warns(ConcoordWarning, match="an event or concoord.encode keeps its moment"):
+        post.announce(NOON)
 
 
 @pytest.mark.parametrize("zone", ["Asia/Tokyo", "Mars/Olympus", "Europe", "localtime", "../UTC"])
 def test_offset_wins_over_a_zone_that_is_unknown_or_disagrees(post, zone):
-    post.keep(spelled(f"{NOON.isoformat()}[{zone}]"))
+    with pytest.warns(ConcoordWarning, match="zone is unknown here, or has other rules"):
+        post.keep(spelled(f"{NOON.isoformat()}[{zone}]"))
     assert post.shown() == repr(FIXED)
 
 
@@ -76,6 +99,8 @@ def test_built_in_objects_keep_zones_and_compare_without_them(session):
     times = Map(session=session)
     times.put(FIXED, NOON)
     assert times.get(NOON).tzinfo is BERLIN
+    with pytest.warns(ConcoordWarning, match="key of a Map keeps its moment"):
+        times.put((NOON, 1), None)
     earlier = dt.datetime(2027, 3, 27, 19, tzinfo=ZoneInfo("Asia/Tokyo"))
     by_time = PriorityQueue(session=session)
     for each in NOON, earlier:
@@ -93,7 +118,8 @@ def test_commands_history_and_events_have_the_offset(site, session, post, reques
     assert json.loads(printed) == {"$datetime": NOON.isoformat()}
     (record,) = concoord.history(post)
     assert repr(record.args) == repr((FIXED,))
-    assert concoord.encode(NOON) == concoord.encode(FIXED)
+    with pytest.warns(ConcoordWarning, match="concoord.encode keeps its moment"):
+        assert concoord.encode(NOON) == concoord.encode(FIXED)
 
 
 @pytest.mark.skipif(IS_PORTABLE, reason="it needs the abstract socket of Linux")

@@ -217,6 +217,12 @@ pub enum Warning {
          writers, read items(), call clear(), and store them again"
     )]
     ChangedKeyClass(String),
+    /// A key is stored without the name of its time zone.
+    #[error(
+        "a datetime in the key of a Map keeps its moment, but gets a fixed offset in place of its \
+         time zone. To store it without this warning, convert it to timezone.utc"
+    )]
+    LostZone,
 }
 
 /// An object of which each replica has a copy.

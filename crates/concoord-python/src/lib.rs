@@ -70,7 +70,10 @@ mod _concoord {
     #[pymodule_export]
     use super::sort_key::sort_key;
     #[pymodule_export]
-    use super::value::{basic_size, decode, decode_event, encode, encode_within, plain_json};
+    use super::value::{
+        basic_size, decode, decode_event, encode, encode_quietly, encode_to_store, encode_within,
+        plain_json,
+    };
     #[pymodule_export]
     use super::worker::Worker;
 

@@ -47,12 +47,24 @@ pub(crate) enum Receiver {
     Local,
 }
 
-/// Encodes a value as CBOR, as in messages.
+/// Encodes a value as CBOR, as in messages. Times have only their offsets.
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub(crate) fn encode<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
+    encode_whole(value, Zones::OffsetWithWarning)
+}
+
+/// As [`encode`], without its warning of a time that loses the name of its zone.
+#[pyfunction]
+#[pyo3(signature = (value, /))]
+pub(crate) fn encode_quietly<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
+    encode_whole(value, Zones::Offset)
+}
+
+fn encode_whole<'py>(value: &Bound<'py, PyAny>, zones: Zones) -> PyResult<Bound<'py, PyBytes>> {
     let py = value.py();
-    let bytes = Encoder::new(LOCAL_LIMIT, SetOrder::Sorted).run(|to| to.object(value, 0));
+    let encoder = Encoder::new(LOCAL_LIMIT, SetOrder::Sorted).with(zones);
+    let bytes = encoder.run(|to| to.object(value, 0));
     let too_large = |size| PyValueError::new_err(format!("the value takes {size}"));
     Ok(PyBytes::new(py, &bytes.map_err(|error| error.raise(py, too_large))?))
 }
@@ -64,8 +76,27 @@ pub(crate) fn encode_within<'py>(
     value: &Bound<'py, PyAny>,
     bytes_max: usize,
 ) -> PyResult<Option<Bound<'py, PyBytes>>> {
+    encode_with(value, bytes_max, Zones::Offset)
+}
+
+/// As [`encode_within`], for a job or an event. It warns of a time that loses the name of its zone.
+#[pyfunction]
+#[pyo3(signature = (value, bytes_max, /))]
+pub(crate) fn encode_to_store<'py>(
+    value: &Bound<'py, PyAny>,
+    bytes_max: usize,
+) -> PyResult<Option<Bound<'py, PyBytes>>> {
+    encode_with(value, bytes_max, Zones::OffsetWithWarning)
+}
+
+fn encode_with<'py>(
+    value: &Bound<'py, PyAny>,
+    bytes_max: usize,
+    zones: Zones,
+) -> PyResult<Option<Bound<'py, PyBytes>>> {
     let py = value.py();
-    match Encoder::new(SizeLimit::of(bytes_max), SetOrder::Sorted).run(|to| to.object(value, 0)) {
+    let encoder = Encoder::new(SizeLimit::of(bytes_max), SetOrder::Sorted).with(zones);
+    match encoder.run(|to| to.object(value, 0)) {
         Ok(bytes) => Ok(Some(PyBytes::new(py, &bytes))),
         Err(error) if error.too_large().is_some() => Ok(None),
         Err(error) => Err(error.raise(py, |size| PyValueError::new_err(size.to_string()))),
@@ -105,7 +136,7 @@ pub(crate) fn decode_event<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bou
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub(crate) fn plain_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
-    let value = Value::decode(encode(value)?.as_bytes());
+    let value = Value::decode(encode_quietly(value)?.as_bytes());
     Ok(AsPlainJson(&value.map_err(|error| PyValueError::new_err(error.to_string()))?).to_string())
 }
 
@@ -114,7 +145,7 @@ pub(crate) fn encode_result(result: &Bound<'_, PyAny>, version: Version) -> PyRe
     let py = result.py();
     let is_v1 = version < Version::V2;
     let limit = if is_v1 { V1_RESULT_LIMIT } else { SizeLimit::of(RESULT_BYTES_MAX) };
-    let zones = if version < Version::V4 { Zones::Offset } else { Zones::Named };
+    let zones = Zones::of_answers(version);
     let common = if version < Version::V4 { Common::Refused } else { Common::WithError };
     let encoder = Encoder::new(limit, SetOrder::Sorted).with(zones).with_common(common);
     let encoded = encoder.run(|to| to.object(result, 0));

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use concoord_protocol::call::{Call, SessionId};
 use concoord_protocol::interface::{INIT, Interface};
-use concoord_protocol::value::{EncodedArguments, Exception, Value, may_have_instances};
+use concoord_protocol::value::{EncodedArguments, Exception, Value, may_have_instances, zones};
 use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
@@ -246,7 +246,7 @@ impl Object for Map {
         Some(&self.entries)
     }
 
-    /// Warns if a key is missing, and a stored one has an earlier form of its class.
+    /// Warns if a key loses its time zone, or if it is missing and a stored one has an earlier form of its class.
     fn warning(&self, call: &Call) -> Option<Warning> {
         let first_parameter = INTERFACE.method(&call.method)?.parameters.first()?;
         if first_parameter.name != "key" {
@@ -255,6 +255,10 @@ impl Object for Map {
         let arguments = EncodedArguments::split(&call.arguments).ok()?;
         let named = arguments.keyword.iter().find(|(name, _)| *name == "key");
         let sent = arguments.positional.first().or_else(|| named.map(|(_, key)| key))?;
+        let stores_key = ["put", "put_if_absent", "setdefault"].contains(&&*call.method);
+        if stores_key && zones::removed(sent).is_some() {
+            return Some(Warning::LostZone);
+        }
         if !may_have_instances(sent) {
             return None;
         }

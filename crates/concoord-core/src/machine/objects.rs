@@ -405,7 +405,9 @@ impl Objects {
     }
 
     fn warnings(&self, state: &State, object: Option<ObjectId>, call: &Call) -> Vec<String> {
-        if state.view.version < Version::V4 || !may_have_instances(&call.arguments) {
+        let is_plain =
+            !may_have_instances(&call.arguments) && !zones::may_have_names(&call.arguments);
+        if state.view.version < Version::V4 || is_plain {
             return Vec::new();
         }
         self.get(object).and_then(|it| it.warning(call)).iter().map(ToString::to_string).collect()

@@ -33,6 +33,12 @@ pub fn without_name(text: &str) -> &str {
     }
 }
 
+/// A quick test: returns false only if the encoding has no name.
+#[must_use]
+pub fn may_have_names(encoded: &[u8]) -> bool {
+    encoded.contains(&DATE_TIME_BYTE) && encoded.contains(&b']')
+}
+
 /// Removes all names from a value or from arguments. Returns `None` if there is none, or if the encoding
 /// is invalid.
 #[must_use]
@@ -56,7 +62,7 @@ pub(crate) fn removed_from_arguments(call: &Call) -> Option<Bytes> {
 
 /// All lengths are definite, and count items. So a text can be replaced without regard to what contains it.
 fn rewrite(encoded: &[u8], strings: ByteStrings) -> Result<Option<Bytes>, Error> {
-    if !encoded.contains(&DATE_TIME_BYTE) || !encoded.contains(&b']') {
+    if !may_have_names(encoded) {
         return Ok(None);
     }
     let mut from = Decoder::new(encoded);

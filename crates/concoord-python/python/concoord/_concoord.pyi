@@ -47,6 +47,8 @@ __all__ = [
     "decode_event",
     "descendants_of_thread",
     "encode",
+    "encode_quietly",
+    "encode_to_store",
     "encode_within",
     "history_page",
     "plain_json",
@@ -475,8 +477,14 @@ def run(arguments: list[str], python: str, /) -> int:
 def encode(value: Any, /) -> bytes:
     """Return the bytes of a value as messages contain them. An object can store these unread."""
 
+def encode_quietly(value: Any, /) -> bytes:
+    """As `encode`, without its warning of a time that loses the name of its zone."""
+
 def encode_within(value: Any, bytes_max: int, /) -> bytes | None:
     """Return what `encode` does, or `None` as soon as that exceeds the limit."""
+
+def encode_to_store(value: Any, bytes_max: int, /) -> bytes | None:
+    """As `encode_within`, with a warning if a time loses the name of its zone."""
 
 def basic_size(value: Any, bytes_max: int, /) -> int | None:
     """Return the size of an encoding without common values, or `None` if it exceeds the limit."""

@@ -8,7 +8,7 @@ use super::frames::{Frame, Mode};
 use super::python::Any;
 use super::runner::{Runner, undo, unused_items};
 use super::{method_ends, methods};
-use crate::value::encode;
+use crate::value::encode_quietly;
 
 /// Calls the `function` behind an atomic `method`, and undoes its effects if it fails.
 pub(super) fn run<'py>(
@@ -71,7 +71,7 @@ fn check_can_wait(runner: &Runner, frame: &Frame, method: &Any<'_>) -> PyResult<
 
 /// Fails if the client can't get a result, while its call can still be undone.
 fn check_result(result: &Any<'_>) -> PyResult<()> {
-    if !result.is_none() && encode(result)?.as_bytes().len() > RESULT_BYTES_MAX {
+    if !result.is_none() && encode_quietly(result)?.as_bytes().len() > RESULT_BYTES_MAX {
         return Err(TooLargeError::new_err(
             "the result of an atomic method may take at most 4 MiB",
         ));

@@ -10,6 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use concoord_protocol::limits::VALUE_DEPTH_MAX;
 use concoord_protocol::value::{Collection, SizeLimit, Value, ValueWriter};
+use concoord_protocol::version::Version;
 use num_bigint::BigInt;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
@@ -42,8 +43,17 @@ pub(super) enum SetOrder {
 pub(super) enum Zones {
     /// Any release reads that.
     Offset,
+    /// The same, with a warning if the zone has a name.
+    OffsetWithWarning,
     /// The name follows the offset: see [`concoord_protocol::value::zones`].
     Named,
+}
+
+impl Zones {
+    /// Returns what the answers of hosted methods have.
+    pub(super) fn of_answers(version: Version) -> Self {
+        if version < Version::V4 { Self::Offset } else { Self::Named }
+    }
 }
 
 pub(super) struct Encoder<'py> {
@@ -246,10 +256,16 @@ impl<'py> Encoder<'py> {
     /// Returns what follows the offset of a `datetime`.
     fn zone_of(&self, time: &Bound<'py, PyAny>) -> PyResult<String> {
         static SUFFIX: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        if self.zones == Zones::Offset {
-            return Ok(String::new());
+        static WARN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        const MODULE: &str = "concoord._values.zones";
+        match self.zones {
+            Zones::Named => SUFFIX.import(time.py(), MODULE, "suffix")?.call1((time,))?.extract(),
+            Zones::Offset => Ok(String::new()),
+            Zones::OffsetWithWarning => {
+                WARN.import(time.py(), MODULE, "warn_of_loss")?.call1((time,))?;
+                Ok(String::new())
+            }
         }
-        SUFFIX.import(time.py(), "concoord._values.zones", "suffix")?.call1((time,))?.extract()
     }
 
     fn of_library(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {

@@ -11,7 +11,7 @@ use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 
 use super::exception::Parts;
-use super::{Encoder, SetOrder, Unencodable, Written};
+use super::{Encoder, SetOrder, Unencodable, Written, Zones};
 
 /// Limit for a traceback, in bytes.
 const TRACEBACK_BYTES_MAX: usize = 32 << 10;
@@ -31,14 +31,16 @@ pub(crate) fn encode_raised(py: Python<'_>, error: &PyErr, version: Version) -> 
         let (module, name) = ("builtins".into(), "Exception".into());
         Parts { module, name, args: vec![message.into_any()], bases: vec![], attributes: vec![] }
     });
-    let whole = encode(&parts, Encoder::object_or_repr, || traceback(&exception, "text", version));
+    let zones = Zones::of_answers(version);
+    let whole =
+        encode(&parts, zones, Encoder::object_or_repr, || traceback(&exception, "text", version));
     if let Ok(bytes) = whole {
         return bytes;
     }
     if version >= Version::V2 {
         parts.args.truncate(PARTS_MAX);
         parts.attributes.truncate(PARTS_MAX);
-        if let Ok(bytes) = encode(&parts, cut, || traceback(&exception, "frames", version)) {
+        if let Ok(bytes) = encode(&parts, zones, cut, || traceback(&exception, "frames", version)) {
             return bytes;
         }
     }
@@ -50,11 +52,13 @@ pub(crate) fn encode_raised(py: Python<'_>, error: &PyErr, version: Version) -> 
 
 fn encode<'py>(
     parts: &Parts<'py>,
+    zones: Zones,
     write: impl Fn(&mut Encoder<'py>, &Bound<'py, PyAny>, usize) -> Written,
     traceback: impl FnOnce() -> String,
 ) -> Result<Bytes, Unencodable> {
     // The depth is 1, so that the exception can be passed on as an argument.
     Encoder::new(SizeLimit::of(RESULT_BYTES_MAX), SetOrder::Sorted)
+        .with(zones)
         .run(|encoder| encoder.exception_parts(parts, 1, write, traceback))
 }
 

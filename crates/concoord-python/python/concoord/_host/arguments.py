@@ -10,7 +10,7 @@ import sys
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._concoord import decode, encode
+from concoord._concoord import decode, encode_quietly
 from concoord._host import caller_warnings
 from concoord._host.runtime.determinism import Apart, unguarded
 from concoord._host.state import pickling
@@ -54,7 +54,7 @@ def fit_local(
 
     def convert(value: Any, place: _Place) -> Any:
         try:
-            encoded = encode(value)
+            encoded = encode_quietly(value)
         except (TypeError, ValueError):
             return value  # the driver reports that
         with instances.as_arguments_for(modules):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from concoord._concoord import decode, encode_within
+from concoord._concoord import decode, encode_to_store
 from concoord._values import instances
 from concoord.exception import (
     FatalJobError,
@@ -20,7 +20,7 @@ BYTES_MAX = 3 << 20
 
 def encode_for_job(what: str, value: object) -> bytes:
     """Return the bytes of a value, or raise the `TooLargeError` that its job would raise."""
-    encoded = encode_within(value, BYTES_MAX)
+    encoded = encode_to_store(value, BYTES_MAX)
     if encoded is None:
         raise TooLargeError(
             f"{what} can't be stored: the values of a job may take 3 MiB together. Store large "

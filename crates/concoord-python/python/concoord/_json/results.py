@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from typing import Any
 
-from concoord._concoord import encode
+from concoord._concoord import encode_quietly
 from concoord._json import models
 from concoord._json.shape import SINGLE
 from concoord._values import common, iterators
@@ -62,6 +62,6 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
     elif cls in {list, tuple, set, frozenset}:
         data = [_plain(each, depth + 1, seen) for each in value]
         if cls in {set, frozenset}:
-            data.sort(key=encode)
+            data.sort(key=encode_quietly)
     seen[id(value)] = value, data
     return data

@@ -9,7 +9,7 @@ import zoneinfo
 from typing import TYPE_CHECKING, Any, Literal
 
 from concoord._client import cron as _cron
-from concoord._concoord import decode, encode_within
+from concoord._concoord import decode, encode_to_store
 from concoord._duration import Duration, to_seconds
 from concoord._interface import signature_of
 from concoord.exception import TooLargeError
@@ -185,7 +185,7 @@ def stored_task(
     check_number("priority", priority, -PRIORITY_MAX, PRIORITY_MAX)
     if key is not None:
         check_name("the key of a job", key)
-    encoded = encode_within((tuple(args), dict(kwargs or {})), ARGUMENTS_BYTES_MAX)
+    encoded = encode_to_store((tuple(args), dict(kwargs or {})), ARGUMENTS_BYTES_MAX)
     if encoded is None:
         raise TooLargeError("the arguments of a rule may take 1 MiB, and these take more")
     job = {"task": task, "encoded": encoded, "priority": priority}

@@ -10,7 +10,8 @@ import datetime
 import re
 import sys
 
-from concoord._host import rules
+from concoord import _program_warnings
+from concoord._host import caller_warnings, rules
 from concoord._host.runtime.determinism import unguarded
 
 _NAME = re.compile(r"[A-Z][\w+-]{0,30}(?:/[A-Z][\w+-]{0,30}){0,2}", re.ASCII)
@@ -22,14 +23,39 @@ def suffix(time: datetime.datetime) -> str:
     if not rules.current.reads_zones:
         # A method may use a local built-in object, which gets its arguments encoded.
         return ""
-    zone_class = getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None)
-    if zone_class is None or not isinstance(time.tzinfo, zone_class):
+    name = _name_of(time)
+    if name is None:
         return ""
     if time.replace(fold=0).utcoffset() != time.replace(fold=1).utcoffset():
-        # In a repeated or skipped hour, it would not equal what release 2.2 has stored for it.
+        # With its zone, it would not equal what release 2.2 has stored for it.
+        _warn("a datetime in a repeated or skipped hour")
         return ""
+    return f"[{name}]"
+
+
+def warn_of_loss(time: datetime.datetime) -> None:
+    """Warn if a time that is stored without the name of its zone has one that matters."""
+    if _name_of(time) not in {None, "UTC", "Etc/UTC"}:
+        _warn("a datetime in a job, an event or concoord.encode")
+
+
+def _name_of(time: datetime.datetime) -> str | None:
+    zone_class = getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None)
+    if zone_class is None or not isinstance(time.tzinfo, zone_class):
+        return None
     name = getattr(time.tzinfo, "key", None)
-    return f"[{name}]" if isinstance(name, str) and _NAME.fullmatch(name) else ""
+    return name if isinstance(name, str) and _NAME.fullmatch(name) else None
+
+
+def _warn(subject: str) -> None:
+    text = (
+        f"{subject} keeps its moment, but gets a fixed offset in place of its time zone. To compute "
+        "with it, convert it with astimezone. To avoid this warning, send it in timezone.utc"
+    )
+    if rules.is_worker:
+        caller_warnings.add(text)
+    else:
+        _program_warnings.show([text])
 
 
 def parse(text: str) -> datetime.datetime:
@@ -45,6 +71,7 @@ def parse(text: str) -> datetime.datetime:
             zoned = fixed.replace(tzinfo=zone, fold=fold)
             if zoned.utcoffset() == fixed.utcoffset():
                 return zoned
+    _warn("a datetime whose zone is unknown here, or has other rules,")
     return fixed
 
 

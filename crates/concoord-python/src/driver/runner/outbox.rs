@@ -12,7 +12,7 @@ use pyo3::types::PyBytes;
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::Key;
 use crate::driver::errors::{TooLargeError, grouped};
-use crate::value::encode_within;
+use crate::value::encode_to_store;
 
 /// Limits for the events of one unit, with its inner calls.
 const EVENTS_MAX: usize = 10_000;
@@ -39,7 +39,7 @@ impl Outbox {
     /// Encodes the value of an event, in no more memory than the limit.
     pub(crate) fn encode<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
         let text = "the events of a call may take at most 4 MiB, and this one alone takes more";
-        encode_within(value, BYTES_MAX)?.ok_or_else(|| TooLargeError::new_err(text))
+        encode_to_store(value, BYTES_MAX)?.ok_or_else(|| TooLargeError::new_err(text))
     }
 
     pub(crate) fn add(&self, key: &Key, value: &[u8]) -> PyResult<()> {
