@@ -52,6 +52,7 @@ def install(opening: Opening, classes: Sequence[str]) -> None:
     )
     if not output.result:
         reason = output.notes.partition("concoord: ")[2].strip() or "the upgrade was killed"
+        reason = reason.replace(opening.folder.address, str(path))
         raise FolderError(
             f"the classes can't be installed in {path}: {reason}\n"
             f"For options, run `concoord upgrade -b {path} {' '.join(classes)} ...`."
