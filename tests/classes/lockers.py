@@ -37,6 +37,9 @@ class Locker:
     def ring(self, code):
         self.rung.append(code)
 
+    def crash(self):
+        os.abort()
+
     def grow(self):
         self.ballast += bytes(2 << 20)
 

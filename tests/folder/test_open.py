@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.folders import OPEN, SHOP, Project
 from support.needs import require
-from support.paths import CONCOORD
+from support.paths import CLASSES, CONCOORD
 from support.servers import reserved_port
 from support.waiting import until
 
@@ -200,6 +200,17 @@ def test_settings_for_another_cluster_do_not_matter(project: Project, monkeypatc
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(project.folder / "missing.token"))
     monkeypatch.setenv("CONCOORD_FORCE_TLS", "1")
     assert project.output(OPEN + "print(cart.add(1))") == "1"
+
+
+def test_end_of_a_program_keeps_objects_beside_one_that_cannot_be_pickled(project: Project) -> None:
+    shutil.copy(CLASSES / "lockers.py", project.folder)
+    opened = """\
+import concoord, lockers
+db = concoord.open("./data", lockers.Locker)
+unsaved, other = db.get(lockers.Locker, "a"), db.get(lockers.Locker, "b")
+"""
+    first = project.output(opened + "unsaved.open_counter(); other.scramble(); print(other.code)")
+    assert project.output(opened + "print(other.code)") == first
 
 
 def test_folder_with_other_files_is_refused_and_unchanged(project: Project) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import shutil
 import subprocess
 import sys
 import threading
@@ -13,6 +14,8 @@ import lockers
 import patterns
 import pytest
 import seats
+import support.cluster
+from support.cluster import DURABLE
 from support.waiting import until
 
 import concoord
@@ -296,6 +299,41 @@ def test_repair_keeps_all_records_of_an_object_that_cannot_be_pickled():
         assert notes == [code]
         keys = {row.key for row in unsaved.session.find(lockers.Locker.by_code)}
         assert keys == {(code,), (expected[0],)}
+
+
+def test_no_restart_replaces_compared_objects_beside_one_that_cannot_be_pickled(tmp_path):
+    with support.cluster.Cluster(tmp_path, DURABLE, "--compare-every=250ms") as site:
+        shutil.copy(lockers.__file__, tmp_path)
+        site.serve([0], "-o", "lockers.Locker")
+        session = site.enter_context(contextlib.closing(concoord.Session(site.bootstrap)))
+        unsaved, small, large = (Locker(session=session, name=it) for it in ("a", "b", "c"))
+        file = tmp_path / "0" / "partial"
+
+        def state():
+            rows = session.find(lockers.Locker.by_code)
+            return small.contents(), large.contents(), [(row.name, row.key) for row in rows]
+
+        unsaved.open_counter()
+        assert site.run("snapshot", "save", "refused", "-b", site.bootstrap).returncode != 0
+        large.grow()
+        for ticket in range(2):
+            assert unsaved.next_ticket() == ticket
+            small.scramble()
+            large.scramble()
+            expected = state()
+            code = large.contents()[0].encode()
+            site.until(lambda code=code: file.exists() and code in file.read_bytes())
+            if ticket == 0:
+                with pytest.raises(ObjectCrashedError):
+                    small.crash()
+            else:
+                site.restart("-o", "lockers.Locker")
+            assert state() == expected
+
+        unsaved.close_counter()
+        site.until(lambda: not file.exists())
+        site.restart("-o", "lockers.Locker")
+        assert state() == expected
 
 
 def test_single_replica_names_a_call_that_it_repeats_otherwise():

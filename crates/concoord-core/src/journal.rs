@@ -14,6 +14,7 @@
 //! 1. The journal stores all requests since the worker's last complete checkpoint.
 //! 2. When a worker crashes, a new one waits until the store has that checkpoint. It then runs the
 //!    requests again.
+//! 3. If checkpoints have been partial since, it gets the changes of the last one (`last_partial`).
 //!
 //! In version 1 the journal keeps a dump of all objects instead, and gets a newer one when the
 //! requests become too many (`version1`).
@@ -41,6 +42,7 @@
 mod checkpoint_progress;
 mod crash_record;
 mod first_answers;
+mod last_partial;
 mod progress;
 mod request_list;
 #[cfg(test)]
@@ -64,6 +66,7 @@ use concoord_store::NamedChanges;
 pub use self::checkpoint_progress::CheckpointProgress;
 use self::crash_record::{Cause, WorkId, WorkerEnd};
 pub use self::crash_record::{CrashRecord, Evidence, EvidenceWriter};
+pub use self::last_partial::{LastPartial, PartialChanges, PartialWriter};
 pub use self::progress::UnexpectedAnswer;
 use self::progress::{Awaited, Progress};
 use self::request_list::{LoggedStep, RequestList, state_id};
@@ -88,9 +91,6 @@ const FINAL_STEP_FACTOR: u32 = 4;
 /// How long a unit may load objects, as a multiple of its usual limit. The limit for saving caps this.
 const LOADING_FACTOR: u32 = 4;
 
-/// A frame has at most so many bytes of a patch.
-const PATCH_PIECE_BYTES: usize = 1 << 20;
-
 /// The requests for one worker, and for the processes that replace it.
 #[derive(Default)]
 pub struct Journal {
@@ -107,6 +107,7 @@ pub struct Journal {
     /// The greatest number of a call whose answer the replica has received.
     delivered: u64,
     record: Rc<RefCell<CrashRecord>>,
+    last_partial: Rc<RefCell<LastPartial>>,
     /// Whether the replica waits for [`Event::Restored`].
     is_restoring: bool,
     dumps: DumpSchedule,
@@ -151,6 +152,11 @@ impl Journal {
     /// Sets the record of the replica. Call it before the first request.
     pub fn set_crash_record(&mut self, record: Rc<RefCell<CrashRecord>>) {
         self.record = record;
+    }
+
+    /// Sets the last partial checkpoint of the replica. Call it before the first request.
+    pub fn set_last_partial(&mut self, last_partial: Rc<RefCell<LastPartial>>) {
+        self.last_partial = last_partial;
     }
 
     /// Starts the journal of a worker that has migrated this dump, or its tables.
@@ -210,11 +216,16 @@ impl Journal {
                 self.checkpoints.requested = number;
                 self.requests.push(ToWorker::SaveChanges(number, version));
             }
-            WorkerAction::Stored(number) => self.checkpoints.stored = number,
+            WorkerAction::Stored(number) => {
+                self.checkpoints.stored = number;
+                if !self.checkpoints.is_unstored() {
+                    self.last_partial.borrow_mut().handle_stored();
+                }
+            }
             WorkerAction::Compared(number) => {
                 self.checkpoints.compared.insert(number);
             }
-            WorkerAction::Patch(changes) => self.patch(&changes),
+            WorkerAction::Patch(changes) => self.patch(changes),
             WorkerAction::Skip(number) if self.requests.has_checkpoint(number) => {
                 return self.skip_checkpoint(number);
             }
@@ -228,11 +239,14 @@ impl Journal {
     }
 
     /// A patch fits only the worker that has written the last checkpoint. Any other may have other objects.
-    fn patch(&mut self, changes: &NamedChanges) {
-        if self.progress.own_checkpoint == self.checkpoints.requested {
-            self.progress.patch = Some(changes.encode().into());
-        } else {
+    fn patch(&mut self, changes: NamedChanges) {
+        if self.progress.own_checkpoint != self.checkpoints.requested {
             tracing::warn!("the worker has ended before it got the leader's objects");
+            return;
+        }
+        self.progress.add_patch(&changes);
+        if self.progress.partial_at == Some(self.progress.own_checkpoint) {
+            self.last_partial.borrow_mut().patch(changes);
         }
     }
 
@@ -250,7 +264,7 @@ impl Journal {
         self.progress.has_saved_state = false;
         // Replace a worker whose answers are held back: they belong to a step without a verdict. Nor can
         // one continue that has a part of a patch.
-        if self.is_holding() || self.progress.patch.is_some() {
+        if self.is_holding() || !self.progress.patch.is_empty() {
             self.progress.is_invalid = true;
         }
         self.is_restoring = true;
@@ -382,19 +396,18 @@ impl Journal {
                 }
             }
         }
+        if let Some(frame) = self.progress.patch.pop_front() {
+            if matches!(&frame, ToWorker::Patch(piece) if piece.is_empty()) {
+                self.progress.awaited.push_back(Awaited::Patched);
+            }
+            write_frame(&frame, to);
+            return NextMessage::Frame;
+        }
         let stored = self.checkpoints.stored;
         let is_news = self.progress.stored < stored;
         self.progress.stored = stored;
         if is_news {
             write_frame(&ToWorker::Stored(stored), to);
-            return NextMessage::Frame;
-        }
-        if let Some(mut rest) = self.progress.patch.take() {
-            let piece = rest.split_to(rest.len().min(PATCH_PIECE_BYTES));
-            if !piece.is_empty() {
-                self.progress.patch = Some(rest);
-            }
-            write_frame(&ToWorker::Patch(piece), to);
             return NextMessage::Frame;
         }
         let Some(request) = self.requests.next() else { return NextMessage::Nothing };
@@ -405,6 +418,7 @@ impl Journal {
                 if self.checkpoints.compared.contains(&number) {
                     write_frame(&ToWorker::Compared(number), to);
                 }
+                self.return_to_last_partial(number);
             }
             self.requests.mark_next_sent();
             if matches!(request, ToWorker::Checkpoint(..) | ToWorker::SaveChanges(..)) {
@@ -421,6 +435,21 @@ impl Journal {
         let (first, last) = numbers.into_inner();
         self.progress.awaited.push_back(Awaited::Calls { first, last, is_read });
         NextMessage::Frame
+    }
+
+    /// Gives a new worker the changes of the last partial checkpoint, if that follows the same steps as
+    /// the checkpoint with this number.
+    fn return_to_last_partial(&mut self, number: u64) {
+        let last_partial = self.last_partial.borrow();
+        if self.progress.partial_at.is_none()
+            && !last_partial.is_empty()
+            && let Some(span) = self.requests.span_before(number)
+            && let Some(changes) = last_partial.of(span)
+        {
+            self.progress.patch.push_back(ToWorker::Revert);
+            self.progress.add_patch(changes);
+            self.progress.partial_at = Some(number);
+        }
     }
 
     /// Refuses the reads of blocked methods in the next request.
@@ -526,6 +555,10 @@ impl Journal {
                 }
                 Ok(None)
             }
+            FromWorker::Patched => {
+                self.progress.answered(Awaited::Patched)?;
+                Ok(None)
+            }
             FromWorker::CheckpointDue => Ok(Some(Event::CheckpointDue)),
             FromWorker::Slow(number) => Ok(self.hold(number)),
             FromWorker::Report(report) => {
@@ -624,7 +657,7 @@ impl Journal {
                 self.requests.last_call_before_state(id).is_none_or(|last| last < *first)
             }
             // These requests have their own timeout.
-            Some(Awaited::Restored | Awaited::Checkpointed(_)) => false,
+            Some(Awaited::Restored | Awaited::Checkpointed(_) | Awaited::Patched) => false,
         }
     }
 }
@@ -739,15 +772,33 @@ impl Journal {
             let mut all = std::mem::take(&mut self.progress.carried);
             all.merge(std::mem::take(changes));
             *changes = all;
+            self.last_partial.borrow_mut().forget();
+            self.progress.partial_at = None;
             self.set_saved_state(StartingState::Store);
             self.requests.remove_until_state(SnapshotId::Core(number));
         }
-        if let SavedChanges::Partial(_, PartialCheckpoint { changes, .. }) = &mut saved {
+        if let SavedChanges::Partial(reason, PartialCheckpoint { changes, .. }) = &mut saved {
             let later = std::mem::replace(changes, self.progress.carried.clone());
             changes.merge(later);
+            if self.is_before_last_partial(number) {
+                // These changes are about to be replaced, so they must not be compared.
+                saved = SavedChanges::Failed(reason.clone());
+            } else if let Some(span) = self.requests.span_before(number) {
+                self.last_partial.borrow_mut().keep(span, changes.clone());
+                self.progress.partial_at = Some(number);
+            }
         }
         self.progress.own_checkpoint = number;
         Some(self.checkpoints.report(number, saved))
+    }
+
+    /// Whether the worker has written that checkpoint before it got the changes of the last partial one.
+    fn is_before_last_partial(&self, number: u64) -> bool {
+        if let Some(partial_at) = self.progress.partial_at {
+            return number <= partial_at;
+        }
+        let span = self.requests.span_before(number);
+        span.is_some_and(|span| self.last_partial.borrow().is_ahead_of(span))
     }
 
     /// Requests a page of objects for a migration, or else the dump of all objects after the calls so far. An
@@ -800,6 +851,7 @@ impl Journal {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StateWork {
     Restore,
+    Patch,
     Checkpoint(u64),
     /// A checkpoint of version 1.
     Reload(SnapshotId),
@@ -886,6 +938,7 @@ impl Journal {
             self.progress.awaited.iter().find(|awaited| !matches!(awaited, Awaited::Calls { .. }));
         match awaited {
             Some(Awaited::Restored) => Some(StateWork::Restore),
+            Some(Awaited::Patched) => Some(StateWork::Patch),
             Some(&Awaited::Checkpointed(id)) => {
                 let Some(number) = self.checkpoint_of(id) else {
                     return Some(StateWork::Reload(id));
@@ -912,6 +965,14 @@ impl Journal {
             StateWork::Checkpoint(number) => {
                 self.failed = true;
                 return Some(Event::CheckpointCrashed(number));
+            }
+            StateWork::Patch => {
+                tracing::error!(
+                    "workers crash at the records of the last partial checkpoint: methods that are \
+                     not deterministic may lose what they have written"
+                );
+                self.last_partial.borrow_mut().forget();
+                return None;
             }
             StateWork::Restore if !self.is_restoring => return None,
             StateWork::Restore => "the worker crashes when it restores the state",

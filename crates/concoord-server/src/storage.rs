@@ -24,6 +24,7 @@ mod file_io;
 mod identity_file;
 mod log_writer;
 mod messages;
+mod partial_file;
 mod recovery;
 mod reserve;
 mod segment_allocator;
@@ -42,6 +43,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use concoord_core::format::durable::{Persist, Recovered, Snapshot};
+use concoord_core::journal::LastPartial;
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::Store;
@@ -202,6 +204,11 @@ impl Storage {
     /// The path of the file in which the replica records calls that kill it.
     pub(crate) fn crash_record(&self) -> PathBuf {
         self.path().join(CRASH_RECORD)
+    }
+
+    /// Reads the changes of the last partial checkpoint, and keeps later ones.
+    pub(crate) fn last_partial(&self) -> io::Result<LastPartial> {
+        partial_file::open(&self.folder, self.replica())
     }
 
     /// Members of the cluster that the replica must join again, if it discarded its state.

@@ -88,6 +88,24 @@ impl<S: Source> Overlay<S> {
         self.current = NamedChanges::default();
     }
 
+    /// Returns the patch after which the records are those of the store with only the `wanted` changes.
+    pub fn patch_to(&mut self, mut wanted: NamedChanges) -> io::Result<NamedChanges> {
+        let layers = self.handed_over.iter().map(|(_, changes)| changes).chain([&self.current]);
+        for (table, own) in layers.flat_map(|layer| &layer.0) {
+            let records = &mut wanted.of(table).records;
+            for key in own.records.keys() {
+                if !records.contains_key(key) {
+                    let mut stored = self.source.get(table, std::slice::from_ref(key))?;
+                    records.insert(key.clone(), stored.pop().flatten());
+                }
+            }
+        }
+        for (table, changes) in &mut wanted.0 {
+            changes.records.retain(|key, record| self.changed(table, key).as_ref() != Some(record));
+        }
+        Ok(wanted)
+    }
+
     /// Returns the changes of a table, the oldest first.
     fn layers(&self, table: &str) -> impl DoubleEndedIterator<Item = &Changes> {
         let all = self.handed_over.iter().map(|(_, changes)| changes).chain([&self.current]);

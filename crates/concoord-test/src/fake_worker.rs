@@ -142,7 +142,8 @@ impl Fake {
         }
         if let ToWorker::Observe { .. } = asked {
             self.page = Some(SharedPage::at_end_of(&pipes.pop_front().unwrap()).unwrap());
-        } else if !matches!(asked, ToWorker::Stored(_) | ToWorker::Skip(..)) {
+        } else if !matches!(asked, ToWorker::Stored(_) | ToWorker::Skip(..) | ToWorker::Compared(_))
+        {
             write_frame(&self.answer(asked, pipes), to);
             self.page.iter().for_each(|page| page.write(&[]));
         }
@@ -211,10 +212,13 @@ impl Fake {
             ToWorker::SaveChanges(number, _) => {
                 write_state(SnapshotId::Core(number), &self.changes().encode(), pipes)
             }
-            ToWorker::Stored(_) | ToWorker::Skip(..) | ToWorker::Observe { .. } => {
+            ToWorker::Stored(_)
+            | ToWorker::Skip(..)
+            | ToWorker::Compared(_)
+            | ToWorker::Observe { .. } => {
                 unreachable!("it has no answer")
             }
-            ToWorker::Compared(_) | ToWorker::Patch(_) => {
+            ToWorker::Patch(_) | ToWorker::Revert => {
                 unreachable!("this worker has no other replica")
             }
             ToWorker::ExportPage(..) | ToWorker::MigratePage { .. } | ToWorker::CompareTypes(_) => {

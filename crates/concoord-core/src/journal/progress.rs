@@ -4,9 +4,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_protocol::message::{SnapshotId, StepProgress};
+use concoord_protocol::message::{SnapshotId, StepProgress, ToWorker};
 use concoord_protocol::unit::{Attempt, Mark};
 use concoord_store::NamedChanges;
+
+/// A frame has at most so many bytes of a patch.
+const PATCH_PIECE_BYTES: usize = 1 << 20;
 
 /// What the current worker has received and answered, besides the position in the requests.
 #[derive(Default)]
@@ -37,8 +40,10 @@ pub(super) struct Progress {
     pub(super) stored: u64,
     /// The last checkpoint whose result the replica has from this worker.
     pub(super) own_checkpoint: u64,
-    /// The rest of the encoded patch that the worker must get before any further request.
-    pub(super) patch: Option<Bytes>,
+    /// The frames of a patch that the worker must get before any further request.
+    pub(super) patch: VecDeque<ToWorker>,
+    /// The checkpoint after which the worker has the changes of the last partial one.
+    pub(super) partial_at: Option<u64>,
     /// Changes of checkpoints that this worker has completed, and an earlier one could not.
     pub(super) carried: NamedChanges,
     /// Whether the worker has run a call that must be skipped, so that its state is wrong.
@@ -49,6 +54,7 @@ pub(super) struct Progress {
 pub(super) enum Awaited {
     Restored,
     Checkpointed(SnapshotId),
+    Patched,
     Calls { first: u64, last: u64, is_read: bool },
 }
 
@@ -58,6 +64,12 @@ pub(super) enum Awaited {
 pub struct UnexpectedAnswer;
 
 impl Progress {
+    pub(super) fn add_patch(&mut self, changes: &NamedChanges) {
+        let encoded = Bytes::from(changes.encode());
+        let pieces = encoded.chunks(PATCH_PIECE_BYTES).map(|piece| encoded.slice_ref(piece));
+        self.patch.extend(pieces.chain([Bytes::new()]).map(ToWorker::Patch));
+    }
+
     /// The worker has answered the first request, which must be this one.
     pub(super) fn answered(&mut self, awaited: Awaited) -> Result<(), UnexpectedAnswer> {
         self.has_answered = true;

@@ -12,6 +12,7 @@ use concoord_protocol::unit::{Attempt, Place, SkippedUnit};
 use concoord_protocol::version::Version;
 
 use super::first_answers::FirstAnswers;
+use super::last_partial::StepSpan;
 use crate::replica::{NamedStep, WorkerAction};
 
 /// Bytes of calls since the saved state, after which the journal requests a newer one.
@@ -338,6 +339,19 @@ impl RequestList {
         before.filter_map(|request| calls_of(request).last()).map(|call| call.number).next()
     }
 
+    /// Returns the steps before the checkpoint with that number; `None` if there are none.
+    pub(super) fn span_before(&self, checkpoint: u64) -> Option<StepSpan> {
+        let before = self.all.iter().take(self.state_request(SnapshotId::Core(checkpoint))?);
+        let steps = before.filter(|it| matches!(it, ToWorker::Apply { .. })).flat_map(calls_of);
+        let skipped = self.skipped.range(..checkpoint);
+        let of_steps = skipped.filter(|(number, _)| self.step(**number).is_some());
+        Some(StepSpan {
+            first: steps.clone().next()?.first_token,
+            last: steps.clone().next_back()?.first_token,
+            skips: of_steps.map(|(_, units)| units.len()).sum(),
+        })
+    }
+
     fn state_request(&self, id: SnapshotId) -> Option<usize> {
         self.all.iter().position(|request| state_id(request) == Some(id))
     }
@@ -386,6 +400,7 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
         | ToWorker::CompareTypes(_)
         | ToWorker::Compared(_)
         | ToWorker::Patch(_)
+        | ToWorker::Revert
         | ToWorker::Restore => &[],
     }
 }

@@ -263,7 +263,7 @@ impl Snapshots {
             return self.reload(at, parts);
         }
         self.meter.note_checkpoint(at.0, parts.machine);
-        self.checkpoints.begin(at, kind, self.failure.is_some(), parts);
+        self.checkpoints.begin(at, kind, parts);
         self.keep_log(parts);
     }
 

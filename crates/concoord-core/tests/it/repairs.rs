@@ -107,7 +107,8 @@ pub(crate) fn differences_under_faults(seed: u64) -> World {
 #[test]
 fn object_that_cannot_be_saved_costs_no_member_and_stops_no_repair() {
     let name = "object_that_cannot_be_saved_costs_no_member_and_stops_no_repair";
-    for_seeds(name, &["checkpoint partial", "worker patched"], unsaved_object_under_faults);
+    let expected = ["checkpoint partial", "worker patched", "worker reverted"];
+    for_seeds(name, &expected, unsaved_object_under_faults);
 }
 
 fn unsaved_object_under_faults(seed: u64) -> World {
@@ -166,6 +167,31 @@ fn leader_that_repeats_a_call_otherwise_hands_over_to_a_patched_follower() {
         world.run_for(30 * SECOND);
         for node in 0..3 {
             assert_eq!(world.noise_in_worker(node), answered, "{}", world.dump());
+        }
+    }
+}
+
+#[test]
+fn no_restart_replaces_what_was_compared_beside_an_object_that_cannot_be_saved() {
+    for seed in seeds(24) {
+        let replicas = [1, 2, 3][seed as usize % 3];
+        let mut world = noisy_cluster(seed, replicas);
+        world.has_unsaved_object = true;
+        set_noise(&mut world, Noise::Stored);
+        for _ in 0..4 {
+            run_calls(&mut world, 5);
+            world.run_for(40 * SECOND);
+            let leader = world.leader();
+            let compared = world.noise_in_worker(leader);
+            match world.random.below(3) {
+                0 => world.restart_worker(leader),
+                1 => (0..replicas).for_each(|node| world.restart_worker(node)),
+                _ => restart_all(&mut world),
+            }
+            world.run_for(30 * SECOND);
+            for node in 0..replicas {
+                assert_eq!(world.noise_in_worker(node), compared, "{}", world.dump());
+            }
         }
     }
 }

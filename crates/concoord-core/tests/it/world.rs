@@ -107,6 +107,7 @@ struct Node {
     waiting: Vec<Event>,
     worker: Worker,
     crash_file: unit_times::CrashFile,
+    partial_file: workers::PartialFile,
     disk: Disk,
     served: bool,
     /// Whether the replica is started with `--learner`.

@@ -153,9 +153,11 @@ pub enum ToWorker {
     /// The replicas compare their copies at the later checkpoint with this number. If an object can't be
     /// saved there, write the changes all the same, with an empty record for that object. Nothing follows.
     Compared(u64),
-    /// The next piece of the encoded changes that make the last checkpoint the leader's. Apply them after
-    /// the last piece, which is empty. [`FromWorker::Done`] then tells when the next timer is due.
+    /// The next piece of the encoded changes of the last checkpoint. Apply them after the last piece, which
+    /// is empty. [`FromWorker::Done`] then tells when the next timer is due, and [`FromWorker::Patched`] follows.
     Patch(Bytes),
+    /// The next patch has all changes that the store lacks. Undo the others with it. This has no answer.
+    Revert,
 }
 
 /// The first byte of the key of an object in the table of its class. Its name follows.
@@ -510,6 +512,8 @@ pub enum FromWorker {
     Slow(u64),
     /// What the worker has done since its last report.
     Report(Box<WorkerReport>),
+    /// It has applied a [`ToWorker::Patch`].
+    Patched,
 }
 
 /// A snapshot that the worker has written to its pipe.

@@ -63,6 +63,8 @@ pub(super) struct Service<'py> {
     duplicates: Duplicates,
     /// The pieces of a patch that have arrived.
     patch: Vec<u8>,
+    /// Whether [`ToWorker::Revert`] has come before that patch.
+    reverts: bool,
 }
 
 impl<'py> Service<'py> {
@@ -81,6 +83,7 @@ impl<'py> Service<'py> {
             rewound_ms: 0,
             duplicates: Duplicates::default(),
             patch: Vec::new(),
+            reverts: false,
         }
     }
 
@@ -142,6 +145,7 @@ impl<'py> Service<'py> {
             ToWorker::Compared(number) => self.checkpoints.set_compared(number),
             ToWorker::Patch(piece) if piece.is_empty() => self.apply_patch()?,
             ToWorker::Patch(piece) => self.patch.extend_from_slice(&piece),
+            ToWorker::Revert => self.reverts = true,
             ToWorker::ExportPage(id, page) => {
                 let driver = self.driver(page.version)?;
                 let export = migration::export(py, driver.objects(), page);
@@ -359,11 +363,16 @@ impl<'py> Service<'py> {
 
     fn apply_patch(&mut self) -> PyResult<()> {
         let changes = NamedChanges::decode(&std::mem::take(&mut self.patch));
-        let changes = changes.ok_or_else(|| PyValueError::new_err("the patch is invalid"))?;
+        let mut changes = changes.ok_or_else(|| PyValueError::new_err("the patch is invalid"))?;
+        self.finish_checkpoint()?;
+        if std::mem::take(&mut self.reverts) {
+            changes = self.records.patch_to(changes);
+        }
         let driver = self.driver(self.version)?;
         patch::apply(self.py, driver.objects(), &changes)?;
         let wake_at = driver.wake_at(self.py)?;
         self.connection.send(&FromWorker::Done { done: Vec::new(), wake_at });
+        self.connection.send(&FromWorker::Patched);
         Ok(())
     }
 

@@ -1,5 +1,5 @@
-//! What a replica knows about all its workers: the page with their mark, the crash record, and
-//! statistics.
+//! What a replica knows about all its workers: the page with their mark, the crash record, the
+//! last partial checkpoint, and statistics.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use concoord_core::journal::CrashRecord;
+use concoord_core::journal::{CrashRecord, LastPartial};
 use concoord_os::SharedPage;
 use concoord_protocol::activity::MigrationStatus;
 use concoord_protocol::call::CallId;
@@ -31,6 +31,7 @@ pub(crate) struct Monitor {
     /// Its counter is the last step that the replica has externalized.
     page: SharedPage,
     pub(super) record: Rc<RefCell<CrashRecord>>,
+    pub(crate) last_partial: Rc<RefCell<LastPartial>>,
     pub(crate) statistics: RefCell<Statistics>,
     pub(crate) largest: RefCell<LargestObjects>,
     pub(crate) migration: Rc<RefCell<MigrationStatus>>,
@@ -60,9 +61,15 @@ impl Monitor {
     }
 
     fn with_page_in(file: File) -> io::Result<Self> {
-        let (page, (record, statistics, largest, migration)) =
-            (SharedPage::at_end_of(&file)?, Default::default());
-        Ok(Self { file, page, record, statistics, largest, migration })
+        Ok(Self {
+            page: SharedPage::at_end_of(&file)?,
+            file,
+            record: Rc::default(),
+            last_partial: Rc::default(),
+            statistics: RefCell::default(),
+            largest: RefCell::default(),
+            migration: Rc::default(),
+        })
     }
 
     /// Returns the file that a worker must map.
@@ -108,5 +115,7 @@ impl Monitor {
             tokio::time::sleep(STOP_POLL_INTERVAL).await;
         }
         self.record.borrow_mut().stop();
+        // This waits for its last write.
+        drop(self.last_partial.take());
     }
 }

@@ -92,6 +92,7 @@ impl Worker {
     /// Makes this the worker that the replica observes. Call it before the first request.
     pub(crate) fn set_monitor(&self, monitor: &Rc<Monitor>) {
         self.host.journal.borrow_mut().set_crash_record(Rc::clone(&monitor.record));
+        self.host.journal.borrow_mut().set_last_partial(Rc::clone(&monitor.last_partial));
         monitor.largest.borrow_mut().tables = Some(self.host.tables.clone());
         assert!(self.host.monitor.set(Rc::clone(monitor)).is_ok(), "a worker has one replica");
     }

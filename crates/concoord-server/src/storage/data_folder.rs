@@ -22,6 +22,7 @@ const LOCK: &str = "lock";
 /// Release 2.0 refuses a folder with an unknown file. It takes this name for that of an unfinished
 /// file, and deletes it.
 pub(super) const CRASH_RECORD: &str = "lock.tmp";
+pub(super) const PARTIAL: &str = "partial";
 const LOG: &str = "log-";
 const SNAPSHOT: &str = "snapshot-";
 /// Prefix of the files of a store. Each identity has other names, since a discarded replica may still
@@ -58,7 +59,7 @@ pub(super) fn own_and_wal_bytes(folder: &Path) -> (u64, u64) {
         let name = file.file_name().into_string().unwrap_or_default();
         if name.starts_with(HISTORY) {
             own += files(&file.path()).map(|it| bytes(&it)).sum::<u64>();
-        } else if name.starts_with(LOG) || name.starts_with(STORE) {
+        } else if name.starts_with(LOG) || name.starts_with(STORE) || name == PARTIAL {
             own += bytes(&file);
             wal += if name.ends_with("-wal") { bytes(&file) } else { 0 };
         }
@@ -335,6 +336,7 @@ impl DataFolder {
         DirBuilder::new().mode(0o700).create(to)?;
         move_file(&self.path.join(IDENTITY), to)?;
         sync_folder(&self.path, Kind::Identity)?;
+        move_file(&self.path.join(PARTIAL), to)?;
         for number in &content.segments {
             move_file(&self.segment(*number), to)?;
         }
@@ -399,7 +401,8 @@ impl Content {
         } else if name == IDENTITY {
             self.identity = true;
         } else {
-            return [LOCK, OPEN_FOLDER, LOST_AND_FOUND, DISCARDED, DISCARDING].contains(&name);
+            return [LOCK, PARTIAL, OPEN_FOLDER, LOST_AND_FOUND, DISCARDED, DISCARDING]
+                .contains(&name);
         }
         true
     }

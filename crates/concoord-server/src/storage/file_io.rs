@@ -22,6 +22,7 @@ pub(super) enum Kind {
     Segment,
     Snapshot,
     Store,
+    Partial,
     /// The state of a discarded replica.
     Discarded,
 }

@@ -29,7 +29,7 @@
 //! An object that can't be pickled makes every checkpoint fail. The replicas then compare a
 //! [`PartialCheckpoint`] in memory, and step 4 passes the records to the running worker, since only that
 //! has the object. This repairs all other objects, but not the stored replies and events. So the follower
-//! counts as diverged until the next complete repair.
+//! counts as diverged until the next complete repair. The journal keeps the records for later workers.
 //!
 //! # Invariants
 //!

@@ -197,12 +197,11 @@ impl Checkpoints {
 
 /// The way of a checkpoint.
 impl Checkpoints {
-    /// Begins the checkpoint after the entry with that index and term. It `may_fail` if the last one has.
+    /// Begins the checkpoint after the entry with that index and term.
     pub(super) fn begin(
         &mut self,
         (index, term): (u64, u64),
         kind: CheckpointKind,
-        may_fail: bool,
         parts: &mut Capturing<'_>,
     ) {
         let log_bytes = self.schedule.disk_bytes;
@@ -222,7 +221,7 @@ impl Checkpoints {
         });
         if has_worker {
             self.has_asked_worker = true;
-            if may_fail && kind == CheckpointKind::Compared {
+            if kind == CheckpointKind::Compared {
                 parts.actions.push(Action::Worker(WorkerAction::Compared(number)));
             }
             let save = WorkerAction::SaveChanges(number, parts.view().version);

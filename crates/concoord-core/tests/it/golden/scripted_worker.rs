@@ -123,8 +123,10 @@ impl Cluster {
             WorkerAction::Open(tables) => self.open_counter(node, tables),
             WorkerAction::SaveChanges(number, _) => self.save_changes(node, number),
             // This worker keeps no records in memory.
-            WorkerAction::Stored(_) | WorkerAction::Limit(_) => return self.work(node),
-            WorkerAction::Compared(_) | WorkerAction::Patch(_) => {
+            WorkerAction::Stored(_) | WorkerAction::Limit(_) | WorkerAction::Compared(_) => {
+                return self.work(node);
+            }
+            WorkerAction::Patch(_) => {
                 unreachable!("no script has an object that can't be saved")
             }
             WorkerAction::Abstain(..) => unreachable!("no script has a verdict without a worker"),

@@ -131,13 +131,9 @@ impl World {
     /// Starts another journal, which takes over the unanswered reads.
     fn replace_worker(&mut self, node: usize, table: Table) {
         let worker = &mut self.nodes[node].worker;
+        let new = worker.new_journal(&self.unit_times);
         let journal = &mut worker.journal;
-        for read in std::mem::replace(
-            journal,
-            super::unit_times::new_journal(&worker.record, &self.unit_times),
-        )
-        .reads()
-        {
+        for read in std::mem::replace(journal, new).reads() {
             journal.add(read);
         }
         self.start_process(node, table);

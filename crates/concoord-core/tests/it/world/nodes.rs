@@ -34,6 +34,7 @@ impl World {
             waiting: Vec::new(),
             worker: Worker::default(),
             crash_file: Default::default(),
+            partial_file: Default::default(),
             disk: Disk::default(),
             served: false,
             learner: false,
@@ -68,9 +69,11 @@ impl World {
         } else {
             slot.disk.thread = StoreThread::default();
         }
-        match recovered {
-            Some(_) => self.record("recovered"),
-            None => slot.crash_file = Default::default(),
+        if recovered.is_some() {
+            self.record("recovered");
+        } else {
+            slot.crash_file = Default::default();
+            slot.partial_file = Default::default();
         }
         if tail > 0 {
             self.record("torn tail truncated");
@@ -95,8 +98,12 @@ impl World {
             let list = Arc::clone(&slot.list);
             crate::list::embedded(move || List(Arc::clone(&list)))
         };
-        slot.worker =
-            Worker::new(slot.disk.thread.store.clone(), slot.crash_file.open(), &self.unit_times);
+        slot.worker = Worker::new(
+            slot.disk.thread.store.clone(),
+            slot.crash_file.open(),
+            &slot.partial_file,
+            &self.unit_times,
+        );
         let config = self.config(member, bootstrap, seed);
         let slot = &mut self.nodes[node];
         slot.replica = Some(match recovered {

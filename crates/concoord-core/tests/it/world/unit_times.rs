@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord_core::journal::{CrashRecord, Evidence, EvidenceWriter, Journal};
+use concoord_core::journal::{CrashRecord, Evidence, EvidenceWriter};
 use concoord_protocol::message::{FromWorker, HostedCall, ToWorker};
 use concoord_protocol::value::{Arguments, Value};
 use concoord_test::fake_worker;
@@ -59,11 +59,10 @@ impl CrashFile {
     }
 }
 
-pub(super) fn new_journal(record: &Rc<RefCell<CrashRecord>>, times: &UnitTimes) -> Journal {
-    let limit = Duration::from_micros(times.limit.unwrap_or(APPLY_TIMEOUT));
-    let mut journal = Journal::new(limit, Duration::MAX);
-    journal.set_crash_record(Rc::clone(record));
-    journal
+impl UnitTimes {
+    pub(super) fn apply_timeout(&self) -> Duration {
+        Duration::from_micros(self.limit.unwrap_or(APPLY_TIMEOUT))
+    }
 }
 
 impl World {

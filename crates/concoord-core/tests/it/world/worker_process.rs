@@ -44,6 +44,8 @@ pub(super) struct WorkerProcess {
     compared: Option<u64>,
     /// The pieces of a patch.
     patch: Vec<u8>,
+    /// Whether that patch undoes all other changes.
+    reverts: bool,
     /// Iteration order of the sets in the state. It depends on the last loaded state and on all
     /// calls since.
     iteration_order: u64,
@@ -170,7 +172,12 @@ impl World {
                 None
             }
             ToWorker::Patch(piece) => {
+                let is_last = piece.is_empty();
                 self.patch_objects(node, piece);
+                is_last.then_some(FromWorker::Patched)
+            }
+            ToWorker::Revert => {
+                process.reverts = true;
                 None
             }
             other => unreachable!("the simulation has no request {other:?}"),
@@ -277,14 +284,21 @@ impl World {
         if !piece.is_empty() {
             return process.patch.extend(piece);
         }
-        let patch = NamedChanges::decode(&std::mem::take(&mut process.patch)).unwrap();
+        let mut patch = NamedChanges::decode(&std::mem::take(&mut process.patch)).unwrap();
+        let reverts = std::mem::take(&mut process.reverts);
+        if reverts {
+            match process.objects.records.patch_to(patch) {
+                Ok(needed) => patch = needed,
+                Err(error) => return self.report_store_error(node, error.downcast().unwrap()),
+            }
+        }
         for (table, changes) in &patch.0 {
             for (key, record) in changes.iter() {
                 assert_eq!(key, NOISE, "only that differs at the same checkpoint");
                 process.objects.records.set(table, key.clone(), record.cloned());
             }
         }
-        self.record("worker patched");
+        self.record(if reverts { "worker reverted" } else { "worker patched" });
     }
 
     /// Returns the record of the noisy object, as the worker of a node has it now.

@@ -7,10 +7,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use concoord_core::journal::{CrashRecord, Journal, NextMessage};
+use concoord_core::journal::{
+    CrashRecord, Journal, LastPartial, NextMessage, PartialChanges, PartialWriter,
+};
 use concoord_core::replica::{Event, WorkerAction};
 use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::error::ExternalError;
@@ -19,7 +22,7 @@ use concoord_store::{Store, Table};
 
 use super::hosted_objects::HostedObjects;
 use super::migrations::Versions;
-use super::unit_times::{UnitTimes, new_journal};
+use super::unit_times::UnitTimes;
 use super::worker_process::{WorkerAnswer, WorkerProcess};
 use super::{SimEvent, Time, World};
 
@@ -33,6 +36,7 @@ const REPORT_TIME: Time = 50_000;
 #[derive(Default)]
 pub(super) struct Worker {
     pub(super) record: Rc<RefCell<CrashRecord>>,
+    last_partial: Rc<RefCell<LastPartial>>,
     pub(super) journal: Journal,
     pub(super) process: WorkerProcess,
     pub(super) versions: Versions,
@@ -55,10 +59,36 @@ pub(super) struct Worker {
     is_paused: bool,
 }
 
+/// The file with the last partial checkpoint.
+#[derive(Clone, Default)]
+pub(super) struct PartialFile(Rc<RefCell<Option<Arc<PartialChanges>>>>);
+
+impl PartialWriter for PartialFile {
+    fn write(&self, changes: Option<Arc<PartialChanges>>) {
+        self.0.replace(changes);
+    }
+}
+
 impl Worker {
-    pub(super) fn new(store: Store, record: Rc<RefCell<CrashRecord>>, times: &UnitTimes) -> Self {
+    pub(super) fn new(
+        store: Store,
+        record: Rc<RefCell<CrashRecord>>,
+        partial_file: &PartialFile,
+        times: &UnitTimes,
+    ) -> Self {
         let process = WorkerProcess::new(HostedObjects::new(store, Table::default()));
-        Self { journal: new_journal(&record, times), record, process, ..Self::default() }
+        let kept = partial_file.0.borrow().clone();
+        let last_partial = Rc::new(LastPartial::open(Box::new(partial_file.clone()), kept).into());
+        let mut this = Self { record, last_partial, process, ..Self::default() };
+        this.journal = this.new_journal(times);
+        this
+    }
+
+    pub(super) fn new_journal(&self, times: &UnitTimes) -> Journal {
+        let mut journal = Journal::new(times.apply_timeout(), Duration::MAX);
+        journal.set_crash_record(Rc::clone(&self.record));
+        journal.set_last_partial(Rc::clone(&self.last_partial));
+        journal
     }
 
     /// Whether the process has run all requests of the journal.

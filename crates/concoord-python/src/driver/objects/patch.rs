@@ -1,4 +1,4 @@
-//! Gives a running worker the leader's records in place of its own.
+//! Gives a running worker other records in place of its own: the leader's, or those of an earlier worker.
 //!
 //! A repair usually replaces the worker. But an object that can't be pickled exists only in its memory. So
 //! while there is one, the worker stays, and all its other objects are replaced.
@@ -19,7 +19,7 @@ use super::saver::is_placeholder;
 use super::table::Objects;
 use crate::driver::classes::{Class, Key};
 
-/// Applies the changes that make the last checkpoint the leader's. No step has run since.
+/// Applies changes to the last checkpoint. No step has run since.
 pub(crate) fn apply(py: Python<'_>, objects: &Objects, patch: &NamedChanges) -> PyResult<()> {
     let mut has_changed = false;
     for (table, changes) in &patch.0 {

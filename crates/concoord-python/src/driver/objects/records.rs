@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concoord_os::PolledSocket;
 use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
-use concoord_store::{KeyRange, Overlay, Replaced, Source, Versioned};
+use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Source, Versioned};
 use foldhash::HashMap;
 use postcard::ser_flavors::Size;
 
@@ -243,6 +243,11 @@ impl Records {
             postcard::to_io(changes, to).map_err(|_| io::ErrorKind::BrokenPipe)?;
             postcard::serialize_with_flavor(changes, Size::default()).map_err(io::Error::other)
         })
+    }
+
+    /// See [`Overlay::patch_to`].
+    pub(crate) fn patch_to(&self, wanted: NamedChanges) -> NamedChanges {
+        self.0.with(|state| or_exit(state.overlay.patch_to(wanted)))
     }
 
     /// Gives the changes to the checkpoint with this number.

@@ -116,11 +116,16 @@ impl Disk {
     pub(super) fn monitor(&self) -> io::Result<Monitor> {
         let Some(storage) = &self.storage else { return Monitor::in_memory() };
         let path = storage.crash_record();
-        Monitor::open(&path, storage.replica()).or_else(|error| {
+        let monitor = Monitor::open(&path, storage.replica()).or_else(|error| {
             let path = path.display();
             tracing::warn!("calls that kill this replica can't be found: {path}: {error}");
             Monitor::in_memory()
-        })
+        })?;
+        match storage.last_partial() {
+            Ok(last_partial) => *monitor.last_partial.borrow_mut() = last_partial,
+            Err(error) => tracing::warn!("no partial checkpoint can be kept: {error}"),
+        }
+        Ok(monitor)
     }
 
     pub(super) fn storage(&self) -> &Storage {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use concoord_core::format::durable::{Recovered, Snapshot};
-use concoord_core::replica::{Config, Hosting, QuotaConfig, Replica};
+use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use concoord_protocol::view::Member;
@@ -84,6 +84,10 @@ impl Driver {
         }
 
         let monitor = Rc::new(disk.monitor()?);
+        if !monitor.last_partial.borrow().is_empty() {
+            // A crash may have left the file, with erased data. A complete checkpoint deletes it.
+            inbox.post(Event::CheckpointWanted(u64::MAX));
+        }
         let (spec, shared) = (config.object.worker.clone(), store.shared.clone());
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_protocol::view::{ReplicaId, Role, View};
+use concoord_protocol::view::{ReplicaId, View};
 use concoord_store::Head;
 
 use super::Circumstances;
@@ -30,6 +30,8 @@ pub(super) struct Offers {
     equal: BTreeMap<ReplicaId, Compared>,
     /// When the last comparison was proposed or applied.
     last_begun: Option<Duration>,
+    /// The last step before the last comparison that was applied.
+    last_step: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -73,11 +75,12 @@ impl Offers {
         facts: Facts<'_>,
     ) {
         self.last_begun = Some(facts.now());
+        self.last_step = facts.machine.steps().last_step();
         let awaited: BTreeSet<_> = facts.other_members_with_objects().collect();
         if !is_source(reported, facts) || awaited.is_empty() {
             return;
         }
-        let compared = Compared { index, step: facts.machine.steps().last_step() };
+        let compared = Compared { index, step: self.last_step };
         self.open.insert(index, Offer { compared, stage: OfferStage::Saving, awaited });
         if self.open.len() > OFFERS_MAX {
             self.open.pop_first();
@@ -256,16 +259,14 @@ impl Offers {
     pub(super) fn turn(
         &mut self,
         is_sound: bool,
-        Circumstances { reported, unstored_index, is_disk_nearly_full, .. }: Circumstances<'_>,
+        circumstances: Circumstances<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {
+        let Circumstances { reported, unstored_index, is_disk_nearly_full, .. } = circumstances;
         let now = facts.now();
         let last_begun = *self.last_begun.get_or_insert(now);
-        // A leader that takes the copy of a learner reports another problem meanwhile.
-        let is_offering = facts.view().role(facts.id()) == Some(Role::Learner)
-            && !(self.open.is_empty() && self.visitors.is_empty());
-        if !is_sound || !(is_source(reported, facts) || is_offering) {
+        if !is_sound || !is_source(reported, facts) {
             // A leader that has diverged may have to hand over to one of these.
             let leads = facts.is_serving_leader();
             let equal = if leads { std::mem::take(&mut self.equal) } else { BTreeMap::new() };
@@ -291,15 +292,15 @@ impl Offers {
         });
         let is_due = facts.is_serving_leader()
             && now >= last_begun + facts.config.compare_interval
-            && self.has_news(facts);
+            && self.has_news(circumstances, facts);
         if is_due {
             self.last_begun = Some(now);
         }
         is_due
     }
 
-    /// Whether a follower has steps that no comparison covers.
-    fn has_news(&self, facts: Facts<'_>) -> bool {
+    /// Whether a follower has steps that no comparison covers, or a partial checkpoint is due.
+    fn has_news(&self, circumstances: Circumstances<'_>, facts: Facts<'_>) -> bool {
         // A checkpoint would only prolong the pause of an upgrade.
         if !facts.has_repairs() || !facts.machine.has_worker() || facts.machine.state().is_paused()
         {
@@ -309,6 +310,10 @@ impl Offers {
             return false;
         }
         let step = facts.machine.steps().last_step();
+        // Only a comparison makes a partial checkpoint, and a single replica needs those, too.
+        if circumstances.cannot_save && step > self.last_step {
+            return true;
+        }
         let is_covered = |id| self.equal.get(&id).is_some_and(|compared| compared.step == step);
         facts.other_members_with_objects().any(|id| facts.is_reachable(id) && !is_covered(id))
     }
