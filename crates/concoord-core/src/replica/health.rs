@@ -401,6 +401,7 @@ impl Health {
         if leads
             && !is_needed
             && kind != HealthProblem::NeedsRepair
+            && !copies.is_repairing()
             && !is_common
             && has_healthier_voter(kind, &self.reported, facts)
         {
