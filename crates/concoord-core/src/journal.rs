@@ -557,6 +557,7 @@ impl Journal {
             }
             FromWorker::Patched => {
                 self.progress.answered(Awaited::Patched)?;
+                self.crashed_work.take_if(|work| *work == StateWork::Patch);
                 Ok(None)
             }
             FromWorker::CheckpointDue => Ok(Some(Event::CheckpointDue)),

@@ -365,6 +365,8 @@ impl<'py> Service<'py> {
         let changes = NamedChanges::decode(&std::mem::take(&mut self.patch));
         let mut changes = changes.ok_or_else(|| PyValueError::new_err("the patch is invalid"))?;
         self.finish_checkpoint()?;
+        // Otherwise a crash at this patch would be charged to the checkpoint.
+        self.connection.flush(self.py)?;
         if std::mem::take(&mut self.reverts) {
             changes = self.records.patch_to(changes);
         }
