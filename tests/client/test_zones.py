@@ -3,6 +3,7 @@
 import contextlib
 import datetime as dt
 import json
+import warnings
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -67,6 +68,14 @@ def test_result_in_a_repeated_hour_warns_its_caller(post):
     assert time.isoformat() == "2026-10-25T02:30:00+02:00"
 
 
+@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+def test_lost_zone_is_never_an_error(monkeypatch):
+    shown = []
+    monkeypatch.setattr(warnings, "showwarning", lambda warning, *_: shown.append(warning))
+    assert concoord.decode(concoord.encode(NOON)) == NOON
+    assert len(shown) == 1
+
+
 def test_exception_keeps_the_zone(post):
     with pytest.raises(ValueError, match="2027") as raised:
         post.refuse(NOON)
@@ -101,6 +110,8 @@ def test_built_in_objects_keep_zones_and_compare_without_them(session):
     assert times.get(NOON).tzinfo is BERLIN
     with pytest.warns(ConcoordWarning, match="key of a Map keeps its moment"):
         times.put((NOON, 1), None)
+    with pytest.warns(ConcoordWarning, match="key of a Map keeps its moment"):
+        times.update({NOON: None})
     earlier = dt.datetime(2027, 3, 27, 19, tzinfo=ZoneInfo("Asia/Tokyo"))
     by_time = PriorityQueue(session=session)
     for each in NOON, earlier:

@@ -233,6 +233,19 @@ fn items(call: &BoundCall<'_>) -> Result<Vec<(Key, StoredValue)>, Exception> {
     pairs.map(|(key, value)| Ok((Key::of(key)?, StoredValue::of(value)?))).collect()
 }
 
+/// Whether a method with this first argument stores a key that has the name of a time zone.
+fn stores_key_with_zone(method: &str, argument: &[u8]) -> bool {
+    let has_zone = |key: &Value| key.encode().is_ok_and(|key| zones::removed(&key).is_some());
+    match method {
+        "put" | "put_if_absent" | "setdefault" => zones::removed(argument).is_some(),
+        "update" | INIT if zones::may_have_names(argument) => {
+            let Ok(Value::Map(pairs)) = Value::decode(argument) else { return false };
+            pairs.iter().any(|(key, _)| has_zone(key))
+        }
+        _ => false,
+    }
+}
+
 impl Object for Map {
     fn interface(&self) -> &'static Interface {
         &INTERFACE
@@ -249,15 +262,14 @@ impl Object for Map {
     /// Warns if a key loses its time zone, or if it is missing and a stored one has an earlier form of its class.
     fn warning(&self, call: &Call) -> Option<Warning> {
         let first_parameter = INTERFACE.method(&call.method)?.parameters.first()?;
+        let arguments = EncodedArguments::split(&call.arguments).ok()?;
+        let named = arguments.keyword.iter().find(|(name, _)| *name == first_parameter.name);
+        let sent = arguments.positional.first().or_else(|| named.map(|(_, value)| value))?;
+        if stores_key_with_zone(&call.method, sent) {
+            return Some(Warning::LostZone);
+        }
         if first_parameter.name != "key" {
             return None;
-        }
-        let arguments = EncodedArguments::split(&call.arguments).ok()?;
-        let named = arguments.keyword.iter().find(|(name, _)| *name == "key");
-        let sent = arguments.positional.first().or_else(|| named.map(|(_, key)| key))?;
-        let stores_key = ["put", "put_if_absent", "setdefault"].contains(&&*call.method);
-        if stores_key && zones::removed(sent).is_some() {
-            return Some(Warning::LostZone);
         }
         if !may_have_instances(sent) {
             return None;

@@ -20,7 +20,7 @@ class _Caller(NamedTuple):
     """Its `stacklevel`, for a function that has called `_caller`."""
 
 
-def show(texts: list[str]) -> None:
+def show(texts: list[str], *, may_raise: bool = True) -> None:
     """Show the warnings that have come with a reply.
 
     The call has run. So only a filter for `ConcoordWarning` itself makes it raise one, and not the
@@ -31,7 +31,8 @@ def show(texts: list[str]) -> None:
         try:
             warnings.warn(text, ConcoordWarning, stacklevel=caller.level)
         except ConcoordWarning as warning:
-            if any(it[0] == "error" and it[2] is ConcoordWarning for it in warnings.filters):
+            is_asked = any(it[0] == "error" and it[2] is ConcoordWarning for it in warnings.filters)
+            if may_raise and is_asked:
                 raise
             file = caller.frame.f_code.co_filename
             warnings.showwarning(warning, ConcoordWarning, file, caller.frame.f_lineno)
@@ -53,4 +54,5 @@ def _caller() -> _Caller:
 
 def _is_own(frame: FrameType) -> bool:
     is_generated = frame.f_code.co_filename.startswith("<proxy of ")
-    return is_generated or frame.f_globals.get("__name__", "").startswith("concoord.")
+    module = frame.f_globals.get("__name__", "")
+    return is_generated or module.startswith("concoord.") or module == "weakref"

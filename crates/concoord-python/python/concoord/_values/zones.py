@@ -49,13 +49,14 @@ def _name_of(time: datetime.datetime) -> str | None:
 
 def _warn(subject: str) -> None:
     text = (
-        f"{subject} keeps its moment, but gets a fixed offset in place of its time zone. To compute "
-        "with it, convert it with astimezone. To avoid this warning, send it in timezone.utc"
+        f"{subject} keeps its moment, but gets a fixed offset in place of its time zone. Use "
+        "astimezone before you compute with it. A time in timezone.utc gives no such warning"
     )
     if rules.is_worker:
         caller_warnings.add(text)
     else:
-        _program_warnings.show([text])
+        # An error would fail a job whose step has had its effect.
+        _program_warnings.show([text], may_raise=False)
 
 
 def parse(text: str) -> datetime.datetime:

@@ -14,8 +14,8 @@ import typing
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import sort_key
-from concoord._host.code.load import LoadError
 from concoord._host import caller_warnings
+from concoord._host.code.load import LoadError
 from concoord._host.runtime import key_kinds
 from concoord._host.state.model_state import slots_of
 from concoord._values.adapter import annotations_of
