@@ -110,9 +110,16 @@ def test_assignment_within_the_copy_of_an_attribute_warns(db, name, recwarn):
     cart = db.get(Cart, name)
     copy.copy(cart.notes["to"][0]).lines = []
     assert cart.notes["to"][0].lines == ["Elm Street"]
+    sent = cart.notes["to"][0]
+    sent.lines = []
+    cart.echo(sent)
+    del sent
     assert not recwarn
-    with pytest.warns(ConcoordWarning, match=r"Address\.lines was changed only in the copy"):
+    with pytest.warns(
+        ConcoordWarning, match=r"Address\.lines was changed only in the copy"
+    ) as seen:
         cart.notes["to"][0].lines = []
+    assert seen[0].filename == __file__
     with pytest.warns(ConcoordWarning, match=r"Address\.lines was changed only in the copy"):
         db.get(Clerk).attempt("field")
 

@@ -28,14 +28,17 @@ class _Watched(NamedTuple):
         ]
 
 
-_of_this_call: list[_Watched] | None = None
-"""`None` outside of a worker."""
+_by_id: dict[int, _Watched] = {}
+
+_of_this_call: list[object] | None = None
+"""The watched instances, so that their ids stay theirs. `None` outside of a worker."""
 
 
 def begin_call() -> None:
     """Stop watching the copies of earlier calls."""
     global _of_this_call
     _of_this_call = []
+    _by_id.clear()
 
 
 def watch(instance: object) -> None:
@@ -44,12 +47,31 @@ def watch(instance: object) -> None:
     first = {name: value for name, value in attributes.items() if not name.startswith("_")}
     watched = _Watched(type(instance).__name__, attributes, first)
     if _of_this_call is not None:
-        _of_this_call.append(watched)
+        _of_this_call.append(instance)
+        _by_id[id(instance)] = watched
     elif first:
         with contextlib.suppress(TypeError):  # it has no weak references
-            weakref.finalize(instance, lambda: _program_warnings.show(watched.warnings()))
+            weakref.finalize(instance, _warn_program, id(instance))
+            _by_id[id(instance)] = watched
+
+
+def is_watching() -> bool:
+    """Return whether any instance is watched."""
+    return bool(_by_id)
+
+
+def note_sent(instance: object) -> None:
+    """Stop watching an instance, since its changes go somewhere."""
+    _by_id.pop(id(instance), None)
 
 
 def warnings_of_call() -> list[str]:
-    """Return a warning for each change that the running call has made."""
-    return [text for watched in _of_this_call or () for text in watched.warnings()]
+    """Return a warning for each change that the running call of a worker has made."""
+    if not _of_this_call:
+        return []
+    return [text for watched in _by_id.values() for text in watched.warnings()]
+
+
+def _warn_program(instance_id: int) -> None:
+    if watched := _by_id.pop(instance_id, None):
+        _program_warnings.show(watched.warnings(), may_raise=False)
