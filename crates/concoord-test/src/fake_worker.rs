@@ -212,15 +212,11 @@ impl Fake {
             ToWorker::SaveChanges(number, _) => {
                 write_state(SnapshotId::Core(number), &self.changes().encode(), pipes)
             }
-            ToWorker::Stored(_)
-            | ToWorker::Skip(..)
-            | ToWorker::Compared(_)
-            | ToWorker::Observe { .. } => {
+            ToWorker::Stored(_) | ToWorker::Skip(..) | ToWorker::Compared(_) => {
                 unreachable!("it has no answer")
             }
-            ToWorker::Patch(_) | ToWorker::Revert => {
-                unreachable!("this worker has no other replica")
-            }
+            ToWorker::Observe { .. } => unreachable!("it comes before all requests"),
+            ToWorker::Patch(_) | ToWorker::Revert => unreachable!("it saves all its objects"),
             ToWorker::ExportPage(..) | ToWorker::MigratePage { .. } | ToWorker::CompareTypes(_) => {
                 unreachable!("this worker takes part in no upgrade")
             }

@@ -89,21 +89,7 @@ impl World {
             versions: first_release.unwrap_or(slot.versions),
             ..Member::new(id, slot.address.clone())
         };
-        slot.list = Arc::default();
-        let hosting = if witness {
-            Hosting::new(&LIST.class)
-        } else if self.hosted {
-            crate::list::hosted(&LIST)
-        } else {
-            let list = Arc::clone(&slot.list);
-            crate::list::embedded(move || List(Arc::clone(&list)))
-        };
-        slot.worker = Worker::new(
-            slot.disk.thread.store.clone(),
-            slot.crash_file.open(),
-            &slot.partial_file,
-            &self.unit_times,
-        );
+        let hosting = self.new_objects(node);
         let config = self.config(member, bootstrap, seed);
         let slot = &mut self.nodes[node];
         slot.replica = Some(match recovered {
@@ -130,6 +116,23 @@ impl World {
         let first = self.now + self.random.below(TICK);
         self.schedule(first, SimEvent::Tick(node, incarnation));
         self.dial(node);
+    }
+
+    /// Gives a node an empty list and a new worker. Returns how its replica hosts the list.
+    fn new_objects(&mut self, node: usize) -> Hosting {
+        let slot = &mut self.nodes[node];
+        slot.list = Arc::default();
+        let store = slot.disk.thread.store.clone();
+        slot.worker =
+            Worker::new(store, slot.crash_file.open(), &slot.partial_file, &self.unit_times);
+        if self.witnesses.contains(&node) {
+            Hosting::new(&LIST.class)
+        } else if self.hosted {
+            crate::list::hosted(&LIST)
+        } else {
+            let list = Arc::clone(&slot.list);
+            crate::list::embedded(move || List(Arc::clone(&list)))
+        }
     }
 
     fn config(&self, member: Member, bootstrap: Vec<Address>, seed: u64) -> Config {

@@ -21,6 +21,7 @@ use crate::archiver::Archiver;
 use crate::fail_point::maybe_abort;
 use crate::history::HistoryReaders;
 use crate::hosting::local_code;
+use crate::hosting::monitor::Monitor;
 use crate::hosting::worker_switch::WorkerSwitch;
 use crate::net::endpoint::Endpoint;
 use crate::node::config::{
@@ -83,11 +84,7 @@ impl Driver {
             disk.describe(&replica);
         }
 
-        let monitor = Rc::new(disk.monitor()?);
-        if !monitor.last_partial.borrow().is_empty() {
-            // A crash may have left the file, with erased data. A complete checkpoint deletes it.
-            inbox.post(Event::CheckpointWanted(u64::MAX));
-        }
+        let monitor = open_monitor(disk, &inbox)?;
         let (spec, shared) = (config.object.worker.clone(), store.shared.clone());
         let replica = Rc::new(RefCell::new(replica));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
@@ -128,6 +125,15 @@ impl Driver {
             _fencing: fencing,
         })
     }
+}
+
+fn open_monitor(disk: &Disk, inbox: &Inbox) -> io::Result<Rc<Monitor>> {
+    let monitor = disk.monitor()?;
+    if !monitor.last_partial.borrow().is_empty() {
+        // A crash may have left the file, with erased data. A complete checkpoint deletes it.
+        inbox.post(Event::CheckpointWanted(u64::MAX));
+    }
+    Ok(Rc::new(monitor))
 }
 
 fn check_stays_alone(
