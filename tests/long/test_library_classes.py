@@ -41,7 +41,7 @@ CASES = {
         "it.most_common(2); it.elements(); it + Counter('z'); -it; it.total(); it.keys(); it['x']",
     ),
     "random.Random": Case(
-        "it.seed(7); it.random(); it.sample(range(10**9), 2); it.getrandbits(8); it.gauss(0, 1)",
+        "it.seed(7); it.random(); it.sample(range(10**6), 2); it.getrandbits(8); it.gauss(0, 1)",
         "it.getstate(); it.gauss_next; it.VERSION",
     ),
     "sortedcontainers.SortedList": Case(
