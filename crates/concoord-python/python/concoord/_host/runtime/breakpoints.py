@@ -43,6 +43,9 @@ def _debugger(console: Path) -> Any:
     import pdb
 
     class Debugger(pdb.Pdb):
+        use_rawinput = False
+        """`input` would not read the terminal."""
+
         def interaction(self, *args: Any, **kwargs: Any) -> None:
             with determinism.unguarded(), _at_prompt(console, self):
                 super().interaction(*args, **kwargs)
@@ -59,7 +62,6 @@ def _debugger(console: Path) -> Any:
         os.close(_open_terminal(console))
     except OSError:
         return None
-    # With its own streams, it does not read through `input`.
     return Debugger(stdout=sys.stdout, skip=["concoord.*"], nosigint=True, readrc=False)
 
 
