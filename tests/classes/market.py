@@ -24,7 +24,7 @@ class Cart:
         self.session = 7
         self.items = []
         self.notes = {"gifts": [{"wrapped"}], "to": (Address(["Elm Street"]),)}
-        self.numbers = itertools.count()
+        self.numbers = iter(range(10**9))
         self.round = functools.partial(round, ndigits=1)
         self.shortcut = self.audit
         self._secret = "hidden"
