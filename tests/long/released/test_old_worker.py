@@ -70,14 +70,19 @@ def test_objects_move_from_version_2_to_3_as_in_release_2_2(old_jobs):
 
 
 def test_version_4_has_the_results_of_version_3_in_release_2_2(of_2_2):
-    # With this rule, a removal has one more unit that the log may skip. The other rules of
-    # version 4 change nothing in these scenarios, whose store has no secret.
+    # The other rules of version 4 change nothing in these scenarios, whose store has no secret.
+    changing_rules = [
+        "contains_load_failures",  # a removal has one more unit that the log may skip
+        "repeats_jobs_of_timers",  # the jobs of timers have other step keys
+        "sends_common_values",  # an `OrderedDict` is a result, and no error
+        "has_facets",  # a method that is a generator runs
+        "leaves_per_key_to_task",  # the history lacks that argument of `start`
+    ]
     prelude = (
         "import dataclasses\n"
         "from concoord._host import rules\n"
-        "rules.LATEST = dataclasses.replace(rules.LATEST, contains_load_failures=False)\n"
-        # With this one, the jobs of timers have other step keys.
-        "rules.LATEST = dataclasses.replace(rules.LATEST, repeats_jobs_of_timers=False)\n"
+        f"changes = {dict.fromkeys(changing_rules, False)}\n"
+        "rules.LATEST = dataclasses.replace(rules.LATEST, **changes)\n"
     )
     with Workers(cached_objects=4, versions={3: 4}, prelude=prelude) as new:
         assert first_difference(of_2_2, new, range(SEEDS, SEEDS + SEEDS // 10), 3) is None
