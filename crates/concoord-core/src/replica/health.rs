@@ -397,11 +397,13 @@ impl Health {
         // If each commit needs this disk anyway, a handover would only pause the calls again.
         let is_needed = matches!(problem, Problem::Unfit(HostFault::SlowDisk(_)))
             && !facts.view().has_quorum(|id| id != facts.id() && facts.pulses.of(id).is_some());
+        // A learner would close its offer if the role moved.
+        let needs_offer = copies.is_repairing() && !copies.is_replacing_state();
         // `Copies` decides whether a diverged leader stays one.
         if leads
             && !is_needed
             && kind != HealthProblem::NeedsRepair
-            && !copies.is_repairing()
+            && !needs_offer
             && !is_common
             && has_healthier_voter(kind, &self.reported, facts)
         {
