@@ -69,7 +69,7 @@ def test_result_in_a_repeated_hour_warns_its_caller(post):
 
 
 @pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
-def test_lost_zone_is_never_an_error(monkeypatch):
+def test_zone_that_the_client_loses_is_no_error(monkeypatch):
     shown = []
     monkeypatch.setattr(warnings, "showwarning", lambda warning, *_: shown.append(warning))
     assert concoord.decode(concoord.encode(NOON)) == NOON
@@ -109,7 +109,7 @@ def test_built_in_objects_keep_zones_and_compare_without_them(session):
     times.put(FIXED, NOON)
     assert times.get(NOON).tzinfo is BERLIN
     with pytest.warns(ConcoordWarning, match="key of a Map keeps its moment"):
-        times.put((NOON, 1), None)
+        Map(session=session, name="new").put((NOON, 1), None)
     with pytest.warns(ConcoordWarning, match="key of a Map keeps its moment"):
         times.update({NOON: None})
     earlier = dt.datetime(2027, 3, 27, 19, tzinfo=ZoneInfo("Asia/Tokyo"))

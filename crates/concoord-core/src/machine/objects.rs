@@ -242,7 +242,7 @@ impl Objects {
                 return false;
             }
         };
-        let warnings = self.warnings(at.state, Some(object), call);
+        let warnings = self.warnings(at.state, class, Some(object), call);
         let (ran, effects) = self.execute(at, (class, object), call, method);
         let mut outcome = match ran {
             Ran::Ended(outcome) => outcome,
@@ -400,17 +400,27 @@ impl Objects {
             Some(object) => read(object),
             None => read(&*self.fresh(class).expect("a replica that lacks a class stops")),
         });
-        outcome.add_warnings(&self.warnings(state, id, call));
+        outcome.add_warnings(&self.warnings(state, class, id, call));
         outcome
     }
 
-    fn warnings(&self, state: &State, object: Option<ObjectId>, call: &Call) -> Vec<String> {
+    fn warnings(
+        &self,
+        state: &State,
+        class: &str,
+        object: Option<ObjectId>,
+        call: &Call,
+    ) -> Vec<String> {
         let is_plain =
             !may_have_instances(&call.arguments) && !zones::may_have_names(&call.arguments);
         if state.view.version < Version::V4 || is_plain {
             return Vec::new();
         }
-        self.get(object).and_then(|it| it.warning(call)).iter().map(ToString::to_string).collect()
+        let warning = match self.get(object) {
+            Some(object) => object.warning(call),
+            None => self.fresh(class).and_then(|object| object.warning(call)),
+        };
+        warning.iter().map(ToString::to_string).collect()
     }
 }
 
