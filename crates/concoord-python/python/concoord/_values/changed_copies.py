@@ -61,8 +61,9 @@ def is_watching() -> bool:
 
 
 def note_sent(instance: object) -> None:
-    """Stop watching an instance, since its changes go somewhere."""
-    _by_id.pop(id(instance), None)
+    """Accept the changes of an instance so far, since they go somewhere."""
+    if watched := _by_id.get(id(instance)):
+        watched.first.update({name: watched.attributes.get(name) for name in watched.first})
 
 
 def warnings_of_call() -> list[str]:
