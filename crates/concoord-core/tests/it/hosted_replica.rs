@@ -859,6 +859,8 @@ fn save(harness: &mut Harness, result: Result<(), ExternalError>) -> bool {
 #[test]
 fn state_that_cannot_be_saved_is_reported_and_tried_ever_more_rarely() {
     for config in [config(false), old_config(false)] {
+        // Comparisons make partial checkpoints, at their own pace.
+        let config = Config { compare_interval: Duration::from_hours(1), ..config };
         let mut harness = Harness::wrap(Replica::new(config, hosting()));
         harness.serve(1);
         harness.step(Event::Request(ConnectionId(1), Request::Backup));
