@@ -52,7 +52,7 @@ class Exclusions:
         """Return the tests that are not excluded, given all of the files with that suffix."""
         patterns = self.patterns + [it.partition("[")[0] for it in self.cases]
         idle = [it for it in patterns if f"{suffix}::" in it and not matching(tests, [it])]
-        assert not idle, f"these exclusions match nothing: {idle}"
+        assert not idle, f"each of these exclusions matches nothing: {idle}"
         excluded = set(matching(tests, self.patterns))
         return [each for each in tests if each not in excluded]
 
