@@ -3,6 +3,7 @@
 import collections
 import dataclasses
 import functools
+import heapq
 import itertools
 
 import concoord
@@ -220,6 +221,22 @@ class Clerk:
     def add_to_copy(self, item):
         self.copied.append(item)
         return self.copied
+
+    @concoord.atomic
+    def pop_from_copy(self, name):
+        return heapq.heappop(concoord.get(Cart, name).items)
+
+    @concoord.atomic
+    def count_atomically(self):
+        return self.count_plainly()
+
+    def count_plainly(self):
+        self.count = self.counted() + 1
+        return collections.deque([self.count])
+
+    @concoord.readonly
+    def counted(self):
+        return getattr(self, "count", 0)
 
     def recent(self):
         return collections.deque([1])

@@ -15,7 +15,7 @@ import pytest
 from market import Cart, Clerk, Stock
 
 import concoord
-from concoord.exception import AccessDeniedError, ObjectCrashedError
+from concoord.exception import AccessDeniedError, ObjectCrashedError, PartlyRunError
 from concoord.testing import Cluster
 
 CONCOORD = sys.executable, "-m", "concoord"
@@ -108,6 +108,20 @@ def test_results_that_could_not_travel_need_the_right(session_with):
         with pytest.raises(TypeError, match="needs a token with --attributes"):
             getattr(session_with("call *").get(Clerk), method)()
         assert len(getattr(session_with("call *, attributes *").get(Clerk), method)()) == 1
+
+
+def test_refusal_of_such_a_result_undoes_what_release_2_2_undid(session_with):
+    db = session_with("call *")
+    clerk = db.get(Clerk, "counting")
+    with pytest.raises(TypeError, match="needs a token with --attributes") as atomic:
+        clerk.count_atomically()
+    with pytest.raises(TypeError, match="needs a token with --attributes"), db.transaction():
+        clerk.count_plainly()
+    assert clerk.counted() == 0
+    assert not isinstance(atomic.value, PartlyRunError)
+    with pytest.raises(PartlyRunError):
+        clerk.count_plainly()
+    assert clerk.counted() == 1
 
 
 def test_results_that_could_not_travel_need_the_right_as_plain_json(address, tmp_path):

@@ -307,13 +307,8 @@ impl Machine {
                 let opened = at.state.sessions.open(recovery_epoch, origin);
                 at.emit(Effect::Opened(replica, connection, opened));
             }
-            // The session table detects calls that were applied before.
-            Command::Call(call) => match at.state.sessions.admit(&call, at.state.window()) {
-                Admission::Reply(outcome) => at.emit(Effect::Replied(call.id(), outcome)),
-                Admission::Running => {}
-                Admission::Parked => at.emit(Effect::Parked(call.id())),
-                Admission::Run => calls::run(at, objects, steps, call),
-            },
+            Command::Call(call) => calls::apply(at, objects, steps, call, None),
+            Command::LimitedCall(call, lack) => calls::apply(at, objects, steps, call, Some(lack)),
             Command::Refuse(call) => refuse(at, call),
             Command::Cancel(call) => cancel(at, objects, steps, call),
             Command::Acknowledge { session, acked, received } => {

@@ -156,6 +156,7 @@ impl Replica {
             }
             Event::Connected(connection, origin) => requests.connected(connection, origin),
             Event::Negotiated(connection, version) => requests.negotiated(connection, version),
+            Event::Limited(connection, lack) => requests.limited(connection, lack),
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {
                 requests.disconnected(connection);

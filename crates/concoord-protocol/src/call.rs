@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::limits::ORIGIN_TEXT_BYTES_MAX;
+use crate::value::common::Lack;
 
 /// The id of a client's session, the replicated record that makes its calls take effect exactly
 /// once. A log entry assigns it, so it is unique in the cluster.
@@ -87,6 +88,20 @@ impl EncodedOrigin {
     pub fn decode(bytes: &[u8]) -> Option<Origin> {
         let (client_name, host, program) = postcard::from_bytes(bytes).ok()?;
         Some(Origin { host, program, client_name, ..Origin::default() })
+    }
+
+    /// Adds why the client gets no common values. [`Self::decode`] ignores that in all releases.
+    #[must_use]
+    pub fn with_lack(&self, lack: Lack) -> Self {
+        let encoded = postcard::to_extend(&lack, self.0.to_vec());
+        Self(encoded.expect("encoding into memory can't fail").into())
+    }
+
+    /// Returns what [`Self::with_lack`] has added.
+    #[must_use]
+    pub fn lack(&self) -> Option<Lack> {
+        let (_, rest) = postcard::take_from_bytes::<(Option<&str>, &str, &str)>(&self.0).ok()?;
+        postcard::from_bytes(rest).ok()
     }
 }
 

@@ -51,22 +51,25 @@ pub(crate) enum Receiver {
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub(crate) fn encode<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
-    encode_whole(value, Zones::OffsetWithWarning)
+    Ok(PyBytes::new(value.py(), &encode_whole(value, Zones::OffsetWithWarning, Common::Sent)?))
 }
 
 /// As [`encode`], without its warning of a time that loses the name of its zone.
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub(crate) fn encode_quietly<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
-    encode_whole(value, Zones::Offset)
+    Ok(PyBytes::new(value.py(), &encode_whole(value, Zones::Offset, Common::Sent)?))
 }
 
-fn encode_whole<'py>(value: &Bound<'py, PyAny>, zones: Zones) -> PyResult<Bound<'py, PyBytes>> {
-    let py = value.py();
-    let encoder = Encoder::new(LOCAL_LIMIT, SetOrder::Sorted).with(zones);
-    let bytes = encoder.run(|to| to.object(value, 0));
+/// As [`encode_quietly`]. Common values have the error for a client that can't get them.
+pub(crate) fn encode_with_errors(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
+    encode_whole(value, Zones::Offset, Common::WithError)
+}
+
+fn encode_whole(value: &Bound<'_, PyAny>, zones: Zones, common: Common) -> PyResult<Bytes> {
+    let encoder = Encoder::new(LOCAL_LIMIT, SetOrder::Sorted).with(zones).with_common(common);
     let too_large = |size| PyValueError::new_err(format!("the value takes {size}"));
-    Ok(PyBytes::new(py, &bytes.map_err(|error| error.raise(py, too_large))?))
+    encoder.run(|to| to.object(value, 0)).map_err(|error| error.raise(value.py(), too_large))
 }
 
 /// Encodes a value, or returns `None` as soon as it exceeds the limit.

@@ -21,10 +21,11 @@ HOSTED = "-omarket.Clerk", "-omarket.Cart", "-omarket.Stock"
 
 OLD_CLIENT = """
 import sys, concoord
+clerk = concoord.connect(sys.argv[1])
 try:
-    concoord.connect(sys.argv[1]).recent()
+    clerk.count_atomically()
 except TypeError as error:
-    print(error)
+    print(error, clerk.counted())
 """
 
 
@@ -63,5 +64,6 @@ def test_new_calls_begin_with_the_last_replica(tmp_path, monkeypatch, first):
         with contextlib.closing(concoord.Session(cluster.bootstrap)) as db:
             assert db.get(Cart).add(range(3)).items == [range(3)]
         printed = cluster.output("-c", OLD_CLIENT, cluster.bootstrap, program=old[:1])
-        assert printed.startswith("the result: cannot encode collections.deque. The call has run")
+        assert printed.startswith("the result: cannot encode collections.deque. This kind of")
+        assert printed.split()[-1] == "0", "the atomic method is undone"
         cluster.compare()

@@ -11,6 +11,7 @@ use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::limits::ENTRY_FULL_BYTES;
 use concoord_protocol::quota::{PerQuota, Refusing};
 use concoord_protocol::unit::{Attempt, Culprit};
+use concoord_protocol::value::common::Lack;
 use concoord_protocol::view::ReplicaId;
 use serde::{Deserialize, Serialize};
 
@@ -78,6 +79,8 @@ pub enum Command {
     PenalizeRead(CallId, Culprit),
     /// End this attempt, which has exceeded a short time limit. The next one has the full limit.
     Retry(Attempt),
+    /// As [`Command::Call`], for a client that gets no common values. Such a result fails the call.
+    LimitedCall(Call, Lack),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -116,6 +119,11 @@ impl fmt::Display for StepId {
 }
 
 impl Command {
+    /// Returns the call, if this is one.
+    pub(crate) const fn call(&self) -> Option<&Call> {
+        if let Self::Call(call) | Self::LimitedCall(call, _) = self { Some(call) } else { None }
+    }
+
     /// Whether a worker may wait for this command: for a verdict on its step, or for its repair.
     pub(crate) const fn may_free_a_worker(&self) -> bool {
         matches!(
@@ -127,7 +135,7 @@ impl Command {
     /// Returns the approximate size in bytes.
     pub(crate) const fn size(&self) -> usize {
         match self {
-            Self::Call(call) => call.size(),
+            Self::Call(call) | Self::LimitedCall(call, _) => call.size(),
             Self::Acknowledge { received, .. } => 8 * received.len() + 32,
             Self::Open(_, _, origin) => 64 + origin.host.len() + origin.program.len(),
             Self::Publish(object, _) => 32 + object.class.len() + object.name.len(),
@@ -160,7 +168,7 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Open(..) => f.write_str("open a session"),
-            Self::Call(call) => {
+            Self::Call(call) | Self::LimitedCall(call, _) => {
                 let Call { session, sequence, method, .. } = call;
                 write!(f, "call {session}.{sequence} {method}")
             }

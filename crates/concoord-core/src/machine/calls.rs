@@ -14,13 +14,15 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::restore::Phase;
 use concoord_protocol::search::Search;
 use concoord_protocol::state_part::StatePart;
+use concoord_protocol::value::common::Lack;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
 use concoord_protocol::version::Version;
 
-use super::applying::{Applying, outcome_of, raised};
+use super::applying::{Applying, Effect, outcome_of, raised};
 use super::catalog::{Catalog, FoundClass};
 use super::hosted_steps::HostedSteps;
 use super::objects::Objects;
+use super::session::Admission;
 use super::state::State;
 use super::{
     argument_order, blocking, guards, queries, quota_rules, transactions, upgrade_steps, version1,
@@ -45,16 +47,32 @@ impl Target<'_> {
     }
 }
 
-/// Runs a call that its session has admitted.
-pub(super) fn run(
+/// Runs a call, unless the session table shows that it was applied before.
+pub(super) fn apply(
     at: &mut Applying<'_>,
     objects: &mut Objects,
     steps: &mut HostedSteps,
     call: Call,
+    lack: Option<Lack>,
+) {
+    match at.state.sessions.admit(&call, at.state.window()) {
+        Admission::Reply(outcome) => at.emit(Effect::Replied(call.id(), outcome)),
+        Admission::Running => {}
+        Admission::Parked => at.emit(Effect::Parked(call.id())),
+        Admission::Run => run(at, objects, steps, call, lack),
+    }
+}
+
+fn run(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    call: Call,
+    lack: Option<Lack>,
 ) {
     let catalog = Arc::clone(&at.state.catalog);
     if operation_of(at.state, &call) == Some(Operation::Transaction) {
-        return run_transaction(at, objects, steps, &catalog, &call);
+        return run_transaction(at, objects, steps, &catalog, &call, lack);
     }
     let target = match admit(at.state, &catalog, objects, &call) {
         Ok(target) => target,
@@ -68,7 +86,7 @@ pub(super) fn run(
         Target::Method(class) | Target::Operation(Operation::Create, Some(class))
             if class.is_hosted() =>
         {
-            host(at, steps, class, call);
+            host(at, steps, class, call, lack);
         }
         // The log contains a read if that acknowledges replies. It must not create its object.
         Target::Method(class) if !call.received.is_empty() && target.is_read_only(&call.method) => {
@@ -147,6 +165,7 @@ fn run_transaction(
     steps: &mut HostedSteps,
     catalog: &Catalog,
     call: &Call,
+    lack: Option<Lack>,
 ) {
     let plan = with_key(at.state, catalog, call, call.idempotency_key, |state| {
         transactions::plan(state, objects, call, |inner| {
@@ -165,7 +184,11 @@ fn run_transaction(
         })
     });
     match plan {
-        Ok(plan) => transactions::run(at, objects, steps, (call.id(), plan), hosted_step),
+        Ok(plan) => {
+            let step_of =
+                |state: &State, class: FoundClass<'_>, call| hosted_step(state, class, call, lack);
+            transactions::run(at, objects, steps, (call.id(), plan), step_of);
+        }
         Err(refusal) => {
             at.record_transaction(call.id(), &refusal, &[]);
             at.finish(call.id(), refusal);
@@ -315,7 +338,13 @@ fn check_method(class: FoundClass<'_>, method: &str) -> Result<(), Refusal> {
 
 /// Sends the worker a call, or a request to create an object. Only the worker knows whether an
 /// earlier attempt to create it has failed.
-fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, call: Call) {
+fn host(
+    at: &mut Applying<'_>,
+    steps: &mut HostedSteps,
+    class: FoundClass<'_>,
+    call: Call,
+    lack: Option<Lack>,
+) {
     let id = call.id();
     let is_create = Operation::of(&call.method) == Some(Operation::Create);
     let known = at.state.directory.find(class.name(), &call.object.name);
@@ -339,13 +368,16 @@ fn host(at: &mut Applying<'_>, steps: &mut HostedSteps, class: FoundClass<'_>, c
         return at.refuse(id, refusal);
     }
     at.state.sessions.start(id.session, id.sequence);
-    steps.send(at, hosted_step(at.state, class, call));
+    steps.send(at, hosted_step(at.state, class, call, lack));
 }
 
 /// Returns the step that calls, creates or deletes a hosted object.
-fn hosted_step(state: &State, class: FoundClass<'_>, call: Call) -> HostedStep {
+fn hosted_step(state: &State, class: FoundClass<'_>, call: Call, lack: Option<Lack>) -> HostedStep {
     let operation = Operation::of(&call.method);
-    let call = method_call(state, class.name(), call);
+    let mut call = method_call(state, class.name(), call);
+    if let Some(lack) = lack {
+        call.origin = call.origin.with_lack(lack);
+    }
     match (operation, quota_rules::refusal(state)) {
         (Some(Operation::Remove), _) => HostedStep::Delete(call),
         (Some(Operation::Restore), _) => HostedStep::Call(call),

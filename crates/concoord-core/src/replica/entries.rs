@@ -12,7 +12,7 @@ use tracing::Level;
 use super::Replica;
 use crate::error::{FatalError, RestoreError};
 use crate::format::durable::{Content, Snapshot};
-use crate::format::entry::{Command, Times, unpack};
+use crate::format::entry::{Times, unpack};
 use crate::machine::{Catalog, Effect, Machine, TABLE};
 use crate::raft::{Committed, GENESIS};
 use crate::replica::base::{Actions, Base};
@@ -74,7 +74,7 @@ impl Replica {
         machine.begin((index, term), &mut |effect| effects.handle(effect));
         // Apply the commands in order. `Machine` detects calls that have run before.
         for command in commands {
-            if let Command::Call(call) = &command {
+            if let Some(call) = command.call() {
                 effects.requests.applied(call);
             }
             machine.apply(index, command, &mut |effect| effects.handle(effect))?;

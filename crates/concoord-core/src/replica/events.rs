@@ -18,6 +18,7 @@ use concoord_protocol::message::{
 use concoord_protocol::quota::{ChosenQuotas, PerQuota};
 use concoord_protocol::retention::Erasure;
 use concoord_protocol::unit::{Attempt, Culprit, Restrictions, SkippedUnit};
+use concoord_protocol::value::common::Lack;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
@@ -112,6 +113,8 @@ pub enum Event {
     Connected(ConnectionId, Origin),
     /// That connection has this protocol version.
     Negotiated(ConnectionId, Version),
+    /// The client of that connection gets no common values, for this reason.
+    Limited(ConnectionId, Lack),
     /// A request of a client.
     Request(ConnectionId, Request),
     /// The connection of a client has closed.

@@ -61,6 +61,7 @@ use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, SessionId};
 use concoord_protocol::limits::{DEADLINE_NOTICE, RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
 use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::value::common::Lack;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, View};
 
@@ -150,6 +151,10 @@ impl Requests {
 
     pub(crate) fn negotiated(&mut self, connection: ConnectionId, version: Version) {
         self.connections.set_version(connection, version);
+    }
+
+    pub(crate) fn limited(&mut self, connection: ConnectionId, lack: Lack) {
+        self.connections.set_lack(connection, lack);
     }
 
     /// The client of that call gives up when the time `left` has passed.
@@ -279,7 +284,12 @@ impl Requests {
         if is_read {
             self.reads.push(connection, ReadKind::Call(call));
         } else {
-            self.add_pending(connection, Command::Call(call));
+            let version = facts.machine.state().view.version;
+            let command = match self.connections.lack(connection) {
+                Some(lack) if version >= Version::V4 => Command::LimitedCall(call, lack),
+                _ => Command::Call(call),
+            };
+            self.add_pending(connection, command);
         }
         Ok(())
     }
@@ -407,7 +417,7 @@ impl Requests {
         // On a congested link they are not lost, and copies would delay them further.
         let is_congested = facts.serving_leader().is_some_and(|it| facts.pulses.is_congested(it));
         let overdue = if is_congested { Vec::new() } else { self.pending.overdue(facts.now()) };
-        let is_call = |command: &Arc<Command>| matches!(**command, Command::Call(_));
+        let is_call = |command: &Arc<Command>| command.call().is_some();
         let (calls, others): (Vec<_>, Vec<_>) = overdue.into_iter().partition(is_call);
         for call in calls.into_iter().rev() {
             self.queue.push_first(call);

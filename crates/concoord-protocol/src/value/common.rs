@@ -4,6 +4,8 @@
 //! But a worker before version 4 and a client before release 2.3 would make stand-ins of them. Those calls
 //! get the error that they had before these values could travel.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Arguments, Exception, Instance, Value};
 use crate::call::{Call, Outcome};
 use crate::operation::Operation;
@@ -19,7 +21,7 @@ pub const ERROR: &str = "__error__";
 pub const TOO_NEW: &str = "_this_argument_needs_release_2_3";
 
 /// Why a client gets no common values.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lack {
     /// It is older than release 2.3.
     Release,
@@ -27,31 +29,37 @@ pub enum Lack {
     Right,
 }
 
+impl Lack {
+    /// Returns the message of a `TypeError` if such a client must not get this encoded result.
+    #[must_use]
+    pub fn refusal(self, result: &[u8]) -> Option<String> {
+        let value = has_module(result).then(|| Value::decode(result).ok())??;
+        let reason = find(&value, &|instance| {
+            let is_allowed = self == Self::Right && instance.name == "mark";
+            if is_allowed { None } else { error_of(instance) }
+        })?;
+        let needed = match self {
+            Self::Release => "release 2.3",
+            Self::Right => "a token with --attributes",
+        };
+        Some(format!("the result: {reason}. This kind of result needs {needed}"))
+    }
+}
+
 impl Outcome {
     /// Replaces the result of a hosted method by a `TypeError` if it has a common value.
+    ///
+    /// The worker has refused it already if that could undo the call. This is for reads, for calls
+    /// that were woken, and for replies that another client has caused.
     pub fn refuse_common_values(&mut self, lack: Lack) {
         let warnings = self.take_warnings();
-        self.refuse_unwarned(lack);
+        if let Self::Returned(encoded) = self
+            && let Some(text) = lack.refusal(encoded)
+        {
+            let error = Exception::builtin("TypeError", text);
+            *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
+        }
         self.add_warnings(&warnings);
-    }
-
-    fn refuse_unwarned(&mut self, lack: Lack) {
-        let Self::Returned(encoded) = self else { return };
-        let Some(value) = has_module(encoded).then(|| Value::decode(encoded).ok()).flatten() else {
-            return;
-        };
-        let reason = find(&value, &|instance| {
-            let is_allowed = lack == Lack::Right && instance.name == "mark";
-            if is_allowed { None } else { error_of(instance) }
-        });
-        let Some(reason) = reason else { return };
-        let needed = match lack {
-            Lack::Release => "release 2.3",
-            Lack::Right => "a token with --attributes",
-        };
-        let text = format!("the result: {reason}. The call has run, but its result needs {needed}");
-        let error = Exception::builtin("TypeError", text);
-        *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
     }
 }
 

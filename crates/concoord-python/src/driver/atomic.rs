@@ -8,7 +8,7 @@ use super::frames::{Frame, Mode};
 use super::python::Any;
 use super::runner::{Runner, undo, unused_items};
 use super::{method_ends, methods};
-use crate::value::encode_quietly;
+use crate::value::encode_with_errors;
 
 /// Calls the `function` behind an atomic `method`, and undoes its effects if it fails.
 pub(super) fn run<'py>(
@@ -32,12 +32,12 @@ pub(super) fn run<'py>(
             _ => Ok(value),
         });
         match &result {
-            Ok(value) if is_for_client => check_result(value)?,
+            Ok(value) if is_for_client => check_result(&frame, value)?,
             Ok(_) => {}
             Err(error) => match Signal::of(py, error) {
                 Signal::Failure => return result,
                 Signal::Wake if is_for_client => {
-                    check_result(&error.value(py).getattr("returnvalue")?)?;
+                    check_result(&frame, &error.value(py).getattr("returnvalue")?)?;
                 }
                 Signal::Wake => {}
                 Signal::Park => check_can_wait(runner, &frame, method)?,
@@ -70,11 +70,15 @@ fn check_can_wait(runner: &Runner, frame: &Frame, method: &Any<'_>) -> PyResult<
 }
 
 /// Fails if the client can't get a result, while its call can still be undone.
-fn check_result(result: &Any<'_>) -> PyResult<()> {
-    if !result.is_none() && encode_quietly(result)?.as_bytes().len() > RESULT_BYTES_MAX {
+fn check_result(frame: &Frame, result: &Any<'_>) -> PyResult<()> {
+    if result.is_none() {
+        return Ok(());
+    }
+    let encoded = encode_with_errors(result)?;
+    if encoded.len() > RESULT_BYTES_MAX {
         return Err(TooLargeError::new_err(
             "the result of an atomic method may take at most 4 MiB",
         ));
     }
-    Ok(())
+    frame.route.check_may_get(&encoded)
 }

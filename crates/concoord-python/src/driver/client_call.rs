@@ -342,7 +342,10 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             }
         }
         let encoded = match methods::wake_calls(py, runner, returned.result) {
-            Ok(value) => codec.result(&value).map_err(|it| partly_run::unsendable(py, runner, it)),
+            Ok(value) => codec
+                .result(&value)
+                .and_then(|encoded| frame.route.check_may_get(&encoded).map(|()| encoded))
+                .map_err(|it| partly_run::unsendable(py, runner, it)),
             Err(error) => Err(partly_run::raised(py, runner, error)),
         };
         Ok(encoded

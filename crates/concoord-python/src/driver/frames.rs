@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use concoord_protocol::call::{CallId, EncodedOrigin};
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString};
 
@@ -48,6 +49,15 @@ pub(crate) struct Route {
     pub(crate) depth: usize,
     /// The name as a method has passed it to `concoord.get`, if that is of a subclass of `str`.
     pub(crate) given_name: Option<Arc<Py<PyAny>>>,
+}
+
+impl Route {
+    /// Fails if the caller's release or token can't get this encoded result.
+    pub(crate) fn check_may_get(&self, result: &[u8]) -> PyResult<()> {
+        let lack = self.caller.as_ref().and_then(|caller| caller.origin.lack());
+        let refusal = lack.and_then(|lack| lack.refusal(result));
+        refusal.map_or(Ok(()), |text| Err(PyTypeError::new_err(text)))
+    }
 }
 
 pub(crate) struct Frame {

@@ -85,6 +85,19 @@ struct ConnectedClient {
     queries: RefCell<BTreeMap<u64, Query>>,
 }
 
+impl ConnectedClient {
+    /// Returns why it gets no common values, if so.
+    fn lack(&self) -> Option<Lack> {
+        if self.version < Version::V4 {
+            Some(Lack::Release)
+        } else if self.authorizer.identity().gets_common_values() {
+            None
+        } else {
+            Some(Lack::Right)
+        }
+    }
+}
+
 /// The resources that the clients with one name use.
 struct Usage {
     connections: Cell<usize>,
@@ -151,6 +164,9 @@ impl Clients {
         self.inbox.post(Event::Connected(id, hello.origin));
         if let Welcome::Client { version, .. } = welcome {
             self.inbox.post(Event::Negotiated(id, version));
+        }
+        if let Some(lack) = client.lack() {
+            self.inbox.post(Event::Limited(id, lack));
         }
         let inbox = self.inbox.clone();
         reader.report_progress(move || inbox.post(Event::Receiving(id)));
@@ -477,9 +493,9 @@ impl Clients {
         if let Answer::Reply { outcome, .. } = &mut answer {
             if client.version < Version::V4 {
                 outcome.make_plain();
-                outcome.refuse_common_values(Lack::Release);
-            } else if !client.authorizer.identity().gets_common_values() {
-                outcome.refuse_common_values(Lack::Right);
+            }
+            if let Some(lack) = client.lack() {
+                outcome.refuse_common_values(lack);
             }
         }
         // The core knows neither the sockets nor the publishers.

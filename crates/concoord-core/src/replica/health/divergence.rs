@@ -259,10 +259,7 @@ fn worker_progress(facts: Facts<'_>) -> WorkerProgress {
 pub(super) fn name_call(index: u64, step: StepId, facts: Facts<'_>) -> Option<NamedStep> {
     let StepId::Call(id) = step else { return None };
     let (_, commands) = unpack(facts.consensus.entry(index)?).ok()?;
-    let mut call = commands.into_iter().find_map(|command| {
-        let Command::Call(call) = command else { return None };
-        if call.id() == id { Some(call) } else { None }
-    })?;
+    let mut call = commands.iter().filter_map(Command::call).find(|call| call.id() == id)?.clone();
     if let Some(interface) = facts.machine.interface_of(&call.object.class) {
         call.object.class.clone_from(&interface.class);
     }

@@ -7,6 +7,7 @@ use concoord_protocol::limits::{
     CLIENT_CALL_BYTES_MAX, CLIENT_READERS_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX,
     CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
 };
+use concoord_protocol::value::common::Lack;
 use concoord_protocol::version::Version;
 
 use super::replies::{Replies, ReplyBudget, Window};
@@ -42,6 +43,8 @@ struct ClientConnection {
     reads_at_followers: bool,
     /// Whether the client knows [`Answer::Busy`](concoord_protocol::message::Answer::Busy).
     takes_busy: bool,
+    /// Why it gets no common values, if so.
+    lack: Option<Lack>,
     /// The calls that have got that answer, and have not come again. Later ones must not overtake them.
     busy: BTreeSet<u64>,
 }
@@ -97,6 +100,14 @@ impl Connections {
 
     pub(super) fn set_version(&mut self, id: ConnectionId, version: Version) {
         self.open.entry(id).or_default().takes_busy = version >= Version::V3;
+    }
+
+    pub(super) fn set_lack(&mut self, id: ConnectionId, lack: Lack) {
+        self.open.entry(id).or_default().lack = Some(lack);
+    }
+
+    pub(super) fn lack(&self, id: ConnectionId) -> Option<Lack> {
+        self.open.get(&id)?.lack
     }
 
     pub(super) fn read_at_followers(&mut self, id: ConnectionId) {

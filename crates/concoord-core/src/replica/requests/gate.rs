@@ -318,5 +318,5 @@ fn without_needless_bytes(queued: Queued, machine: &Machine) -> Queued {
 }
 
 fn call_of(queued: &Queued) -> Option<&Call> {
-    if let Command::Call(call) = &*queued.command { Some(call) } else { None }
+    queued.command.call()
 }

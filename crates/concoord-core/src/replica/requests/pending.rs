@@ -33,7 +33,7 @@ impl RequestKey {
     pub(super) const fn of(command: &Command) -> Option<Self> {
         match command {
             Command::Open(_, connection, _) => Some(Self::Open(*connection)),
-            Command::Call(call) => Some(Self::Call(call.id())),
+            Command::Call(call) | Command::LimitedCall(call, _) => Some(Self::Call(call.id())),
             Command::Refuse(call) => Some(Self::Call(*call)),
             Command::Cancel(call) => Some(Self::Cancel(*call)),
             Command::Close(session) => Some(Self::Close(*session)),
@@ -78,13 +78,13 @@ impl PendingRequest {
 
     /// Returns the bytes of the arguments.
     pub(super) fn bytes(&self) -> usize {
-        if let Command::Call(call) = &*self.command { call.arguments.len() } else { 0 }
+        if let Some(call) = self.command.call() { call.arguments.len() } else { 0 }
     }
 
     /// Returns the bytes that count as sent while this request is on its way to the leader. Only calls
     /// count: the answer to a cancellation may never come.
     fn sent_size(&self) -> usize {
-        if let Command::Call(call) = &*self.command { call.size() } else { 0 }
+        if let Some(call) = self.command.call() { call.size() } else { 0 }
     }
 
     /// Whether the request must be forwarded again now.

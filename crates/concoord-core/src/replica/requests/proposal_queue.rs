@@ -67,7 +67,7 @@ impl ProposalQueue {
     }
 
     pub(super) fn push_before_calls(&mut self, command: Command) {
-        let at = self.iter().take_while(|it| !matches!(it, Command::Call(_))).count();
+        let at = self.iter().take_while(|it| it.call().is_none()).count();
         if self.register(&command) {
             self.waiting.insert(at, Queued { command: command.into(), from: None });
         }

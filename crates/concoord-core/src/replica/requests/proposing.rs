@@ -147,7 +147,7 @@ impl Requests {
                 activity.expire(session, index);
             } else if let Command::Fire(1..) = *command {
                 timers.proposed(index);
-            } else if let Command::Call(call) = &*command
+            } else if let Some(call) = command.call()
                 && call.size() > SMALL_FRAME_BYTES
             {
                 gate.large_calls.insert(call.id());
@@ -226,7 +226,7 @@ impl Requests {
         now: Duration,
     ) {
         for command in commands {
-            if let Command::Call(call) = &command {
+            if let Some(call) = command.call() {
                 // The client was active at that replica.
                 self.activity.renew(call.session, now);
             } else if command == Command::Compare {

@@ -6,7 +6,7 @@ use concoord_protocol::difference::{Difference, DifferenceKind};
 use concoord_protocol::unit::MethodName;
 use tracing::Level;
 
-use crate::format::entry::{Command, unpack};
+use crate::format::entry::unpack;
 use crate::peer::{CopyMessage, PeerMessage};
 use crate::reconcile::DifferentRecord;
 use crate::replica::base::{Actions, Facts};
@@ -80,12 +80,12 @@ fn recent_methods(object: &ObjectName, index: u64, facts: Facts<'_>) -> Vec<Stri
     let mut searched = 0;
     for data in (1..=index).rev().map_while(|index| facts.consensus.entry(index)) {
         let commands = unpack(data).map(|(_, commands)| commands).unwrap_or_default();
-        for command in commands.into_iter().rev() {
-            let Command::Call(call) = command else { continue };
+        for command in commands.iter().rev() {
+            let Some(call) = command.call() else { continue };
             let class = facts.machine.interface_of(&call.object.class).map(|it| &it.class);
             let is_at_object = call.object.name == object.name && class == Some(&object.class);
             if is_at_object && methods.len() < METHODS_MAX && !methods.contains(&call.method) {
-                methods.push(call.method);
+                methods.push(call.method.clone());
             }
         }
         searched += data.len();
