@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
+import heapq
 import json
 import pickle
 import uuid
@@ -122,6 +123,14 @@ def test_assignment_within_the_copy_of_an_attribute_warns(db, name, recwarn):
     assert seen[0].filename == __file__
     with pytest.warns(ConcoordWarning, match=r"Address\.lines was changed only in the copy"):
         db.get(Clerk).attempt("field")
+
+
+def test_list_that_c_code_changes_in_the_copy_of_an_attribute_warns(db, name):
+    cart = db.get(Cart, name).add("tea")
+    with pytest.warns(ConcoordWarning, match="a list was changed only in the copy"):
+        heapq.heappush(cart.items, "jam")
+    with pytest.warns(ConcoordWarning, match="a list was changed only in the copy"):
+        db.get(Clerk).pop_from_copy(name)
 
 
 def test_attribute_refuses_changes_at_every_depth(db, name):

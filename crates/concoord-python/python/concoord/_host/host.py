@@ -44,7 +44,6 @@ from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
 from concoord._unrecorded import unrecorded_methods
 from concoord._values import (
-    changed_copies,
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
     frozen,
     instances,
@@ -257,7 +256,7 @@ class Host:
 
     def take_warnings(self) -> list[str]:
         """Return the warnings for the caller of the call that has just ended."""
-        for text in changed_copies.warnings_of_call():
+        for text in frozen.warnings_of_call():
             caller_warnings.add(text)
         return caller_warnings.take()
 

@@ -12,10 +12,12 @@ import copy
 import copyreg
 import dataclasses
 import enum
+import logging
 import sys
 import types
 from typing import TYPE_CHECKING, Any
 
+from concoord import _program_warnings
 from concoord._values import changed_copies
 
 if TYPE_CHECKING:
@@ -39,6 +41,9 @@ _OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
 
 _SCALARS = frozenset({str, int, float, bytes, bool, type(None)})
 
+_SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
+"""A copy has the same one of these as its original."""
+
 _of_this_call: dict[int, Any] | None = None
 """The containers that refuse changes, by their ids. `None` outside of a worker, where all do."""
 
@@ -48,6 +53,24 @@ def begin_call() -> None:
     global _of_this_call
     _of_this_call = {}
     changed_copies.begin_call()
+
+
+def warnings_of_call() -> list[str]:
+    """Return a warning for each change of a copy that the running call of a worker has made."""
+    texts = changed_copies.warnings_of_call()
+    if _of_this_call and any(map(_is_resized, _of_this_call.values())):
+        texts.append(changed_copies.LIST_WARNING)
+    return texts
+
+
+def _is_resized(container: Any) -> bool:
+    """Return whether C code such as `heapq` has gone around the methods of a list."""
+    return getattr(container, "_first_length", len(container)) != len(container)
+
+
+def _warn_if_resized(self: Any) -> None:
+    if _of_this_call is None and _is_resized(self):
+        _program_warnings.show([changed_copies.LIST_WARNING], may_raise=False)
 
 
 def _note(container: Any) -> None:
@@ -65,6 +88,7 @@ class _Seen(dict[int, tuple[Any, Any]]):
 
 def frozen(value: Any) -> Any:
     """Return a value whose containers refuse changes. It takes over the parts of this one."""
+    changed_copies.release_unused()
     seen = _Seen()
     result = _frozen(value, seen)
     # No recursion, since a chain of instances may be long.
@@ -101,6 +125,8 @@ def _frozen(value: Any, seen: _Seen) -> Any:
             return _filled(result, cls, value)
         if issubclass(cls, dict):
             return _filled(result, cls, {key: _frozen(it, seen) for key, it in value.items()})
+        if cls is list:
+            result._first_length = len(value)  # noqa: SLF001 - of this module
         return _filled(result, cls, [_frozen(it, seen) for it in value])
     if cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_fields")):
         result = tuple.__new__(cls, [_frozen(it, seen) for it in value])
@@ -121,7 +147,7 @@ def _freeze_attributes(value: Any, seen: _Seen) -> None:
         object.__setattr__(value, name, _frozen(getattr(value, name), seen))
     if _is_ordinary(cls):
         _freeze_ordinary(value, seen)
-    if fields or _is_ordinary(cls):
+    if not isinstance(value, _SHARED):
         changed_copies.watch(value)
 
 
@@ -129,8 +155,7 @@ def _freeze_ordinary(value: Any, seen: _Seen) -> None:
     cls = type(value)
     if cls.__dictoffset__:
         vars(value).update({name: _frozen(it, seen) for name, it in vars(value).items()})
-    members = (it for base in cls.__mro__ for it in vars(base).values())
-    for slot in (it for it in members if type(it) is types.MemberDescriptorType):
+    for slot in changed_copies.slots_of(cls):
         with contextlib.suppress(AttributeError):  # it is empty
             slot.__set__(value, _frozen(slot.__get__(value), seen))
 
@@ -216,6 +241,8 @@ def _frozen_class(base: Any) -> type:
     }
     members |= {name: _refusing(getattr(base, name)) for name in _CHANGES if hasattr(base, name)}
     members |= {name: _of_copy(name) for name in _OF_COPY if hasattr(base, name)}
+    if base is list:
+        members |= {"__slots__": ("_first_length",), "__del__": _warn_if_resized}
     if base is collections.defaultdict:
         members["__missing__"] = _default
     return type(f"frozen_{base.__name__}", (base,), members)

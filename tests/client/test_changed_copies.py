@@ -1,0 +1,110 @@
+"""An assignment within the copy of an attribute warns, wherever the class keeps the value."""
+
+import dataclasses
+import subprocess
+import sys
+
+import attrs
+import pydantic
+import pytest
+
+from concoord._values import changed_copies, frozen
+from concoord.exception import ConcoordWarning
+
+
+@dataclasses.dataclass(slots=True)
+class Slotted:
+    days: int
+
+
+@attrs.define
+class Defined:
+    days: int
+
+
+class Validated(pydantic.BaseModel, validate_assignment=True):
+    days: int
+
+
+class Guarded:
+    def __init__(self, days):
+        self.__days = days
+        self._cache = None
+
+    @property
+    def days(self):
+        self._cache = object()
+        return self.__days
+
+    @days.setter
+    def days(self, days):
+        self.__days = days
+
+
+class SelfPickling:
+    def __init__(self, days):
+        self.days = days
+
+    def __setstate__(self, state):
+        self.days = state["days"]
+
+
+CLASSES = [Slotted, Defined, Validated, Guarded, SelfPickling]
+
+
+def use(cls, days):
+    (loan,) = frozen.frozen([cls(days=3)])
+    if loan.days != days:
+        loan.days = days
+
+
+def read_further_attributes():
+    for _ in range(1000):
+        frozen.frozen(Slotted(1))
+
+
+@pytest.mark.parametrize("cls", CLASSES)
+def test_program_is_warned_once_it_has_dropped_the_copy(cls, recwarn):
+    use(cls, 3)
+    read_further_attributes()
+    assert not recwarn
+    use(cls, 9)
+    read_further_attributes()
+    assert "days was changed only in the copy" in str(recwarn.pop(ConcoordWarning).message)
+
+
+@pytest.mark.parametrize("cls", CLASSES)
+def test_caller_of_a_method_is_warned(cls, monkeypatch):
+    for module in frozen, changed_copies:
+        monkeypatch.setattr(module, "_of_this_call", None)
+    monkeypatch.setattr(changed_copies, "_by_id", {})
+    frozen.begin_call()
+    use(cls, 3)
+    assert frozen.warnings_of_call() == []
+    use(cls, 9)
+    (warning,) = frozen.warnings_of_call()
+    assert "days was changed only in the copy" in warning
+
+
+def test_watched_copies_are_freed():
+    freed = []
+
+    class Counted(Slotted):
+        __slots__ = ()
+
+        def __del__(self):
+            freed.append(None)
+
+    for _ in range(1000):
+        frozen.frozen(Counted(1))
+    assert len(freed) > 900
+
+
+def test_program_that_ends_at_once_is_warned():
+    code = """if True:
+        import dataclasses
+        from concoord._values.frozen import frozen
+        frozen(dataclasses.make_dataclass("Loan", ["days"], slots=True)(3)).days = 9
+    """
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert "Loan.days was changed only in the copy" in done.stderr
