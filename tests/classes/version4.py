@@ -156,6 +156,13 @@ class Diary:
     def annotate(self, note):
         self.note = note
 
+    def has_slot(self, hour):
+        return at(hour) in self.slots
+
+    @concoord.atomic
+    def count_at(self, hour):
+        return concoord.count(Diary.by_start, "D", at(hour))
+
     @concoord.readonly
     def found_again(self):
         rows = concoord.find(Diary.by_start)

@@ -122,17 +122,42 @@ def test_keys_of_an_index_are_found_with_other_zone_data(diary):
         tables = old.snapshot()
     with diary(-7, tables) as new:
         assert new.read("found_again") == [["ann"]]
-        # The entry of ann is an hour later, so this key is free.
-        assert new.apply(call("bob", "begin", 10), call("ann", "annotate", "x")) == [None, None]
+        # The entry of ann is an hour later, but its attribute still has this local time.
+        (taken,) = new.apply(call("bob", "begin", 10))
+        assert isinstance(taken.error, DuplicateError)
+        assert new.apply(call("bob", "begin", 9), call("ann", "annotate", "x")) == [None, None]
         (taken,) = new.apply(call("cem", "begin", 10))
         assert isinstance(taken.error, DuplicateError)
+
+
+@pytest.mark.parametrize("method", ["has_slot", "count_at"])
+@pytest.mark.parametrize(
+    ("hours", "hour", "warns"),
+    [
+        (-7, 10, True),
+        (-7, 11, True),
+        (-9, 10, True),
+        (-7, 12, False),
+        (-8, 10, False),
+        (-8, 9, False),
+    ],
+)
+def test_local_time_of_a_moved_key_warns_its_caller(diary, capfd, method, hours, hour, warns):
+    with diary(-8) as old:
+        old.call("book", 10)
+        old.apply(call("ann", "begin", 10))
+        tables = old.snapshot()
+    with diary(hours, tables) as new:
+        new.call(method, hour)
+    assert ("stored under other rules of its time zone" in capfd.readouterr().err) == warns
 
 
 def test_entry_that_moves_onto_a_taken_key_warns_its_caller(diary, capfd):
     with diary(-8) as old:
         old.apply(call("ann", "begin", 10))
         tables = old.snapshot()
-    with diary(-7, tables) as new:
+    # The zone has never had an offset near the old one, so nothing looks there.
+    with diary(-3, tables) as new:
         new.apply(call("bob", "begin", 10))
         assert "share a key" not in capfd.readouterr().err
         new.apply(call("ann", "annotate", "x"))

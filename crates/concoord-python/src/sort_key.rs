@@ -17,6 +17,7 @@ const NUMBER: u8 = 0x10;
 const TEXT: u8 = 0x20;
 const BYTES: u8 = 0x28;
 const MEMBER: u8 = 0x30;
+const AWARE_DATETIME: u8 = 0x44;
 const UUID: u8 = 0x60;
 const TUPLE: u8 = 0x70;
 
@@ -40,6 +41,11 @@ pub(crate) fn joined<'py>(
 ) -> PyResult<Vec<u8>> {
     let mut key = Vec::with_capacity(32);
     values.into_iter().try_for_each(|value| write(&value, 0, &mut key)).map(|()| key)
+}
+
+/// Returns false if no value in these sort keys is a `datetime` with a time zone.
+pub(crate) fn may_have_zone(bytes: &[u8]) -> bool {
+    bytes.contains(&AWARE_DATETIME)
 }
 
 /// Returns what follows the first sort key in these bytes.

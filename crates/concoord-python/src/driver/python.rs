@@ -132,6 +132,7 @@ python_class! {
         fn refusal(error: &Any<'py>) -> Any<'py>;
         fn warn_of(clash: Clash);
         fn warn_of_shared_key();
+        fn earlier_sort_keys(values: &Bound<'py, PyTuple>) -> Vec<PyBackedBytes>;
     }
 }
 

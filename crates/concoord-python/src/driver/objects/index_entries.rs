@@ -33,7 +33,7 @@ pub(crate) fn update(
             continue;
         }
         if let Some(new) = &new
-            && let Some(common) = taken_key(objects, class, index, new)
+            && let Some(common) = taken_key(objects, &object.key, index, new)
         {
             if has_only_moved(objects, object, index, new) {
                 index.python.warn_of_shared_key(py)?;
@@ -72,7 +72,7 @@ pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) ->
         if is_listed(object, index, new.as_ref()) {
             continue;
         }
-        if new.as_ref().is_some_and(|new| taken_key(objects, &key.class, index, new).is_some()) {
+        if new.as_ref().is_some_and(|new| taken_key(objects, key, index, new).is_some()) {
             let text = format!(
                 "{} is loaded with a key that another object has in the unique index {}: store \
                  the attributes of that index unchanged",
@@ -99,7 +99,7 @@ pub(crate) fn check_free(objects: &Objects, object: &Object, instance: &Any<'_>)
     for index in &class.indexes {
         let Some(new) = Entry::of(index, instance)? else { continue };
         if !is_listed(object, index, Some(&new))
-            && let Some(common) = taken_key(objects, class, index, &new)
+            && let Some(common) = taken_key(objects, &object.key, index, &new)
             && !has_only_moved(objects, object, index, &new)
         {
             first_taken.get_or_insert(index);
@@ -160,12 +160,34 @@ fn is_listed(object: &Object, index: &Index, entry: Option<&Entry<'_>>) -> bool 
 }
 
 /// Returns the common beginning of the entries, if a unique index has this key already.
-fn taken_key(objects: &Objects, class: &Class, index: &Index, entry: &Entry<'_>) -> Option<Bytes> {
+fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> Option<Bytes> {
     if !index.is_unique {
         return None;
     }
     let common = keys::index_entry(&index.name, &entry.sort_key, "");
-    if names(objects, class, &common, 1).is_empty() { None } else { Some(common) }
+    if !names(objects, &key.class, &common, 1).is_empty() {
+        return Some(common);
+    }
+    if !sort_key::may_have_zone(&entry.sort_key) {
+        return None;
+    }
+    // Another object may have got the same local time under older rules of the zone.
+    let py = entry.values.py();
+    let earlier = index.python.earlier_sort_keys(py, &entry.values);
+    let earlier = earlier.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()?;
+    earlier.iter().find_map(|old| {
+        let common = keys::index_entry(&index.name, old, "");
+        let owner = names(objects, &key.class, &common, 1).pop().filter(|it| **it != *key.name)?;
+        let stored = keys::index_entry(&index.name, old, &owner);
+        (sort_key_now(py, objects, key, stored)? == entry.sort_key).then_some(common)
+    })
+}
+
+/// Returns the sort key that the values of a stored entry have under the present rules of their zones.
+fn sort_key_now(py: Python<'_>, objects: &Objects, key: &Key, stored: Bytes) -> Option<Vec<u8>> {
+    let record = objects.records().get(&key.class, stored)?;
+    let pair = pairs::load(py, objects, key, &record.value).ok()?;
+    sort_key::joined(pair.get_item(1).ok()?.cast::<PyTuple>().ok()?).ok()
 }
 
 /// Warns the caller of a method if its new key is of another kind than those in the index.
@@ -186,10 +208,7 @@ fn has_only_moved(objects: &Objects, object: &Object, index: &Index, new: &Entry
     let key = &object.key;
     let stored_values_now = || {
         let old = object.with_extra_records(|it| it.index_key(&index.name).map(<[u8]>::to_vec))?;
-        let record =
-            objects.records().get(&key.class, keys::index_entry(&index.name, &old, &key.name))?;
-        let pair = pairs::load(new.values.py(), objects, key, &record.value).ok()?;
-        sort_key::joined(pair.get_item(1).ok()?.cast::<PyTuple>().ok()?).ok()
+        sort_key_now(new.values.py(), objects, key, keys::index_entry(&index.name, &old, &key.name))
     };
     objects.rules().survives_zone_changes && stored_values_now().as_ref() == Some(&new.sort_key)
 }

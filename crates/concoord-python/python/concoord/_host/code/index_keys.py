@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._concoord import sort_key
 from concoord._host import caller_warnings
 from concoord._host.code.load import LoadError
-from concoord._host.runtime import key_kinds
+from concoord._host.runtime import key_kinds, zoned_keys
 from concoord._host.state.model_state import slots_of
 from concoord._values.adapter import annotations_of
 
@@ -76,6 +76,8 @@ class KeyReader:
     def warn_of(self, clash: Clash) -> None:
         """Warn the caller of a method that has left a key of another kind than the stored ones."""
         key_kinds.warn(f"a new key in the index {self}", clash)
+
+    earlier_sort_keys = staticmethod(zoned_keys.earlier_sort_keys)
 
     def warn_of_shared_key(self) -> None:
         """Warn the caller of a method whose object has been moved onto the key of another one."""

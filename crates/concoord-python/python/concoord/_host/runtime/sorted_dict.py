@@ -17,7 +17,7 @@ from concoord._concoord import sort_key
 from concoord._host import rules
 from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
-from concoord._host.runtime.zoned_keys import AWARE, as_stored
+from concoord._host.runtime.zoned_keys import AWARE, as_stored, warn_if_moved
 from concoord._index import check_limit
 
 if TYPE_CHECKING:
@@ -363,7 +363,7 @@ def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
 
 
 def _checked(items: StoredItems | _Memory, key: object) -> bytes:
-    """Return the sort key. Warn the caller if the stored keys are of another kind."""
+    """Return the sort key. Warn the caller if the stored keys are of another kind or zone."""
     checked = sort_key(key)
     if isinstance(items, _Memory) or not rules.current.warns_callers:
         return checked
@@ -372,6 +372,9 @@ def _checked(items: StoredItems | _Memory, key: object) -> bytes:
         return checked
     if clash := items.clash(checked):
         key_kinds.warn(f"a key for a SortedDict of {scope.current.class_name}", clash)
+    if AWARE in checked:
+        subject = f"a SortedDict of {scope.current.class_name}"
+        warn_if_moved(subject, items, (key,), lambda pair: pair[:1])
     return checked
 
 

@@ -2,20 +2,31 @@
 
 The sort key of a `datetime` is its moment, but its pickle has the local time and the name of the
 zone. With other zone data, that pickle loads as another moment. Such a key is then given the offset
-that it had when it was stored.
+that it had when it was stored. A caller who uses its local time gets a warning.
 """
 
 from __future__ import annotations
 
 import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import sort_key
-from concoord._host import rules
+from concoord._host import caller_warnings, rules
 from concoord._values.sort_kinds import MICROSECOND, Kind, local_microseconds
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from concoord._concoord import RecordRange, StoredItems
 
 AWARE = int(Kind.AWARE_DATETIME)
 """A sort key without this byte has no time zone."""
+
+_FIXED_ZONES = "timezone", "TzInfo"
+_NO_TIME = datetime.timedelta()
+_HOUR = datetime.timedelta(hours=1)
+_EARLIER = tuple(datetime.timedelta(days=182 * it) for it in range(1, 7))
+"""A zone's offsets at these distances are those that older rules have probably predicted."""
 
 _HEAD_BYTES = 4
 """The kind, the sign and the exponent of a number. `src/sort_key.rs` has the encoding."""
@@ -44,6 +55,70 @@ def values_as_stored(values: tuple[Any, ...], stored: bytes) -> tuple[Any, ...]:
         return tuple(_restored_parts(values, stored))
     except (ValueError, OverflowError):
         return values
+
+
+def warn_if_moved(
+    subject: str,
+    records: RecordRange | StoredItems,
+    values: tuple[Any, ...],
+    values_of: Callable[[Any], tuple[Any, ...]],
+) -> None:
+    """Warn if new rules have moved a stored key with these local times, or with these moments.
+
+    `values` may be the first ones of a key. `values_of` returns those of a loaded record.
+    """
+    if not (earlier := earlier_sort_keys(values)):
+        return
+    wanted = _joined(values)
+    for prefix in wanted, *earlier:
+        try:
+            found = records.scan(prefix, prefix + b"\xff", is_reverse=False, count=1)
+            now = [_joined(values_of(records.peek(it))[: len(values)]) for it in found]
+        except MemoryError:
+            raise
+        except Exception:  # noqa: S112 - the call itself may not need that record
+            continue
+        if any(it != prefix and wanted in (it, prefix) for it in now):
+            caller_warnings.add(
+                f"{subject} has a key that was stored under other rules of its time zone. It stays "
+                "the same moment, so its local time is another key now: store it again"
+            )
+
+
+def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
+    """Return the sort keys that these local times have probably had under older rules."""
+    if not rules.current.survives_zone_changes or not (zoned := _first_with_rules(values)):
+        return []
+    try:
+        return [_joined(_shifted(values, it)) for it in sorted(_likely_shifts(zoned)) if it]
+    except (ValueError, OverflowError):  # near the ends of the calendar
+        return []
+
+
+def _first_with_rules(key: Any) -> datetime.datetime | None:
+    if isinstance(key, tuple):
+        return next(filter(None, map(_first_with_rules, key)), None)
+    zone = key.tzinfo if isinstance(key, datetime.datetime) else None
+    return None if zone is None or type(zone).__name__ in _FIXED_ZONES else key
+
+
+def _likely_shifts(key: datetime.datetime) -> set[datetime.timedelta]:
+    """Return how far the moment of a local time may have been from its present one."""
+    offset = key.utcoffset() or _NO_TIME
+    earlier = ((key - it).utcoffset() for it in _EARLIER)
+    return {_HOUR, -_HOUR, *(offset - it for it in earlier if it is not None)}
+
+
+def _shifted(key: Any, shift: datetime.timedelta) -> Any:
+    if isinstance(key, tuple):
+        return tuple(_shifted(it, shift) for it in key)
+    if _first_with_rules(key):
+        return key.replace(tzinfo=datetime.timezone((key.utcoffset() or _NO_TIME) - shift))
+    return key
+
+
+def _joined(values: tuple[Any, ...]) -> bytes:
+    return b"".join(map(sort_key, values))
 
 
 def _has_zone(key: Any) -> bool:
