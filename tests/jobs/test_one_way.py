@@ -15,6 +15,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from support.local_tasks import raise_all
 
 from concoord import Caller
 from concoord._client.blocking import finish
@@ -28,6 +29,8 @@ SEEDS = int(os.environ.get("JOB_SEEDS", "500"))
 RISKS = "step", "step", "retries", "job.race", "job.timeout"
 LEAVES = "step", "step", "retries", "sleep", "signal", "any"
 CREWS = "own steps", "shared list", "late tasks", "early raise"
+DOUBTS = "plan", "tally", "inner flag"
+"""Their refunds look like other work, so only a strict queue keeps them to one way."""
 CAUGHT = ConnectionError, TimeoutError, asyncio.TimeoutError, JobFailedError
 
 
@@ -70,18 +73,19 @@ class Loop(asyncio.SelectorEventLoop):
 
 
 class World:
-    def __init__(self, seed, is_async, is_harmless):
+    def __init__(self, seed, is_async, is_harmless, *, is_strict_queue=True, doubts=DOUBTS):
         self.rng, self.is_async, self.numbers = random.Random(seed), is_async, itertools.count(2)
         kinds = ["if", "if", "loop", "repeat", "finally", "nest", "children"]
         kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout", "flag", "lock"]
+        kinds += doubts
         kinds += ["gather", "race", "race", "timeout", "timeout"] * is_async
         self.program = program(self.rng, kinds, 2)
         self.is_harmless = is_harmless
         if is_harmless:
             self.program = [crew(self.rng) for _ in "ab"]
         self.binding, self.faults, self.signals, self.stored = {}, [], [], set()
-        self.jobs = Jobs("127.0.0.1:1", strict_steps=True)
-        task = self.jobs.task(name="main", max_attempts=10**6, backoff=0)
+        self.jobs = Jobs("127.0.0.1:1", strict_steps=is_strict_queue)
+        task = self.jobs.task(name="main", max_attempts=10**6, backoff=0, strict_steps=True)
         task(self.main if is_async else lambda job: finish(self.main(job)))
         self.jobs.task(self.child if not is_async else self.async_child, name="child")
         self.local = LocalJobs(self.jobs)
@@ -210,6 +214,12 @@ class World:
                 await self.flag(job, name, seen)
             case "lock":
                 await self.lock(job, name, seen)
+            case "plan":
+                await self.plan(job, name, seen)
+            case "tally":
+                await self.tally(job, name, seen)
+            case "inner flag":
+                await done(job.step(f"{name} outer", self.function(self.flag, job, name, seen)))
             case _ if kind in CREWS:
                 await self.crew(job, kind, blocks, leaves, name)
             case "gather":
@@ -289,6 +299,37 @@ class World:
         with self.siblings(1) as start:
             for result in reversed([start(risk), start(undo)]):
                 await result()
+
+    def function(self, coroutine_function, job, name, seen):
+        def call():
+            called = coroutine_function(job, name, dict(seen))
+            return called if self.is_async else finish(called)
+
+        return call
+
+    async def plan(self, job, name, seen):
+        """Run a list of steps, to which a failure adds its refund."""
+        errors = []
+        plan = [f"{name} {it}" for it in "ab"]
+        for each in plan:
+            try:
+                await self.risk(each, seen, self.leaf(job, "step", each, seen))
+            except ConnectionError as error:
+                errors.append(error)
+                if not each.endswith("!"):
+                    plan.append(f"{each}!")
+        raise_all(errors)
+
+    async def tally(self, job, name, seen):
+        """Run a loop whose turns choose their step by the errors so far."""
+        errors = []
+        for turn in "abc":
+            each = f"{name} {turn}{len(errors)}"
+            try:
+                await self.risk(each, seen, self.leaf(job, "step", each, seen))
+            except ConnectionError as error:
+                errors.append(error)
+        raise_all(errors)
 
     async def crew(self, job, kind, chains, limit, name):
         async def chain(at):
@@ -416,10 +457,10 @@ class World:
         return ["the job never ends"]
 
 
-def first_fault(seeds, is_async, is_harmless=False):
+def first_fault(seeds, is_async, is_harmless=False, **options):
     for seed in seeds:
         with pytest.MonkeyPatch.context() as patch:
-            if faults := World(seed, is_async, is_harmless).run(patch):
+            if faults := World(seed, is_async, is_harmless, **options).run(patch):
                 return f"seed {seed}: {faults[0]}"
     return None
 
@@ -442,6 +483,13 @@ def test_job_takes_one_way(seeds, is_async, is_harmless):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
+def test_task_that_alone_is_strict_takes_one_way_without_doubts(is_async):
+    assert first_fault(range(SEEDS), is_async, is_strict_queue=False, doubts=()) is None
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["step", "failure", "cancellation"])
 def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
     def without(self, task, stored, strictness):
@@ -459,6 +507,15 @@ def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
 def test_compensated_failure_that_is_retried_is_found(monkeypatch, is_async):
     monkeypatch.setattr(attempt_end, "_reactions", lambda *_: {})
     assert " was (False, " in first_fault(range(200), is_async)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("doubt", DOUBTS)
+def test_refund_that_is_taken_for_other_work_is_found(is_async, doubt):
+    assert " was (False, " in first_fault(
+        range(200), is_async, is_strict_queue=False, doubts=[doubt]
+    )
 
 
 @pytest.mark.long

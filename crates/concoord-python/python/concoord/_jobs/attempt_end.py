@@ -5,8 +5,9 @@ reaction to a failure, the job has taken the way of that failure. With `strict_s
 is then *final*. Otherwise the job gets a warning.
 
 A step in the handler of a failure is a reaction. For any other later step, a `Rehearsal` decides.
-That calls no step's function, so among inner steps only the strand tells. The further items of a
-batch are no reaction, but they give a warning, since nothing proves that.
+That calls no step's function, so it proves nothing about inner steps, nor about the further items
+of a batch, nor about a step that follows a time-out. In a strict queue these are reactions, too.
+Any other strict task gets a warning.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
     from concoord.object._jobterms import Step, StepKey
 
 RETRY = "`retry` with failed_steps=True"
+
+REMEDY = "With Jobs(strict_steps=True), such a failure is final"
 
 
 class Ask(NamedTuple):
@@ -103,7 +106,7 @@ class _Sequel(NamedTuple):
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
     """Return what a rehearsal must show before `judge` can decide, if anything."""
-    if ledger.strictness is not Strictness.STRICT:
+    if not ledger.strictness.is_strict:
         return None
     causes = failures.causes(error, is_strict=True)
     candidates = _candidates(ledger, causes)
@@ -122,11 +125,11 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
 
 def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
     """Decide for a task that has raised this."""
-    is_strict = ledger.strictness is Strictness.STRICT
+    is_strict = ledger.strictness.is_strict
     causes = failures.causes(error, is_strict=is_strict)
     candidates = _candidates(ledger, causes)
     sequels = list(_sequels(ledger, candidates))
-    reactions = _reactions(sequels, answer.reached if is_strict else None)
+    reactions = _reactions(sequels, ledger.strictness, answer if is_strict else None)
     retried = _without(candidates, set(reactions)) if is_strict else candidates
     failed = [it for it in ledger.failed if it.outcome and it.outcome.failed_try is not None]
     keys = [it.outcome.key for it in failed if it in retried and it.outcome]
@@ -137,8 +140,11 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
         # Each further attempt would get the same exception.
         reason = (
             f"the failure of {final[0].name!r} is final, since {reactions[final[0]]!r} has begun "
-            f"after it. Give the step retries with job.step_with, or use {RETRY}"
+            "after it. "
         )
+        if ledger.strictness is Strictness.STRICT_QUEUE:
+            reason += "In a strict queue, even the next item of a loop counts as a reaction. "
+        reason += f"Give the failed step retries with job.step_with, or use {RETRY}"
         return AttemptEnd(keys, is_fatal=True, advice=reason)
     advice = None
     doubts = [it for it in sequels if it.failure in retried] if is_strict else []
@@ -161,10 +167,10 @@ def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
     inner = [it for it in ledger.failed if it.is_inside(step)]
     if not inner:
         return TryEnd([])
-    is_strict = ledger.strictness is Strictness.STRICT
+    is_strict = ledger.strictness.is_strict
     candidates = _candidates(ledger, failures.causes(error, is_strict=is_strict))
     sequels = list(_sequels(ledger, candidates)) if is_strict else []
-    retried = _without(candidates, set(_reactions(sequels, None)))
+    retried = _without(candidates, set(_reactions(sequels, ledger.strictness, None)))
     repeated = [it for it in inner if it in retried]
     doubts = [it for it in sequels if it.failure in repeated]
     return TryEnd(repeated, _unproven(doubts) or _batched(doubts, None))
@@ -216,7 +222,7 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
 
     begun = [it for it in ledger.tries if it.has_begun and it.role is not Role.IMPLIED]
     skipped = ledger.skipped()
-    is_strict = ledger.strictness is Strictness.STRICT
+    has_batches = ledger.strictness is Strictness.STRICT_TASK
     batches = Batches(ledger)
     # A rehearsal holds the first of the tries that would run again, so it reaches no later one.
     first = {it.name: it.nth for it in sorted(candidates, key=lambda it: -it.nth)}
@@ -234,7 +240,7 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
             is_repetition = step.name == failure.name and step in candidates
             if is_repetition or not (link := _link(step, failure)):
                 continue
-            may_be_item = is_strict and outcome.kind == FAILURE and not is_handler
+            may_be_item = has_batches and outcome.kind == FAILURE and not is_handler
             item = batch.item_of(step) if may_be_item else None
             if item and step.asker == failure.asker:
                 link = _Link.TURN
@@ -242,10 +248,16 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
             within = _around(step, failure)
             first_ask = ask_of(item) if item else None
             yield _Sequel(failure, ask_of(step), step.kind, link, step.races, within, first_ask)
-        for stored in skipped if failure.may_be_outside else ():
-            if stored.number > outcome.number:
+            if link is _Link.CERTAIN:
+                break
+        else:
+            earlier = skipped if failure.may_be_outside else []
+            if ledger.strictness is Strictness.STRICT_QUEUE and not failure.is_new:
+                earlier = [*earlier, *ledger.unreached_near(failure)]
+            for stored in (it for it in earlier if it.number > outcome.number):
                 ask = Ask(stored.name, stored.failed_try or 0)
-                yield _Sequel(failure, ask, stored.kind, _Link.SKIPPED, set())
+                races = {it for it in failure.races if stored.name.startswith(f"{it}/")}
+                yield _Sequel(failure, ask, stored.kind, _Link.SKIPPED, races)
 
 
 def _link(step: Try, failure: Try) -> _Link | None:
@@ -276,11 +288,17 @@ def _around(step: Try, failure: Try) -> Try | None:
     return None if is_beside else outer
 
 
-def _reactions(sequels: list[_Sequel], reached: set[Ask] | None) -> dict[Try, str]:
+def _reactions(
+    sequels: list[_Sequel], strictness: Strictness, answer: Answer | None
+) -> dict[Try, str]:
     """Return each failure that has a reaction, with the name of that step."""
     found: dict[Try, str] = {}
+    reached = answer.reached if answer else None
+    proven = answer.reached - answer.delayed if answer else set()
     for each in sorted(sequels, key=lambda it: it.link.value):
-        if each.is_in_batch(reached):
+        if strictness is Strictness.STRICT_QUEUE:
+            is_reaction = each.link is _Link.CERTAIN or bool(each.within) or each.step not in proven
+        elif each.is_in_batch(reached):
             is_reaction = False
         elif reached is None or each.within:
             is_reaction = each.link in (_Link.CERTAIN, _Link.LIKELY)
@@ -298,7 +316,8 @@ def _timed(sequels: list[_Sequel], delayed: set[Ask]) -> str | None:
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
                 "begun after its failure, and follows a sleep or a time-out. If it is a reaction, "
-                "the job may take both ways: use job.timeout. For a pause, use job.sleep"
+                "the job may take both ways: use job.timeout. For a pause, use job.sleep. "
+                f"{REMEDY}"
             )
     return None
 
@@ -315,7 +334,7 @@ def _unproven(sequels: Iterable[_Sequel]) -> str | None:
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
                 "begun beside it after its failure. To let strict_steps check that this is no "
-                f"reaction, move both out of the step {outer.name!r}"
+                f"reaction, move both out of the step {outer.name!r}. {REMEDY}"
             )
     return None
 
@@ -327,7 +346,7 @@ def _batched(sequels: list[_Sequel], reached: set[Ask] | None) -> str | None:
             return (
                 f"the step {each.failure.name!r} will run again, since {each.step.name!r} looks "
                 "like the next item of a batch. If it is a reaction to the failure, ask for it in "
-                "the except block, or the job may take both ways"
+                f"the except block, or the job may take both ways. {REMEDY}"
             )
     return None
 

@@ -55,10 +55,18 @@ FAILURES_BYTES_MAX = 2 << 20
 class Strictness(enum.Enum):
     """How firmly a job keeps to the way that it has taken."""
 
-    STRICT = enum.auto()
+    STRICT_QUEUE = enum.auto()
+    """A failure is final unless a rehearsal proves that no step depends on it."""
+    STRICT_TASK = enum.auto()
+    """By its own option alone, as in release 2.2. In doubt, a step runs again with a warning."""
     WARNING = enum.auto()
     V2_1 = enum.auto()
     """Failures are neither stored nor replayed, and no job is declined."""
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether the task has `strict_steps`."""
+        return self in (Strictness.STRICT_QUEUE, Strictness.STRICT_TASK)
 
 
 class Role(enum.Enum):
@@ -308,6 +316,19 @@ class Ledger:
         left = (it for it in self.stored if it.key not in asked)
         return [it for it in left if it.name in self.unused or _mark_of(it).is_outermost]
 
+    def unreached_near(self, failure: Try) -> list[Step]:
+        """Return the effects of earlier runs that `skipped` misses, since they have no mark.
+
+        These are failures, and the results in the step or race that has this failure.
+        """
+        tries = list(self.tries)
+        asked = {it.outcome.key for it in tries if it.outcome}
+        names = {it.name for it in tries} | {it.name for it in self.stored}
+        other_races = tuple(f"{it}/" for it in names - failure.races)
+        left = (it for it in self.stored if it.key not in asked and it.kind in (STEP, FAILURE))
+        in_view = (it for it in left if failure.within or _mark_of(it).place != INNER)
+        return [it for it in in_view if not it.name.startswith(other_races)]
+
     @property
     def seconds(self) -> float:
         """How long this run has taken so far."""
@@ -382,7 +403,7 @@ class Ledger:
         return next((it for it in found if not self._runs_again(it)), None)
 
     def _runs_again(self, step: Step) -> bool:
-        if self.strictness is Strictness.STRICT or step.kind != FAILURE:
+        if self.strictness.is_strict or step.kind != FAILURE:
             return False
         return (step.note or "").startswith(RUNS_AGAIN)
 

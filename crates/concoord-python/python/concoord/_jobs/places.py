@@ -2,6 +2,9 @@
 
 Otherwise the steps that only queue behind them would seem to depend on them. A limit of 1 is a
 lock, which orders its users. So its place is never lent.
+
+A semaphore with more places can order its users, too: if one takes all places, or if others keep
+all but one. A *wary* lender rules that out.
 """
 
 # ruff: noqa: SLF001 - a pool has no public way to tell its size or its initializer
@@ -70,8 +73,9 @@ _wrapping = threading.Lock()
 class Lender:
     """The places of one rehearsal."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_wary: bool) -> None:
         """Begin with none."""
+        self._is_wary = is_wary
         self.queued: set[_Place] = set()
         self.entered: set[_Place] = set()
         """These two are the places in semaphores."""
@@ -81,7 +85,19 @@ class Lender:
         self._backlogs: dict[object, _Backlog] = {}
         self.holds_steps = False
         self.has_broken_pool = False
-        """If so, the task gets an error that it might treat like a held failure."""
+        self._lent: dict[int, object] = {}
+        self._drained: dict[int, object] = {}
+        """The semaphores of which one user may want all places."""
+
+    @property
+    def is_misleading(self) -> bool:
+        """Whether the task gets an error or a place that it might treat like a held failure."""
+        return self.has_broken_pool or any(it in self._lent for it in self._drained.copy())
+
+    def note_drain(self, semaphore: object) -> None:
+        """Note a bare `acquire`, or a `with` block inside of another one."""
+        if self._is_wary:
+            self._drained[id(semaphore)] = semaphore
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -132,12 +148,13 @@ class Lender:
     def _lend_semaphores(self) -> None:
         places = self.entered.copy()
         holders = collections.defaultdict(set)
-        for each in places:
+        for each in (it for it in places if it.is_held or not self._is_wary):
             holders[id(each.of)].add(each.runner)
             if len(holders[id(each.of)]) > 1:
                 self._shared[id(each.of)] = each.of
         for each in places:
-            if each.is_held and id(each.of) in self._shared:
+            if each.is_held and id(each.of) in self._shared and id(each.of) not in self._drained:
+                self._lent[id(each.of)] = each.of
                 each.lend()
 
 
@@ -260,11 +277,18 @@ def _wrap_for_loop(cls: Any) -> None:
         with _entering(place, [lender]):
             return await plain_enter(self)
 
+    async def acquire(self: Any) -> Any:
+        if sys._getframe(1).f_code is not plain_enter.__code__ and (lender := _lender.get()):
+            lender.note_drain(self)
+        return await plain_acquire(self)
+
     async def leave(self: Any, *error: object) -> Any:
         return await plain_exit(self, *error) if _must_release(self) else None
 
     plain_enter = cls.__aenter__
     plain_exit = cls.__aexit__
+    plain_acquire = cls.acquire
+    cls.acquire = acquire
     cls.__aexit__ = leave
     cls.__aenter__ = enter
 
@@ -279,6 +303,13 @@ def _wrap_for_threads(cls: Any) -> None:
     def leave(self: Any, *error: object) -> Any:
         return plain_exit(self, *error) if _must_release(self) else None
 
+    def acquire(self: Any, *args: Any, **kwargs: Any) -> Any:
+        for each in _lenders_of_thread():
+            each.note_drain(self)
+        return plain_acquire(self, *args, **kwargs)
+
+    plain_acquire = cls.acquire
+    cls.acquire = acquire
     plain_enter = cls.__enter__
     plain_exit = cls.__exit__
     cls.__exit__ = leave
@@ -297,6 +328,8 @@ def _lenders_of_thread() -> list[Lender]:
 def _entering(place: _Place, lenders: list[Lender]) -> Iterator[None]:
     for each in lenders:
         each.queued.add(place)
+        if any(it.of is place.of and it in each.entered for it in _taken.get()):
+            each.note_drain(place.of)
     try:
         yield
     finally:

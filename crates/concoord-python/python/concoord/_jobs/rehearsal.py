@@ -45,7 +45,7 @@ class Rehearsal(Run):
     def __init__(self, of: Run, question: Question) -> None:
         """Take the outcomes of that run, whether they are stored or not."""
         taken = {**of.lease.taken, "outcomes": of.ledger.outcomes()}
-        super().__init__(JobLease(of.lease.client, taken), Strictness.STRICT)
+        super().__init__(JobLease(of.lease.client, taken), of.ledger.strictness)
         self.threads = of.threads.new_part(self._hand_over)
         self.reached: set[Ask] = set()
         """What the task has asked for before it got a held failure."""
@@ -54,7 +54,7 @@ class Rehearsal(Run):
         self._real_lease = of.lease
         self._question = question
         self._missing = set(question.wanted)
-        self._lender = places.Lender()
+        self._lender = places.Lender(is_wary=of.ledger.strictness is Strictness.STRICT_QUEUE)
         self._is_closed = False
         self._idle_seconds = 0.0
         self._queued_seconds = 0.0
@@ -79,7 +79,7 @@ class Rehearsal(Run):
     def is_over(self) -> bool:
         """Whether the held steps are released."""
         has_left = self._real_lease.phase is Phase.LEFT or self.lease.phase is not Phase.WORKING
-        return self._is_closed or has_left or self._lender.has_broken_pool or not self._missing
+        return self._is_closed or has_left or self._lender.is_misleading or not self._missing
 
     @property
     def is_working(self) -> bool:

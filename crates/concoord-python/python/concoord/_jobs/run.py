@@ -117,7 +117,7 @@ class Run:
     @property
     def is_strict(self) -> bool:
         """Whether the task has `strict_steps`."""
-        return self.ledger.strictness is Strictness.STRICT
+        return self.ledger.strictness.is_strict
 
     @property
     def is_in_step(self) -> bool:

@@ -133,8 +133,10 @@ class BaseTask:
 
     def _new_run(self, lease: JobLease) -> Run:
         """Prepare to run a job of this task."""
-        if self.strict_steps:
-            strictness = Strictness.STRICT
+        if self.strict_steps and self._jobs._strict_steps:  # noqa: SLF001 - of this module
+            strictness = Strictness.STRICT_QUEUE
+        elif self.strict_steps:
+            strictness = Strictness.STRICT_TASK
         elif Compat.from_env() is Compat.V2_2:
             strictness = Strictness.WARNING
         else:
@@ -169,7 +171,7 @@ class Registry:
 
     _client: Client
     _strict_steps = False
-    """The default of its tasks."""
+    """The default of its tasks. It also makes the strict ones `STRICT_QUEUE`."""
 
     @functools.cached_property
     def tasks(self) -> dict[str, BaseTask]:
