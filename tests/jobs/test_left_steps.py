@@ -1,4 +1,4 @@
-"""A compensation overtakes no parallel or cancelled step of a strict job in silence."""
+"""A compensation overtakes no parallel or cancelled step in silence."""
 
 # ruff: noqa: F811 - fixtures
 
@@ -6,13 +6,22 @@ import asyncio
 import contextlib
 import sys
 import threading
+from concurrent import futures
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
 
 import pytest
 from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs import rehearsal
+from concoord._jobs import execution
+
+
+@pytest.fixture(autouse=True, params=["strict queue", "default", "2.1"])
+def _strictness(request, jobs, monkeypatch):
+    jobs._strict_steps = request.param == "strict queue"
+    if request.param == "2.1":
+        monkeypatch.setenv("CONCOORD_COMPAT", "2.1")
 
 
 def fail():
@@ -26,7 +35,7 @@ def outlast(name, effects, effect):
 
 
 def warnings_of(jobs, local, task):
-    handle = deploy(jobs, task, strict_steps=True).start()
+    handle = deploy(jobs, task).start()
     for _ in range(3):
         local.advance(minutes=1)
     assert handle.status() == "done"
@@ -219,18 +228,146 @@ def test_end_of_the_task_warns_if_the_thread_of_a_cancelled_step_has_succeeded(
     assert warnings_of(jobs, local, task) == expected
 
 
-def test_step_that_a_rehearsal_reaches_after_an_idle_wait_gives_a_warning(jobs, local):
+@pytest.mark.parametrize("way", ["cancel", "leave"])
+def test_end_of_the_task_warns_of_a_thread_that_it_has_just_left(jobs, local, way):
     async def task(job):
-        shipping = asyncio.ensure_future(job.step("ship", ship))
-        if isinstance(job._run, rehearsal.Rehearsal):
-            while job._run._idle_seconds < rehearsal.IDLE_SECONDS:
-                await asyncio.wait([shipping], timeout=0.01)
+        def ship():
+            has_begun.set()
+            may_end.wait()
+
+        in_pool = asyncio.get_running_loop().run_in_executor
+        pending = asyncio.create_task(job.step("ship", in_pool, pool, ship))
+        await asyncio.to_thread(has_begun.wait)
+        if way == "cancel":
+            pending.cancel()
+
+    has_begun = threading.Event()
+    may_end = threading.Event()
+    with ThreadPoolExecutor(1) as pool, patch.object(execution, "ORPHAN_SECONDS", 0.05):
+        try:
+            warnings = warnings_of(jobs, local, task)
+        finally:
+            may_end.set()
+    assert warnings == ["the step 'ship' was cancelled, but its thread still runs"]
+
+
+@pytest.mark.parametrize("is_child", [False, True])
+@pytest.mark.parametrize("place", ["parent", "new task"])
+@pytest.mark.parametrize("failing", ["step", "chain", "own step", "time-out"])
+def test_compensation_outside_of_a_handler_gives_a_warning(jobs, local, failing, place, is_child):
+    async def order(job):
+        async def chain():
+            try:
+                await job.step("mail", fail)
+            finally:
+                await job.step("clean up", int)
+
+        has_refunded = asyncio.Event()
+        shipping = asyncio.create_task(job.step("ship", has_refunded.wait))
+        if failing == "own step":
+            with contextlib.suppress(ConnectionError):
+                await job.step("mail", fail)
+        elif failing == "time-out":
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(job.step("mail", asyncio.sleep, 60), 0.01)
         else:
-            await asyncio.wait([shipping])
-        await job.step("refund", int)
+            mail = asyncio.create_task(chain() if failing == "chain" else job.step("mail", fail))
+            await asyncio.wait([shipping, mail], return_when=asyncio.FIRST_EXCEPTION)
+            assert mail.exception()
+        refund = job.step("refund", has_refunded.set)
+        await (refund if place == "parent" else asyncio.create_task(refund))
         await shipping
 
-    ship = flaky(OSError())
-    (warning,) = warnings_of(jobs, local, task)
-    assert "'ship' will run again, although 'refund' has begun" in warning
-    assert ship.call_count == 2
+    async def nested(job):
+        await asyncio.gather(order(job))
+
+    check_named(warnings_of(jobs, local, nested if is_child else order))
+
+
+@pytest.mark.parametrize("is_child", [False, True])
+@pytest.mark.parametrize("place", ["parent", "pool"])
+def test_compensation_after_a_wait_for_futures_gives_a_warning(jobs, local, place, is_child):
+    def order(job):
+        with ThreadPoolExecutor(3) as pool:
+            shipping = pool.submit(job.step, "ship", outlast, "refund", effects, "ship")
+            until(lambda: any(it.has_begun for it in job._run.ledger.tries))
+            mail = pool.submit(job.step, "mail", fail)
+            futures.wait([shipping, mail], return_when=futures.FIRST_EXCEPTION)
+            refund = job.step, "refund", effects.append, "refund"
+            pool.submit(*refund) if place == "pool" else refund[0](*refund[1:])
+
+    def nested(job):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(order, job).result()
+
+    effects = []
+    check_named(warnings_of(jobs, local, nested if is_child else order))
+
+
+def test_compensation_in_a_plain_thread_gives_a_warning(jobs, local):
+    def task(job):
+        def start(*args):
+            (thread := threading.Thread(target=job.step, args=args)).start()
+            return thread
+
+        shipping = start("ship", outlast, "refund", effects, "ship")
+        until(lambda: any(it.has_begun for it in job._run.ledger.tries))
+        with contextlib.suppress(ConnectionError):
+            job.step("mail", fail)
+        start("refund", effects.append, "refund").join()
+        shipping.join()
+
+    effects = []
+    check_named(warnings_of(jobs, local, task))
+
+
+@pytest.mark.parametrize("handling", ["handler", "later", "none"])
+@pytest.mark.parametrize("shape", ["gather", "wait_for", "window", "chunks"])
+def test_items_that_handle_their_own_errors_give_no_warning(jobs, local, shape, handling):
+    async def task(job):
+        async def fetch(item):
+            await asyncio.sleep(0.005 * (item % 3))
+            if item % 3 == 0:
+                fail()
+
+        async def one(item):
+            try:
+                step = job.step(f"fetch {item}", fetch, item)
+                await (asyncio.wait_for(step, 60) if shape == "wait_for" else step)
+            except ConnectionError:
+                if handling == "handler":
+                    await job.step(f"note {item}", int)
+            else:
+                return await job.step(f"store {item}", asyncio.sleep, 0.005)
+            return await job.step(f"note {item}", int) if handling == "later" else None
+
+        if shape == "window":
+            pending = set()
+            for item in range(6):
+                pending.add(asyncio.create_task(one(item)))
+                if len(pending) == 3:
+                    _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.gather(*pending)
+        else:
+            for chunk in [range(3), range(3, 6)] if shape == "chunks" else [range(6)]:
+                await asyncio.gather(*map(one, chunk))
+        await asyncio.gather(job.step("report", asyncio.sleep, 0.005), job.step("mail", int))
+
+    assert warnings_of(jobs, local, task) == []
+
+
+def test_items_of_a_pool_that_handle_their_own_errors_give_no_warning(jobs, local):
+    def task(job):
+        def one(item):
+            try:
+                job.step(f"fetch {item}", lambda: item % 3 or fail())
+            except ConnectionError:
+                job.step(f"note {item}", int)
+            else:
+                job.step(f"store {item}", int)
+
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(one, range(30)))
+        job.step("report", int)
+
+    assert warnings_of(jobs, local, task) == []

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from concoord import _traceback
 from concoord._client import tracing
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, failures, step_threads, strands
+from concoord._jobs import attempt_end, failures, siblings, step_threads, strands
 from concoord._jobs.attempt_end import Answer
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
@@ -130,19 +130,22 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     async def main() -> tuple[Any, BaseException | None]:
         scheduler.main = asyncio.current_task()
         try:
-            with strands.owning(None):
+            with strands.owning(None), run.siblings.watching():
                 return await awaitable, None
         except BaseException as error:
             return None, error
         finally:
             run.end()
 
+    siblings.watch_tasks()
     scheduler = run.lease.scheduler = LoopScheduler()
     try:
         ending = await asyncio.shield(main())
         if run.is_working:
             with contextlib.suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(run.let_steps_end(), ORPHAN_SECONDS)
+        if run.is_working:
+            run.losers.cancel_all()
     except asyncio.CancelledError:  # the loop ends, which is no failure of the job
         run.lease.enter(Phase.LEFT)
         raise

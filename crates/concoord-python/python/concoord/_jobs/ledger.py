@@ -8,10 +8,10 @@ were stored, `attempt_end` decides whether the queue forgets them.
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import dataclasses
 import enum
 import itertools
+import sys
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -29,7 +29,7 @@ from concoord.object._jobterms import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable
 
     from concoord._jobs.sites import Site
 
@@ -92,12 +92,6 @@ class Strand:
     is_pooled: bool = False
     site: Site = ()
     """Where it was given to its pool."""
-    handled: BaseException | None = None
-    """The exception in whose handler it was given to its pool."""
-    ancestry: Mapping[Asker, int] = dataclasses.field(
-        default_factory=lambda: current_ancestry.get() or {}
-    )
-    """That of the code which has started it."""
 
 
 class Asker(NamedTuple):
@@ -110,11 +104,6 @@ class Asker(NamedTuple):
     def is_owner(self) -> bool:
         """Whether it is the function of the task, step or branch itself."""
         return self.runner is self.strand.owner
-
-
-current_ancestry: contextvars.ContextVar[Mapping[Asker, int] | None] = contextvars.ContextVar(
-    "ancestry", default=None
-)
 
 
 @dataclasses.dataclass(eq=False)
@@ -133,10 +122,10 @@ class Try:
     """These three count the beginnings and ends of all tries."""
     handles: set[Try] = dataclasses.field(default_factory=set)
     """The failures in whose `except` or `finally` block it was asked for."""
-    ancestry: Mapping[Asker, int] = dataclasses.field(default_factory=dict)
-    """For its asker, and for those that have started it, the last `asked` that has led here."""
+    call: Site = ()
+    """Where its asker has asked for it."""
     site: Site = ()
-    """It continues that of the code which has started its asker, as far as that is known."""
+    """In a strict task, `call` behind the code that has started its asker, if that is known."""
     function: object = None
     """See `sites.identity`."""
     nth: int = 0
@@ -370,6 +359,13 @@ class Ledger:
         self.open.discard(of)
         if error is not None and of.outcome is not None:
             self.failed.append(of)
+
+    def handled(self) -> set[Try]:
+        """Return the failures in whose `except` or `finally` block the caller is."""
+        if (error := sys.exc_info()[1]) is None:
+            return set()
+        chain = set(map(id, failures.chain(error)))
+        return {it for it in self.failed[:] if id(it.error) in chain}
 
     def has_result(self, name: str) -> bool:
         """Return whether a try with this name has succeeded."""

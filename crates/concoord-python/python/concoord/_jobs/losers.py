@@ -38,6 +38,12 @@ class Losers:
         if last := self._last.get(step):
             self.cancelled[step] = [*running, last]
 
+    def cancel_all(self) -> None:
+        """Note that the steps which have outlived their task are about to be cancelled."""
+        for each in self.steps.copy():
+            if each.branch is None or not each.branch.has_lost:
+                self.cancel(each)
+
     def forget(self, step: Try) -> None:
         """Note that a step has ended."""
         self._last.pop(step, None)

@@ -17,18 +17,16 @@ import functools
 import hashlib
 import inspect
 import math
-import sys
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import branches, failures, sites, step_threads, strands
+from concoord._jobs import branches, failures, siblings, sites, step_threads, strands
 from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
 from concoord._jobs.ledger import Ledger, Role, Strand, Strictness, Try
 from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.siblings import Siblings
 from concoord._jobs.values import encoded_result, read_stored, value_of
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -96,8 +94,8 @@ class Run:
         self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
         self.threads = step_threads.StepThreads(self._hand_over)
         self.losers = Losers()
-        self.siblings = Siblings(self.warn)
         self.strands = strands.Strands()
+        self.siblings = siblings.Siblings(self.ledger, self.strands, self.warn)
         self.time_limit = time_limit
         self.objection: Objection | None = None
         self.races: dict[Try, Race] = {}
@@ -214,15 +212,6 @@ class Run:
         for text in self.losers.take_warnings():
             self.warn(text)
 
-    def _warn_of_siblings(self, step: Try) -> None:
-        """Show it if a reaction to a failure overtakes a step that runs beside it."""
-        reaction = self.siblings.reactions.get(step)
-        if reaction is None or not (self.lease.phase is Phase.WORKING or self.is_in_step):
-            return
-        for each in self.losers.steps.copy():
-            if reaction.is_beside(each) and (each.has_begun or each not in self.siblings.reactions):
-                self.siblings.warn(reaction, each)
-
     @property
     def is_working(self) -> bool:
         """Whether a step is running that can still be stored."""
@@ -261,23 +250,14 @@ class Run:
         # Each run asks for the steps of one `gather` together. Threads have no such order.
         if self.is_strict and self.is_in_loop:
             step.group = self.ledger.group_of(step)
-        if (error := sys.exc_info()[1]) is not None:
-            chain = set(map(id, failures.chain(error)))
-            step.handles = {it for it in self.ledger.failed[:] if id(it.error) in chain}
+        step.handles = self.ledger.handled()
+        step.call = self._shared(sites.current())
         if self.is_strict:
-            self._note_kin(step)
+            step.site = self._shared(self.strands.starter_of(step.asker) + step.call)
         return step
 
-    def _note_kin(self, step: Try) -> None:
-        site = self.strands.starter_of(step.asker) + sites.current()
-        step.site = self._sites.setdefault(site, site)
-        step.ancestry = strands.pass_on(step)
-        reaction = self.siblings.note(step, self.ledger.failed[:])
-        if reaction and step.outcome:
-            # Another thread may be ahead in its replay, and have begun a new step.
-            new = (it for it in self.ledger.tries[:] if it.is_new or not it.outcome)
-            for each in (it for it in new if it.has_begun and reaction.is_beside(it)):
-                self.siblings.warn(reaction, each)
+    def _shared(self, site: sites.Site) -> sites.Site:
+        return self._sites.setdefault(site, site)
 
     def _hand_over(
         self, _pool: object, submit: step_threads.Submit, work: step_threads.Work
@@ -285,17 +265,18 @@ class Run:
         """Submit work for a pool. It stays a part of its step and its branch."""
 
         def follow() -> Any:
-            with strands.following(strand):
+            with strands.following(strand), siblings.following(path):
                 return work()
 
         self._has_used_pool = True
         step = self.strands.enclosing_step
         site = self.strands.starter_of(self.strands.asker()) + sites.current()
-        strand = Strand(step, is_pooled=True, site=site, handled=sys.exc_info()[1])
+        strand = Strand(step, is_pooled=True, site=site)
+        path = self.siblings.new_path()
         branch = branches.current.get()
         context = contextvars.copy_context()
         future = submit(functools.partial(context.run, follow) if branch else follow)
-        if step and (step.branch or self.is_strict):
+        if step:
             self.losers.add_future(future, step)
         return future
 
@@ -305,6 +286,9 @@ class Run:
         """Return the stored outcome of a step, or else the one that `produce` gives it."""
         stored = step.outcome
         value = None
+        for reaction in self.siblings.note_ask(step):
+            if stored or self.lease.phase is Phase.WORKING or self.is_in_step:
+                self.siblings.warn_of_begun(reaction)
         try:
             error = await (self._replay(step, stored) if stored else produce(step))
             if error is None and step.outcome:
@@ -312,19 +296,26 @@ class Run:
                 value, error = self._read(step.outcome, is_in_step=is_in_step)
         except BaseException as raised:
             error = raised
-            # This takes precedence over a result that the task has not seen.
-            is_new = not stored and self.lease.phase < Phase.INTERRUPTED
-            if is_new and isinstance(error, asyncio.CancelledError) and not branches.has_lost():
-                self.ledger.add(step, error, next(self.ledger.numbers))
-                if self.is_strict:
-                    self.losers.cancel(step)
+            if not stored and isinstance(error, asyncio.CancelledError):
+                self._note_cancellation(step, error)
         self.losers.forget(step)
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
+        if step.error is not None and step.outcome:
+            self.siblings.note_failure(step)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return Ending(value, error)
+
+    def _note_cancellation(self, step: Try, error: asyncio.CancelledError) -> None:
+        if branches.has_lost() or self.lease.phase is Phase.LEFT:
+            return
+        # Also if the task has ended before its cancellation has reached the step.
+        self.losers.cancel(step)
+        if self.lease.phase < Phase.INTERRUPTED:
+            # This takes precedence over a result that the task has not seen.
+            self.ledger.add(step, error, next(self.ledger.numbers))
 
     async def _replay(self, step: Try, stored: Step) -> BaseException | None:
         scheduler = self.lease.scheduler
@@ -387,7 +378,6 @@ class Run:
     async def admit(self, step: Try) -> None:
         """Wait until a new step may have an effect, or end the task."""
         lease = self.lease
-        self._warn_of_siblings(step)
         await self._prepare(step)
         if self.is_strict and not self._has_read_ahead:
             # If the code does not fit the inner steps of an earlier run, no function is called.

@@ -13,10 +13,10 @@ import threading
 from typing import TYPE_CHECKING
 
 from concoord._jobs import sites
-from concoord._jobs.ledger import Asker, Strand, current_ancestry
+from concoord._jobs.ledger import Asker, Strand
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator
 
     from concoord._jobs.ledger import Try
 
@@ -81,21 +81,10 @@ def owning(within: Try | None) -> contextlib.AbstractContextManager[None]:
 def following(strand: Strand) -> Iterator[None]:
     """Let a block belong to a strand."""
     outer = _current.set(strand)
-    outer_ancestry = current_ancestry.set(strand.ancestry)
     try:
         yield
     finally:
-        current_ancestry.reset(outer_ancestry)
         _current.reset(outer)
-
-
-def pass_on(step: Try) -> Mapping[Asker, int]:
-    """Return the ancestry of the caller's new step. Work that it starts later inherits that."""
-    ancestry = {**(current_ancestry.get() or {}), step.asker: step.asked}
-    # Nothing would reset it in a plain thread, which may serve many runs.
-    if _current.get() is not None:
-        current_ancestry.set(ancestry)
-    return ancestry
 
 
 def runner() -> object:
