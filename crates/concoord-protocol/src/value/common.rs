@@ -56,7 +56,7 @@ impl Outcome {
         if let Self::Returned(encoded) = self
             && let Some(text) = lack.refusal(encoded)
         {
-            let error = Exception::builtin("TypeError", text);
+            let error = Exception::builtin("TypeError", format!("{text}. The call has run"));
             *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
         }
         self.add_warnings(&warnings);
