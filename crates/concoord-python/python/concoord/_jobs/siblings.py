@@ -73,9 +73,9 @@ class Reaction(NamedTuple):
         """Return what the job shows if a sibling goes on."""
         return (
             f"the step {sibling.name!r} has gone on although the task had turned to "
-            f"{self.step.name!r} after the failure of {self.failure.name!r}. Let parallel steps "
-            "end before a compensation: use gather with return_exceptions=True, or leave the "
-            "block of the pool"
+            f"{self.step.name!r} after the failure of {self.failure.name!r}. If that is a "
+            "compensation, let parallel steps end before it: use gather with "
+            "return_exceptions=True, or leave the block of the pool"
         )
 
 
