@@ -159,6 +159,13 @@ class Diary:
     def has_slot(self, hour):
         return at(hour) in self.slots
 
+    def slots_from(self, hour):
+        return self.slots.values(start=at(hour), limit=1)
+
+    @concoord.atomic
+    def count_from(self, hour):
+        return concoord.count(Diary.by_start, "D", start=at(hour))
+
     @concoord.atomic
     def count_at(self, hour):
         return concoord.count(Diary.by_start, "D", at(hour))

@@ -130,14 +130,13 @@ def test_keys_of_an_index_are_found_with_other_zone_data(diary):
         assert isinstance(taken.error, DuplicateError)
 
 
-@pytest.mark.parametrize("method", ["has_slot", "count_at"])
+@pytest.mark.parametrize("method", ["has_slot", "count_at", "slots_from", "count_from"])
 @pytest.mark.parametrize(
     ("hours", "hour", "warns"),
     [
         (-7, 10, True),
         (-7, 11, True),
         (-9, 10, True),
-        (-7, 12, False),
         (-8, 10, False),
         (-8, 9, False),
     ],

@@ -12,7 +12,7 @@ from concoord._host.runtime import key_kinds, key_texts
 from concoord._host.runtime.functions import get, running_for
 from concoord._host.runtime.key_texts import Range
 from concoord._host.runtime.sorted_dict import END, after, check_bound
-from concoord._host.runtime.zoned_keys import AWARE, values_as_stored, warn_if_moved
+from concoord._host.runtime.zoned_keys import AWARE, Keys, values_as_stored
 from concoord._index import (
     AN_INDEX,
     COUNTED_MAX,
@@ -126,8 +126,11 @@ def _scan(index: Index, search: Search, entries: RecordRange, count: int) -> lis
             check_bound(entries, prefix, bound, lambda pair: pair[1][len(search.values)])
     if prefix and not found and (clash := entries.clash(prefix)):
         key_kinds.warn(f"a search in {index}", clash)
-    if AWARE in prefix:
-        warn_if_moved(f"the index {index}", entries, search.values, lambda pair: pair[1])
+    if AWARE in prefix + start + stop:
+        keys = Keys(f"the index {index}", entries, lambda pair: pair[1])
+        keys.check_lookup(search.values)
+        for bound in (it for it in (search.start, search.stop) if it is not None):
+            keys.check_bound(search.values, bound)
     return found
 
 

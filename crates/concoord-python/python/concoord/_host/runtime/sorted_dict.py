@@ -17,7 +17,7 @@ from concoord._concoord import sort_key
 from concoord._host import rules
 from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
-from concoord._host.runtime.zoned_keys import AWARE, as_stored, warn_if_moved
+from concoord._host.runtime.zoned_keys import AWARE, Keys, as_stored
 from concoord._index import check_limit
 
 if TYPE_CHECKING:
@@ -240,6 +240,12 @@ class _View:
         for bound, key in (start, self._start), (stop, self._stop):
             if bound is not None and key[:1] != items_of(mapping).last()[:1]:
                 check_bound(items_of(mapping), b"", bound, lambda pair: pair[0])
+            if (
+                bound is not None
+                and AWARE in key
+                and not isinstance(items := items_of(mapping), _Memory)
+            ):
+                _zoned_keys(items).check_bound((), bound)
 
     def limited(self, limit: int | None) -> Any:
         check_limit(limit)
@@ -373,9 +379,12 @@ def _checked(items: StoredItems | _Memory, key: object) -> bytes:
     if clash := items.clash(checked):
         key_kinds.warn(f"a key for a SortedDict of {scope.current.class_name}", clash)
     if AWARE in checked:
-        subject = f"a SortedDict of {scope.current.class_name}"
-        warn_if_moved(subject, items, (key,), lambda pair: pair[:1])
+        _zoned_keys(items).check_lookup((key,))
     return checked
+
+
+def _zoned_keys(items: StoredItems) -> Keys:
+    return Keys(f"a SortedDict of {scope.current.class_name}", items, lambda pair: pair[:1])
 
 
 def _migrated_lengths() -> Mapping[object, int]:

@@ -8,7 +8,7 @@ that it had when it was stored. A caller who uses its local time gets a warning.
 from __future__ import annotations
 
 import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import sort_key
 from concoord._host import caller_warnings, rules
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 AWARE = int(Kind.AWARE_DATETIME)
 """A sort key without this byte has no time zone."""
 
+_END = b"\xff"
 _FIXED_ZONES = "timezone", "TzInfo"
 _NO_TIME = datetime.timedelta()
 _HOUR = datetime.timedelta(hours=1)
@@ -57,32 +58,45 @@ def values_as_stored(values: tuple[Any, ...], stored: bytes) -> tuple[Any, ...]:
         return values
 
 
-def warn_if_moved(
-    subject: str,
-    records: RecordRange | StoredItems,
-    values: tuple[Any, ...],
-    values_of: Callable[[Any], tuple[Any, ...]],
-) -> None:
-    """Warn if new rules have moved a stored key with these local times, or with these moments.
+class Keys(NamedTuple):
+    """The stored keys of a mapping or an index."""
 
-    `values` may be the first ones of a key. `values_of` returns those of a loaded record.
-    """
-    if not (earlier := earlier_sort_keys(values)):
-        return
-    wanted = _joined(values)
-    for prefix in wanted, *earlier:
+    subject: str
+    records: RecordRange | StoredItems
+    values_of: Callable[[Any], tuple[Any, ...]]
+    """Returns the values of the key of a loaded record."""
+
+    def check_lookup(self, values: tuple[Any, ...]) -> None:
+        """Warn if new rules have moved a key that begins with these moments or local times."""
+        if earlier := earlier_sort_keys(values):
+            found = (self._first(it, it + _END) for it in (_joined(values), *earlier))
+            # The neighbours matter only if the key itself is absent.
+            self._check(next(found) or [key for keys in found for key in keys])
+
+    def check_bound(self, values: tuple[Any, ...], bound: object) -> None:
+        """Warn if new rules have moved a key near the bound of the value after these."""
+        stop = _joined(values) + _END
+        for start in earlier_sort_keys((*values, bound)):
+            self._check(self._first(start, stop))
+
+    def _first(self, start: bytes, stop: bytes) -> list[bytes]:
+        return self.records.scan(start, stop, is_reverse=False, count=1)
+
+    def _check(self, keys: list[bytes]) -> None:
+        if any(map(self._has_moved, keys)):
+            caller_warnings.add(
+                f"{self.subject} has a key that was stored under other rules of its time zone. It "
+                "stays the same moment, so its local time is another key now: store it again"
+            )
+
+    def _has_moved(self, stored: bytes) -> bool:
         try:
-            found = records.scan(prefix, prefix + b"\xff", is_reverse=False, count=1)
-            now = [_joined(values_of(records.peek(it))[: len(values)]) for it in found]
+            values = self.values_of(self.records.peek(stored))
+            return _has_zone(values) and not stored.startswith(_joined(values))
         except MemoryError:
             raise
-        except Exception:  # noqa: S112 - the call itself may not need that record
-            continue
-        if any(it != prefix and wanted in (it, prefix) for it in now):
-            caller_warnings.add(
-                f"{subject} has a key that was stored under other rules of its time zone. It stays "
-                "the same moment, so its local time is another key now: store it again"
-            )
+        except Exception:  # the call itself may not need that record
+            return False
 
 
 def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
