@@ -1,6 +1,7 @@
 """An assignment within the copy of an attribute warns, wherever the class keeps the value."""
 
 import dataclasses
+import functools
 import subprocess
 import sys
 
@@ -78,12 +79,23 @@ def test_caller_of_a_method_is_warned(cls, monkeypatch):
     for module in frozen, changed_copies:
         monkeypatch.setattr(module, "_of_this_call", None)
     monkeypatch.setattr(changed_copies, "_by_id", {})
+    monkeypatch.setattr(frozen, "is_used", True)
     frozen.begin_call()
     use(cls, 3)
     assert frozen.warnings_of_call() == []
     use(cls, 9)
     (warning,) = frozen.warnings_of_call()
     assert "days was changed only in the copy" in warning
+
+
+def test_new_attribute_warns_unless_a_read_has_cached_it(recwarn):
+    class Loan(SelfPickling):
+        weeks = functools.cached_property(lambda self: self.days / 7)
+
+    assert frozen.frozen(Loan(7)).weeks == 1
+    assert not recwarn
+    frozen.frozen(Loan(7)).renewed = True
+    assert "Loan.renewed was changed" in str(recwarn.pop(ConcoordWarning).message)
 
 
 def test_watched_copies_are_freed():

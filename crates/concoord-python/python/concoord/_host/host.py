@@ -256,7 +256,7 @@ class Host:
 
     def take_warnings(self) -> list[str]:
         """Return the warnings for the caller of the call that has just ended."""
-        for text in frozen.warnings_of_call():
+        for text in frozen.warnings_of_call() if frozen.is_used else ():
             caller_warnings.add(text)
         return caller_warnings.take()
 
@@ -345,7 +345,7 @@ def _forget_last_call() -> None:
     call_budget.steps = 0
     call_budget.unsent_bytes = 0
     caller_warnings.clear()
-    if rules.is_worker:
+    if frozen.is_used and rules.is_worker:
         frozen.begin_call()
     instances.take_mark_of_stand_ins()
 

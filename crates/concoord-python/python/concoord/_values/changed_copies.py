@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import sys
 import types
 import weakref
@@ -25,7 +26,7 @@ LIST_WARNING = f"a list was changed only in the copy of an attribute, {ADVICE}, 
 
 
 class _Watched(NamedTuple):
-    class_name: str
+    cls: type
     read: Callable[[], dict[str, Any]]
     """Returns the attributes that the instance has now."""
     first: dict[str, Any]
@@ -33,11 +34,15 @@ class _Watched(NamedTuple):
     def warnings(self) -> list[str]:
         now = self.read()
         return [
-            f"{self.class_name}.{name} was changed only in the copy of an attribute, {ADVICE}, or "
-            "change a copy.copy() of it"
-            for name, value in self.first.items()
-            if now.get(name) is not value
+            f"{self.cls.__name__}.{name} was changed only in the copy of an attribute, {ADVICE}, "
+            "or change a copy.copy() of it"
+            for name in self.first | {it: None for it in now if self._is_new(it)}
+            if now.get(name) is not self.first.get(name)
         ]
+
+    def _is_new(self, name: str) -> bool:
+        # A `cached_property` adds its name when it is read.
+        return not name.startswith("_") and not hasattr(getattr(self.cls, name, None), "__get__")
 
 
 _by_id: dict[int, _Watched] = {}
@@ -51,17 +56,19 @@ class _Held:
 
     def __init__(self) -> None:
         self._instances: dict[int, object] = {}
-        self._count_max = 0
+        self._patience = 0
 
     def add(self, instance: object) -> None:
         self._instances[id(instance)] = instance
+        self._patience -= 1
 
     def read(self, instance_id: int) -> dict[str, Any]:
         return _attributes(self._instances[instance_id])
 
     def release_unused(self) -> None:
-        """Compare them. This waits for their number to double, so it takes constant time each."""
-        if len(self._instances) <= self._count_max:
+        """Compare them, after as many reads and new instances as there were the last time."""
+        self._patience -= 1
+        if self._patience > 0 or not self._instances:
             return
         unshared = sys.getrefcount({0: object()}[0]) + 1
         # An instance comes before its parts.
@@ -69,7 +76,7 @@ class _Held:
             if sys.getrefcount(self._instances.get(instance_id)) == unshared:
                 _warn_program(instance_id)
                 self._instances.pop(instance_id, None)
-        self._count_max = 2 * len(self._instances)
+        self._patience = len(self._instances)
 
     def compare_all(self) -> None:
         for instance_id in list(self._instances):
@@ -97,12 +104,12 @@ def watch(instance: object) -> None:
     instance_id = id(instance)
     if _of_this_call is not None:
         _of_this_call.append(instance)
-        _by_id[instance_id] = _Watched(cls.__name__, lambda: _attributes(instance), first)
+        _by_id[instance_id] = _Watched(cls, lambda: _attributes(instance), first)
     elif _has_lasting_dict(instance, first):
-        _by_id[instance_id] = _Watched(cls.__name__, vars(instance).copy, first)
+        _by_id[instance_id] = _Watched(cls, vars(instance).copy, first)
         weakref.finalize(instance, _warn_program, instance_id)
     else:
-        _by_id[instance_id] = _Watched(cls.__name__, lambda: _held.read(instance_id), first)
+        _by_id[instance_id] = _Watched(cls, lambda: _held.read(instance_id), first)
         _held.add(instance)
 
 
@@ -115,7 +122,9 @@ def note_sent(instance: object) -> None:
     """Accept the changes of an instance so far, since they go somewhere."""
     if watched := _by_id.get(id(instance)):
         now = watched.read()
-        watched.first.update({name: now.get(name) for name in watched.first})
+        watched.first.update(
+            {name: it for name, it in now.items() if _is_public(watched.cls, name)}
+        )
 
 
 def warnings_of_call() -> list[str]:
@@ -125,6 +134,7 @@ def warnings_of_call() -> list[str]:
     return [text for watched in _by_id.values() for text in watched.warnings()]
 
 
+@functools.lru_cache(maxsize=1024)
 def slots_of(cls: type) -> list[Any]:
     """Return the descriptors of the slots of a class and its bases."""
     members = (it for base in cls.__mro__ for it in vars(base).values())

@@ -11,10 +11,13 @@ import contextlib
 import copy
 import copyreg
 import dataclasses
+import datetime
+import decimal
 import enum
 import logging
 import sys
 import types
+import uuid
 from typing import TYPE_CHECKING, Any
 
 from concoord import _program_warnings
@@ -39,7 +42,10 @@ _CHANGES = (
 _OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
 """Some bases would build the result of these in their subclass."""
 
-_SCALARS = frozenset({str, int, float, bytes, bool, type(None)})
+_SCALARS = frozenset({
+    str, int, float, bytes, bool, type(None), decimal.Decimal, uuid.UUID, datetime.date,
+    datetime.time, datetime.datetime, datetime.timedelta,
+})  # fmt: skip
 
 _SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
 """A copy has the same one of these as its original."""
@@ -47,11 +53,15 @@ _SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
 _of_this_call: dict[int, Any] | None = None
 """The containers that refuse changes, by their ids. `None` outside of a worker, where all do."""
 
+is_used = True
+"""False while nothing was frozen since `begin_call`. A worker then skips this module."""
+
 
 def begin_call() -> None:
     """Let the copies of earlier calls accept changes."""
-    global _of_this_call
+    global _of_this_call, is_used
     _of_this_call = {}
+    is_used = False
     changed_copies.begin_call()
 
 
@@ -88,6 +98,8 @@ class _Seen(dict[int, tuple[Any, Any]]):
 
 def frozen(value: Any) -> Any:
     """Return a value whose containers refuse changes. It takes over the parts of this one."""
+    global is_used
+    is_used = True
     changed_copies.release_unused()
     seen = _Seen()
     result = _frozen(value, seen)
