@@ -700,12 +700,16 @@ impl Replica {
         self.base.clock.set_test_offset(offset_ms);
     }
 
-    /// Returns the local time at which this leader needs a turn to fire the next timer of an
-    /// object. Without that turn, the timer fires at the next tick.
+    /// Returns the local time at which this leader needs a turn: to fire the next timer of an object,
+    /// or to propose the calls that it has collected. Without that turn, they wait for the next tick.
     #[must_use]
     pub fn next_timer(&self) -> Option<Duration> {
-        let due_ms = self.base.machine.due().filter(|_| self.base.facts().is_serving_leader())?;
-        self.base.clock.local_time_of(due_ms)
+        if !self.base.facts().is_serving_leader() {
+            return None;
+        }
+        let timer = self.base.machine.due().and_then(|it| self.base.clock.local_time_of(it));
+        let proposal = self.requests.next_proposal().filter(|at| *at > self.base.now());
+        timer.into_iter().chain(proposal).min()
     }
 
     /// Returns what this replica may propose now.

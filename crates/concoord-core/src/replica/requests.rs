@@ -129,6 +129,8 @@ pub(crate) struct Requests {
     last_refusal: Option<Duration>,
     /// When calls were last proposed.
     proposed_at: Duration,
+    /// Set while a leader collects calls for a larger entry.
+    collects_until: Option<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -885,3 +885,26 @@ fn state_that_cannot_be_saved_is_reported_and_tried_ever_more_rarely() {
         assert!(!save(&mut harness, Ok(())));
     }
 }
+
+#[test]
+fn leader_asks_for_a_turn_at_the_end_of_its_collecting() {
+    let mut harness = Harness::wrap(Replica::new(config(true), hosting()));
+    harness.serve(1);
+    harness.advance(TICK);
+    harness.persist_all();
+    harness.call(0, 1, "append", 1);
+    assert_eq!((harness.persists.len(), harness.replica.next_timer()), (1, None));
+    // These wait while that entry is uncommitted.
+    for _ in 0..3 {
+        harness.call(0, 1, "append", 1);
+    }
+    let end = harness.replica.next_timer().expect("no other event may come");
+    harness.now = end - Duration::from_micros(1);
+    harness.turn();
+    assert_eq!(harness.persists.len(), 1);
+    harness.now = end;
+    harness.turn();
+    let [_, Persist { records, .. }] = &*harness.persists else { panic!("it has not proposed") };
+    assert_eq!(records.iter().filter(|record| is_entry(record)).count(), 1);
+    assert_eq!(harness.replica.next_timer(), None);
+}

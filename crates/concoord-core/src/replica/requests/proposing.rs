@@ -37,6 +37,7 @@ impl Requests {
         bytes_max: usize,
         parts: &mut Proposing<'_>,
     ) {
+        self.collects_until = None;
         self.pass_gate(bytes_max, parts);
         match parts.leader {
             Leader::ThisReplica => self.propose_entries(capacity, bytes_max, parts),
@@ -52,6 +53,11 @@ impl Requests {
                 self.leader = None;
             }
         }
+    }
+
+    /// Returns when this leader must have a turn to propose the commands that it has collected.
+    pub(crate) fn next_proposal(&self) -> Option<Duration> {
+        self.collects_until.filter(|_| self.queue.len() > 0)
     }
 
     /// Queues the commands of clients that need not wait, and passes new deadlines to the replicas at
@@ -100,6 +106,7 @@ impl Requests {
             && parts.clock.now() < self.proposed_at + BATCH_DELAY_MAX
             && !self.queue.fills_entry()
         {
+            self.collects_until = Some(self.proposed_at + BATCH_DELAY_MAX);
             return;
         }
         let times = parts.clock.entry_times(parts.consensus.term(), state.clock_ms);
