@@ -17,6 +17,9 @@ GENERAL_PATH = """
 from concoord._host.state.records import Apart, RecordFormat, Separate, pickling
 copies, load = {}, RecordFormat.load
 
+from concoord._host.state import plain
+plain.global_name = plain.of_constant = plain.of_data_only = lambda cls: None
+
 def dump(self, contents):
     with Apart(), Separate(""):
         pickled = pickling.dumps(self.to_value(contents))
@@ -26,7 +29,7 @@ def dump(self, contents):
 RecordFormat.dump = dump
 RecordFormat.load = lambda self, name, it: copies.pop(it, None) or load(self, name, it)
 """
-"""Gives data-only objects the trial load of the others, and continues with its copy."""
+"""Leaves all instances to `pickle`. Data-only objects get the trial load of the others, too."""
 
 
 @pytest.mark.heavy

@@ -14,8 +14,8 @@
 //! late, and then its own call. A unit may contain others, such as a constructor or an inner call.
 //! [`Runner::run`] runs them all.
 //!
-//! Python does what is about Python: imports, determinism, pickles, migrations, and the waits inside
-//! of a record. `python` declares what the driver calls there, and `functions` what is called here.
+//! Python does what is about Python: imports, determinism, migrations, the waits inside of a record,
+//! and the pickles that are not [`plain`]. `python` declares what the driver calls there, and `functions` what is called here.
 //!
 //! # Invariants
 //!
@@ -47,6 +47,7 @@ pub(crate) mod objects;
 mod partly_run;
 pub(crate) mod parts;
 pub(crate) mod pickles;
+pub(crate) mod plain;
 pub(crate) mod python;
 pub(crate) mod queries;
 pub(crate) mod record_range;

@@ -60,6 +60,8 @@ mod _concoord {
     #[pymodule_export]
     use super::driver::pickles::PickleSpool;
     #[pymodule_export]
+    use super::driver::plain::PlainPickles;
+    #[pymodule_export]
     use super::driver::record_range::RecordRange;
     #[pymodule_export]
     use super::driver::runner::KeptParts;

@@ -308,6 +308,15 @@ class Worker:
         """Execute the requests of the replica with `host` until the connection is closed."""
 
 @final
+class PlainPickles:
+    """What the driver pickles itself. Each method returns `None` for what it leaves to `pickle`."""
+
+    def __new__(cls, host: object) -> PlainPickles: ...
+    def dump(self, value: object) -> bytes | None: ...
+    def load(self, pickled: bytes) -> Any: ...
+    def copy(self, value: object) -> Any: ...
+
+@final
 class PickleSpool:
     """Collects a pickle. A large one is kept in the data folder."""
 

@@ -24,7 +24,7 @@ pub(crate) const CHARACTERS_PER_VALUE: usize = 64;
 const SAMPLE_VALUES: usize = 4096;
 
 /// Keys that nest deeper don't count as data-only.
-const KEY_DEPTH_MAX: usize = 4;
+pub(super) const KEY_DEPTH_MAX: usize = 4;
 
 /// See `Layout` in `_host/state/layouts.py`.
 #[derive(FromPyObject)]
@@ -39,6 +39,44 @@ pub(crate) struct Layout {
     read_items: Option<Py<PyAny>>,
     key_step: Option<usize>,
     pub(crate) unset: Py<PyAny>,
+    pub(super) plain: Option<PlainClass>,
+    pub(super) global_name: Option<GlobalName>,
+}
+
+/// See `PlainClass` in `_host/state/plain.py`. The next two are there, too.
+#[derive(FromPyObject)]
+pub(super) struct PlainClass {
+    pub(super) form: PlainForm,
+    pub(super) new: Py<PyAny>,
+    pub(super) has_setstate: bool,
+    pub(super) field_count: usize,
+}
+
+#[derive(FromPyObject)]
+pub(super) struct GlobalName {
+    pub(super) module: Py<PyString>,
+    pub(super) name: Py<PyString>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PlainForm {
+    Attributes,
+    NamedTuple,
+    State,
+    Call,
+}
+
+impl FromPyObject<'_, '_> for PlainForm {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        Ok(match value.extract::<u8>()? {
+            0 => Self::Attributes,
+            1 => Self::NamedTuple,
+            2 => Self::State,
+            _ => Self::Call,
+        })
+    }
 }
 
 impl Layout {
@@ -105,10 +143,27 @@ impl Layouts {
         } else {
             LayoutId::InstanceOf(value.get_type_ptr().addr())
         };
+        self.find(id, || host.layout(value.py(), value))
+    }
+
+    pub(super) fn of_instances(
+        &self,
+        host: &Host,
+        class: &Bound<'_, PyType>,
+    ) -> PyResult<Arc<Layout>> {
+        let id = LayoutId::InstanceOf(class.as_ptr().addr());
+        self.find(id, || host.layout_of_instances(class.py(), class))
+    }
+
+    fn find<'py>(
+        &self,
+        id: LayoutId,
+        ask: impl FnOnce() -> PyResult<Any<'py>>,
+    ) -> PyResult<Arc<Layout>> {
         if let Some(layout) = self.0.with(|layouts| layouts.get(&id).cloned()) {
             return Ok(layout);
         }
-        let layout = Arc::new(host.layout(value.py(), value)?.extract::<Layout>()?);
+        let layout = Arc::new(ask()?.extract::<Layout>()?);
         self.0.with(|layouts| layouts.insert(id, Arc::clone(&layout)));
         Ok(layout)
     }

@@ -64,6 +64,7 @@ python_class! {
         fn reset_budget();
 
         fn new_waits() -> ObjectWaits;
+        fn waits_from(state: &Any<'py>) -> ObjectWaits;
         fn command(session: u64, thread: u64, sequence: u64, method: &str) -> Any<'py>;
         fn take_woken(waits: &ObjectWaits) -> Vec<EndedCall>;
         fn unblock(signal: &Any<'py>) -> Any<'py>;
@@ -75,7 +76,8 @@ python_class! {
         fn fit_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Arguments<'py>;
 
         fn deliverable(instance: &Any<'py>, result: &Any<'py>, is_shared: bool, is_inner: bool) -> Any<'py>;
-        fn copy(value: impl IntoPyObject<'py>) -> Any<'py>;
+        fn copy(value: &Any<'py>) -> Any<'py>;
+        fn is_watching_copies() -> bool;
         fn detached(value: &Any<'py>) -> Any<'py>;
         fn raised_again(error: &Any<'py>) -> Any<'py>;
         fn copy_parts(error: &Any<'py>) -> Py<PyAny>;
@@ -85,6 +87,7 @@ python_class! {
         fn mark_if_own(error: &Any<'py>) -> Any<'py>;
 
         fn layout(value: &Any<'py>) -> Any<'py>;
+        fn layout_of_instances(cls: &Any<'py>) -> Any<'py>;
         fn attributes_of(instance: &Any<'py>) -> Option<Py<PyAny>>;
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
         fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;

@@ -82,7 +82,7 @@ impl Runner {
                 if duties.nesting == Nesting::Inner
                     && let Some(value) = output.value()
                 {
-                    nesting::replace_by_copy(self.host(), value)?;
+                    *value = nesting::copy(self.objects.plain(), value)?;
                 }
                 Ok(output)
             })
@@ -120,7 +120,7 @@ impl Runner {
         {
             self.count_use(py, unit.key)?;
             nesting::check_depth(outer)?;
-            unit.arguments = nesting::copy_arguments(self.host(), &unit.arguments)?;
+            unit.arguments = nesting::copy_arguments(self.objects.plain(), &unit.arguments)?;
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ fn each_target_has_a_program_and_a_corpus() {
     targets.sort();
     assert_eq!(names("fuzz_targets"), targets);
     // These are in `tests/fuzzing`.
-    targets.extend(["common_values", "cursors", "keys"].map(OsString::from));
+    targets.extend(["common_values", "cursors", "keys", "plain_pickles"].map(OsString::from));
     targets.sort();
     assert_eq!(names("corpus"), targets);
 }

@@ -44,6 +44,7 @@ from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
 from concoord._unrecorded import unrecorded_methods
 from concoord._values import (
+    changed_copies,
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
     frozen,
     instances,
@@ -91,11 +92,12 @@ class Host:
     begin_entry = staticmethod(determinism.begin)
     begin_reads = staticmethod(determinism.begin_read)
     end_request = staticmethod(determinism.end)
-    new_waits = ObjectWaits
+    new_waits = waits_from = ObjectWaits
     report_dropped = staticmethod(report_dropped)
 
     deliverable = staticmethod(results.deliverable)
     copy = staticmethod(copies.copy)
+    is_watching_copies = staticmethod(changed_copies.is_watching)
     detached = staticmethod(copies.detached)
     raised_again = staticmethod(copies.raised_again)
     copy_parts = staticmethod(copies.copy_parts)
@@ -264,10 +266,17 @@ class Host:
         """Write to the log of the replica."""
         sys.stderr.write(f"WARNING: {text}\n")
 
-    def layout(self, value: Any) -> layouts.Layout:
+    @staticmethod
+    def layout(value: Any) -> layouts.Layout:
         """Return the layout of a value. Replicas first need it in different steps."""
         with Apart():
             return layouts.layout_of(value)
+
+    @staticmethod
+    def layout_of_instances(cls: type) -> layouts.Layout:
+        """Do the same for a class whose instance is about to be loaded."""
+        with Apart():
+            return layouts.layout_of_instances(cls)
 
     def fail_undo(self, error: BaseException) -> None:
         """End the worker. The cluster then skips the step, which undoes it, too."""

@@ -44,12 +44,16 @@ impl<'a, 'py> Pair<'a, 'py> {
         let Self { objects, value, parts } = self;
         let py = value.py();
         let dump = || objects.host().dump_pair(py, value, parts.is_some());
-        let pickled = isolated(py, objects, owner, dump)?;
+        let plain = if parts.is_some() { objects.plain().dump(value)? } else { None };
+        let record = match plain {
+            Some(pickled) => Bytes::copy_from_slice(&pickled),
+            None => Bytes::copy_from_slice(&isolated(py, objects, owner, dump)?),
+        };
         match parts {
             Some(parts) => objects.types().add(&owner.class, parts, &[]),
             None => objects.types().add_unknown(&owner.class),
         }
-        Ok(Bytes::copy_from_slice(&pickled))
+        Ok(record)
     }
 }
 
@@ -60,7 +64,10 @@ pub(crate) fn load<'py>(
     owner: &Key,
     record: &[u8],
 ) -> PyResult<Any<'py>> {
-    isolated(py, objects, owner, || objects.host().load_pair(py, record))
+    match objects.plain().load(py, record)? {
+        Some(pair) => Ok(pair),
+        None => isolated(py, objects, owner, || objects.host().load_pair(py, record)),
+    }
 }
 
 fn isolated<T>(

@@ -239,7 +239,7 @@ impl Saver {
     }
 
     /// Saves the large objects. The records then have all changes of the checkpoint. Only a forked process
-    /// calls this with any.
+    /// calls this with any. They have records already, so the keys that the worker knows stay right.
     pub(crate) fn save_large(&mut self, py: Python<'_>, objects: &Objects) -> Result<(), Unsaved> {
         let mut first_failure = Ok(());
         for object in &self.large {
@@ -438,15 +438,14 @@ fn data_only_record(
     let Ok(Some(parts)) = fatal_if_out_of_memory(py, object, parts)? else { return Ok(None) };
     mappings::prepare_save(py, objects, object)?;
     let contents = object.contents(py)?.expect("it has an instance");
-    let pickled = object.key.class.format.dump(py, &contents);
+    let pickled = Contents::dump(&contents, objects.plain(), &object.key);
     let Ok(pickled) = fatal_if_out_of_memory(py, object, pickled)? else { return Ok(None) };
     if pickled.len() > RESIDENT_BYTES {
         return Ok(None);
     }
     let timers = object.ask(py, |waits| waits.signatures(py))?;
     objects.types().add(&object.key.class, &parts, &timers);
-    // The buffer of a pickle may be much larger than its contents.
-    Ok(Some(Bytes::copy_from_slice(&pickled)))
+    Ok(Some(pickled))
 }
 
 /// Takes an object and its waits apart. Returns `None` unless they are data-only, with few enough values.

@@ -25,7 +25,7 @@ use crate::driver::errors::{describe, exit_if_out_of_memory};
 use crate::driver::frames::Frames;
 use crate::driver::object::{Object, RecordSize};
 use crate::driver::parts::{Layouts, Parts, Wanted};
-use crate::driver::pickles;
+use crate::driver::plain::Plain;
 use crate::driver::python::{Host, Rules};
 
 /// Follows the pickle of a large object. A pickle itself ends with a dot.
@@ -109,6 +109,14 @@ impl Objects {
 
     pub(crate) const fn layouts(&self) -> &Layouts {
         &self.layouts
+    }
+
+    pub(crate) const fn plain(&self) -> Plain<'_> {
+        Plain { layouts: &self.layouts, host: &self.host }
+    }
+
+    pub(crate) const fn named(&self) -> &NamedObjects {
+        &self.named
     }
 
     pub(crate) fn frames(&self) -> &Frames {
@@ -393,8 +401,7 @@ impl Objects {
             return object;
         };
         let load = || {
-            let pickled = pickles::for_loading(py, &record.value)?;
-            object.set_contents(&key.class.format.load(py, &key.name, pickled)?)?;
+            object.set_contents(&Contents::load(py, self.plain(), key, &record.value)?)?;
             WaitIndexes::note_stored(py, &object)
         };
         let loaded = self.activity.while_loading(|| self.frames.isolate(key, load));

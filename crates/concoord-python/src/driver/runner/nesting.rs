@@ -1,14 +1,17 @@
 //! Keeps inner calls within their limits, and keeps objects from sharing values.
 
 use foldhash::HashSet;
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRecursionError;
 use pyo3::prelude::*;
+use pyo3::types::PyTuple;
 
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::Key;
 use crate::driver::errors::{exception, grouped, runtime_error};
 use crate::driver::frames::Frame;
 use crate::driver::parts::is_scalar;
+use crate::driver::plain::Plain;
 use crate::driver::python::{Any, Arguments, Host};
 
 /// How deeply inner calls may be nested.
@@ -58,27 +61,30 @@ pub(super) fn check_depth(outer: &Frame) -> PyResult<()> {
 }
 
 pub(super) fn copy_arguments<'py>(
-    host: &Host,
+    plain: Plain<'_>,
     Arguments { args, kwargs }: &Arguments<'py>,
 ) -> PyResult<Arguments<'py>> {
-    let py = args.py();
     if let Some(kwargs) = kwargs
         && !kwargs.is_empty()
     {
         // One copy of both, since they may share parts.
-        let (args, kwargs) = host.copy(py, (args, kwargs))?.extract()?;
+        let both = (args, kwargs).into_bound_py_any(args.py())?;
+        let (args, kwargs) = copy(plain, &both)?.extract()?;
         return Ok(Arguments { args, kwargs });
     }
-    let are_scalars = args.iter().all(|argument| is_scalar(&argument));
-    let args = if are_scalars { args.clone() } else { host.copy(py, args)?.cast_into()? };
-    Ok(Arguments { args, kwargs: None })
+    Ok(Arguments { args: copy(plain, args)?.cast_into()?, kwargs: None })
 }
 
-pub(super) fn replace_by_copy(host: &Host, result: &mut Any<'_>) -> PyResult<()> {
-    if !is_scalar(result) {
-        *result = host.copy(result.py(), &*result)?;
+/// Returns a value that shares nothing mutable with this one.
+pub(super) fn copy<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
+    let has_only_scalars = |tuple: &Bound<'_, PyTuple>| tuple.iter().all(|it| is_scalar(&it));
+    if is_scalar(value) || value.cast_exact().is_ok_and(has_only_scalars) {
+        return Ok(value.clone());
     }
-    Ok(())
+    match plain.copy(value)? {
+        Some(copy) => Ok(copy),
+        None => plain.host.copy(value.py(), value),
+    }
 }
 
 /// Returns the exception that the calling method gets.

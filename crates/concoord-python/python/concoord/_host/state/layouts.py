@@ -21,7 +21,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host.runtime.sorted_dict import SortedDict
-from concoord._host.state import pickling
+from concoord._host.state import pickling, plain
 from concoord._host.state.model_state import slots_of
 from concoord._host.state.serializer import SNAPSHOT
 from concoord._values.field_types import standard_module
@@ -29,6 +29,8 @@ from concoord._values.kinds import LIBRARIES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
+
+    from concoord._host.state.plain import GlobalName, PlainClass
 
 UNSET = object()
 """Stands for the value of an empty slot."""
@@ -73,6 +75,10 @@ class Layout(NamedTuple):
     stays_in_object: bool = False
     """No item of a `SortedDict` may contain such a value."""
     unset: object = UNSET
+    plain: PlainClass | None = None
+    """Set if the driver may pickle such a value itself."""
+    global_name: GlobalName | None = None
+    """The same, if the value is a class."""
 
 
 def layout_of(value: Any) -> Layout:
@@ -80,7 +86,8 @@ def layout_of(value: Any) -> Layout:
     if not issubclass(type(value), type):
         return layout_of_instances(type(value))
     is_found = _loads_as_itself(value)
-    return Layout(value, name_of(value), is_opaque=not is_found, is_data_only=is_found)
+    layout = Layout(value, name_of(value), is_opaque=not is_found, is_data_only=is_found)
+    return layout._replace(global_name=plain.global_name(value)) if is_found else layout
 
 
 def name_of(cls: type) -> str:
@@ -90,6 +97,14 @@ def name_of(cls: type) -> str:
 
 def layout_of_instances(cls: Any) -> Layout:
     """Return the layout of the values of a class."""
+    layout = _structure_of(cls)
+    if not layout.is_data_only or cls in BASES:
+        return layout
+    is_constant = not layout.is_mutable and not issubclass(cls, tuple)
+    return layout._replace(plain=plain.of_constant(cls) if is_constant else plain.of_data_only(cls))
+
+
+def _structure_of(cls: Any) -> Layout:
     layout = Layout(cls, name_of(cls))
     opaque = layout._replace(is_opaque=True, is_data_only=False)
     # The subclasses of `Reference` are pickled as that class.

@@ -23,11 +23,6 @@ PATH_CHARS_MAX = 1000
 
 def dump_pair(pair: Any, is_data_only: bool) -> bytes:
     """Return the record of an item or of an entry. Raise an error unless it can be loaded."""
-    if is_data_only and not pickling.reducers:
-        try:
-            return pickle.dumps(pair, pickling.PROTOCOL)
-        except RecursionError:
-            pass
     with Apart():
         if is_data_only:
             return pickling.dumps(pair)

@@ -3,6 +3,8 @@
 A record is the pickle of a tuple: the object, the state of its waits, and how many ends of sessions
 it has seen. One with entries in indexes, mappings or a numbered migration has a fourth part, which
 `src/driver/extra_records.rs` describes. Bytes after the pickle are ignored.
+
+`src/driver/contents.rs` loads and writes the records of plain objects itself.
 """
 
 from __future__ import annotations
@@ -95,11 +97,8 @@ class RecordFormat:
 
     def dump(self, contents: Contents) -> bytes:
         """Return the record of a data-only object. Raise an error if its class has changed."""
-        instance = contents.instance
-        self._serializer.from_value(instance)
-        if contents.waits or contents.extra_records or self._serializer.has_hooks:
-            return pickling.dumps(self.to_value(contents))
-        return pickling.dumps((instance, None, contents.sessions_seen))
+        self._serializer.from_value(contents.instance)
+        return pickling.dumps(self.to_value(contents))
 
     def dump_any(self, name: str, contents: Contents) -> PickleSpool:
         """Return the pickle of any object."""

@@ -31,7 +31,7 @@ def find_in(modules: Iterable[ModuleType]) -> None:
     for module in sorted(modules, key=lambda it: it.__name__):
         for name, value in _globals_of(module):
             cls: Any = type(value)
-            if _has_only_identity(cls) and _values.get(name) is not value:
+            if has_only_identity(cls) and _values.get(name) is not value:
                 _add(name, value)
 
 
@@ -68,7 +68,8 @@ def _globals_of(module: ModuleType) -> Iterator[tuple[str, object]]:
             yield from ((f"{module.__name__}:{name}.{it}", of) for it, of in vars(value).items())
 
 
-def _has_only_identity(cls: type) -> bool:
+def has_only_identity(cls: type) -> bool:
+    """Return whether the instances of a class may be sentinels."""
     if any(getattr(cls, it, None) is not getattr(object, it, None) for it in _DEFAULT_METHODS):
         return False
     has_members = any(not it.startswith("__") for base in cls.__mro__ for it in vars(base))

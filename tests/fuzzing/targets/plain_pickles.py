@@ -1,0 +1,268 @@
+"""The driver's own pickles have the bytes and the identities of `pickle`, and run no user code."""
+
+import collections
+import dataclasses
+import datetime as dt
+import enum
+import fractions
+import pathlib
+import pickle
+import pickletools
+import uuid
+import zoneinfo
+from decimal import Decimal
+from typing import Generic, NamedTuple, TypeVar
+
+import attrs
+import pydantic
+from fuzzing.inputs import Input
+
+from concoord import SortedDict
+from concoord._concoord import PlainPickles
+from concoord._host.host import Host
+from concoord._host.runtime.functions import Reference
+from concoord._host.state import pickling
+
+T = TypeVar("T")
+
+plain = PlainPickles(Host)
+hooks = []
+
+
+class Ordinary:
+    def __init__(self, *parts):
+        hooks.append("__init__")
+        vars(self).update(zip(("first", "second", "x"), parts, strict=False))
+
+    class Nested(Generic[T]):
+        value = None
+
+
+class Slotted:
+    __slots__ = ("__dict__", "left", "right")
+
+
+@dataclasses.dataclass
+class Line:
+    product: object
+    count: object = 1
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Frozen:
+    value: object
+
+
+@attrs.define
+class Defined:
+    value: object
+
+
+class Pair(NamedTuple):
+    left: object
+    right: object = None
+
+
+class LabelledPair(Pair):
+    pass
+
+
+class Model(pydantic.BaseModel, extra="allow"):
+    value: object
+    other: int = 0
+
+
+class Colour(enum.Enum):
+    RED = "red"
+    BLUE = 2
+
+
+class Access(enum.IntFlag):
+    READ = 1
+    WRITE = 2
+
+
+class Hooked:
+    def __setstate__(self, state):
+        hooks.append("__setstate__")
+        vars(self).update(state)
+
+
+class Hashed:
+    name = "key"
+
+    def __hash__(self):
+        hooks.append("__hash__")
+        return 1
+
+
+class Watching(type):
+    def __getattribute__(cls, name):
+        if name in {"Inner", "__slotnames__"}:
+            hooks.append(name)
+        return super().__getattribute__(name)
+
+
+class Watched(metaclass=Watching):
+    class Inner:
+        value = None
+
+
+class Curious(enum.Enum):
+    ONLY = 1
+
+    def __getattribute__(self, name):
+        hooks.append(name)
+        return super().__getattribute__(name)
+
+
+class Measured(Pair):
+    def __len__(self):
+        hooks.append("__len__")
+        return 2
+
+
+def filled(instance, **attributes):
+    for name, value in attributes.items():
+        setattr(instance, name, value)
+    return instance
+
+
+PLAIN = [
+    lambda part: [part(), part()],
+    lambda part: [part()],
+    lambda part: (part(),),
+    lambda part: (part(), part(), part()),
+    lambda part: (part(), part(), part(), part()),
+    lambda part: {"first": part()},
+    lambda part: {"datetime": part(), 7: part()},
+    lambda part: Ordinary(part(), part()),
+    lambda _: Ordinary(),
+    lambda part: filled(Ordinary.Nested(), value=part()),
+    lambda part: filled(Slotted(), left=part()),
+    lambda part: filled(Slotted(), right=part(), other=part()),
+    lambda part: Line(part(), part()),
+    lambda part: Frozen(part()),
+    lambda part: Defined(part()),
+    lambda part: Pair(part(), part()),
+    lambda part: filled(LabelledPair(part()), label=part()),
+    lambda part: Model(value=part()),
+    lambda part: Model(value=part(), more=part()),
+    lambda _: [[], (), {}, set(), frozenset(), "", b"", "a", Line, int, float("nan")],
+    lambda _: [Colour.RED, Colour.BLUE, Access.READ, fractions.Fraction(1, 3), range(5)],
+    lambda _: [Decimal("1.50"), uuid.UUID(int=1 << 127), dt.date.min, dt.timedelta(1, 2, 3)],
+    lambda _: dt.datetime(2027, 1, 1, fold=1, tzinfo=dt.timezone.utc),
+    lambda _: Reference(Line, "name"),
+]
+"""Each makes a value that the driver must not leave to `pickle`, if its parts are plain."""
+
+OTHERS = [
+    lambda part: filled(Hooked(), value=part()),
+    lambda part: {Hashed(): part()},
+    lambda part: collections.deque([part()]),
+    lambda part: collections.OrderedDict(key=part()),
+    lambda part: collections.defaultdict(list, key=part()),
+    lambda part: SortedDict({1: part()}),
+    lambda part: [part()] * 1000,
+    lambda part: [part(), *map(str, range(998))],
+    lambda _: [bytearray(1), 1j, object(), len, type(None), "\ud800", pathlib.PurePosixPath("a")],
+    lambda _: dt.datetime(2027, 1, 1, tzinfo=zoneinfo.ZoneInfo("UTC")),
+    lambda _: Access.READ | Access.WRITE,
+    lambda _: Watched.Inner(),
+    lambda _: Curious.ONLY,
+    lambda part: Measured(part()),
+]
+
+
+class Builder:
+    """Draws a value whose parts may be shared, and may have cycles."""
+
+    def __init__(self, source):
+        self._source = source
+        self._made = []
+
+    def value(self, depth):
+        source = self._source
+        match source.below(16 if depth else 8):
+            case 0 | 1:
+                value = source.kind()()
+            case 2:
+                value = source.choice([1, -1]) * ((1 << source.below(2100)) - source.below(2))
+            case 3:
+                value = source.choice(["é", b"x"]) * source.choice([2, 255, 256, 21_800, 65_500])
+            case 4:
+                draw = source.kind()
+                make = source.choice([set, frozenset, dict.fromkeys])
+                value = make(draw() for _ in range(source.below(12)))
+            case 5 | 6 | 7:
+                return source.choice(self._made or [None])
+            case 8:
+                value = source.choice(OTHERS)(lambda: self.value(depth - 1))
+            case _:
+                value = source.choice(PLAIN)(lambda: self.value(depth - 1))
+        self._made.append(value)
+        return value
+
+    def add_cycle(self):
+        holder = self._source.choice(self._made or [None])
+        if type(holder) is list:
+            holder.append(self._source.choice(self._made))
+        elif type(holder) in (Ordinary, Line):
+            holder.first = self._source.choice([vars(holder), *self._made])
+
+
+def without_hooks(function, argument):
+    hooks.clear()
+    result = function(argument)
+    assert not hooks
+    return result
+
+
+def check_same(original, ours, theirs):
+    """A pickle of two values shows all that they share, within themselves and with each other."""
+    assert pickling.dumps((original, ours)) == pickling.dumps((original, theirs))
+
+
+def compare(value):
+    """Return whether the driver pickles, loads and copies a value itself."""
+    pickled = pickle.dumps(value, pickling.PROTOCOL)
+    # The driver learns each class once, and apart from any step.
+    plain.copy(value)
+    plain.load(pickled)
+    dumped = without_hooks(plain.dump, value)
+    assert dumped in (None, pickled)
+    loaded = without_hooks(plain.load, pickled + b"ignored")
+    copied = without_hooks(plain.copy, value)
+    for each in loaded, copied:
+        if each is not None:
+            check_same(value, each, pickle.loads(pickled))
+    return all(it is not None for it in (dumped, loaded, copied))
+
+
+def compare_damaged(pickled, source):
+    """The driver loads no pickle in another way than `pickle`, whatever has written it."""
+    damaged = bytearray(pickled)
+    damaged[source.below(len(damaged))] = source.choice(damaged)
+    plain.load(bytes(damaged))
+    # The first load of a new name of an attribute interns that string, and later ones share it.
+    if (first := without_hooks(plain.load, bytes(damaged))) is not None:
+        loaded, expected = plain.load(bytes(damaged)), pickle.loads(damaged)
+        try:
+            pickling.dumps(expected)
+        except (AttributeError, KeyError, TypeError):  # it lacks a part now
+            return
+        # The place of a NaN in a set depends on its address.
+        if not any(it != it for _, it, _ in pickletools.genops(bytes(damaged))):
+            check_same(first, loaded, expected)
+
+
+def run(data):
+    source = Input(data)
+    builder = Builder(source)
+    value = builder.value(depth=4)
+    for _ in range(source.below(3)):
+        builder.add_cycle()
+    is_plain = compare(value)
+    if is_plain:
+        compare_damaged(plain.dump(value), source)
+    return is_plain
