@@ -510,6 +510,7 @@ class Store:
         self.tables: Tables = {}
         self.read: list[bytes] = []
         """The keys of all records that the worker has read."""
+        self.requests = 0
         self.failure: str | None = None
         self.secret = b""
         """The secret of the cluster. With none, random numbers are those of version 3."""
@@ -530,6 +531,7 @@ class Store:
     def _answer(self, request: Reader) -> bytes | None:
         name, kind = request.text(), request.varint()
         table = self.tables.get(name, {})
+        self.requests += 1
         if name == SECRET_TABLE:
             parts = [b"\1" + varint(0) + text(self.secret)]
         elif kind == 0:

@@ -180,6 +180,7 @@ impl Driver {
             }
             Reply::Ended(DONE)
         };
+        self.objects().learn_names(work.method_call());
         step.end(reply)
     }
 
@@ -212,6 +213,7 @@ impl Driver {
         };
         let mut outcome = outcome.unwrap_or_else(|failure| codec.failure(py, failure));
         steps::add_warnings(py, runner, codec, &mut outcome)?;
+        self.objects().learn_names(step.method_call());
         Ok(outcome)
     }
 
@@ -316,7 +318,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads the records of the objects of these calls together.
+    /// Reads the records of the objects of these calls together, and those that their arguments name.
     fn fetch(&self, calls: &[HostedCall]) {
         let steps = || calls.iter().flat_map(|call| call.step.parts());
         let mut names: Vec<_> =
@@ -325,9 +327,11 @@ impl Driver {
         names.dedup_by(|next, last| {
             next.name.bytes().eq(last.name.bytes()) && next.class == last.class
         });
-        if names.len() > 1 {
-            let keys: Vec<_> = names.into_iter().filter_map(|name| self.key(name)).collect();
-            self.objects().fetch(&keys);
+        let named = self.objects().named().predict(steps().filter_map(HostedStep::method_call));
+        if names.len() + named.len() > 1 {
+            // An answer of the store has a limited size, so the guesses come last.
+            let called = names.into_iter().filter_map(|name| self.key(name));
+            self.objects().fetch(&Vec::from_iter(called.chain(named)));
         }
     }
 

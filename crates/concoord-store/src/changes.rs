@@ -72,8 +72,13 @@ pub struct NamedChanges(pub BTreeMap<String, Changes>);
 
 impl NamedChanges {
     /// Returns the changes of that table.
+    #[expect(clippy::missing_panics_doc, reason = "it can't panic")]
     pub fn of(&mut self, table: &str) -> &mut Changes {
-        self.0.entry(table.into()).or_default()
+        // `entry` would copy the name each time.
+        if !self.0.contains_key(table) {
+            self.0.insert(table.into(), Changes::default());
+        }
+        self.0.get_mut(table).expect("it was just added")
     }
 
     /// Adds changes that come after these.

@@ -22,6 +22,7 @@
 pub mod backend;
 mod changes;
 mod key_range;
+mod known_keys;
 mod memory;
 mod overlay;
 mod preview;

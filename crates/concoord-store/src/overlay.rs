@@ -1,18 +1,33 @@
 //! The records as a worker sees them: those of the store, and its changes that are not there yet.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 use bytes::Bytes;
 
 use crate::changes::{Changes, NamedChanges, Versioned};
-use crate::key_range::KeyRange;
+use crate::key_range::{KeyRange, after};
+use crate::known_keys::KnownKeys;
 
 /// While a listing finds only deleted keys, it asks the store for ever more, up to so many.
 const ROUND_KEYS_MAX: usize = 4096;
 
+/// A listing that must ask the store gets at least so many keys, for later ones.
+const WIDE_KEYS: usize = 32;
+
+/// Once the known keys fill their memory, most of those would be forgotten unused. Then only one of so
+/// many listings gets them.
+const LISTINGS_PER_WIDE: u32 = 8;
+
+/// A longer listing is not remembered, since it would push out many short ones.
+const LEARNED_KEYS_MAX: usize = 1024;
+
 /// What [`Overlay::set`] has replaced.
-pub struct Replaced(Option<Option<Versioned>>);
+pub struct Replaced {
+    change: Option<Option<Versioned>>,
+    /// Whether the record existed, if that was known.
+    existed: Option<bool>,
+}
 
 /// Reads the latest records of a store, by the names of their tables.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if the store can't be read")]
@@ -31,24 +46,58 @@ pub struct Overlay<S> {
     handed_over: VecDeque<(u64, NamedChanges)>,
     /// The changes since.
     current: NamedChanges,
+    /// For each table, some of the keys as they are with all changes.
+    known: BTreeMap<String, KnownKeys>,
+    known_bytes_max: usize,
+    /// How often keys were not known.
+    misses: u32,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "reads fail if the source does")]
 impl<S: Source> Overlay<S> {
     /// Starts without changes.
     pub fn new(source: S) -> Self {
-        Self { source, handed_over: VecDeque::new(), current: NamedChanges::default() }
+        Self {
+            source,
+            handed_over: VecDeque::new(),
+            current: NamedChanges::default(),
+            known: BTreeMap::new(),
+            known_bytes_max: 0,
+            misses: 0,
+        }
+    }
+
+    /// Lets it remember ranges of keys, in about this much memory. Other changes of the store
+    /// than its own must then add or delete no key, unless [`Self::reset`] follows.
+    #[must_use]
+    pub fn remembering(self, known_bytes_max: usize) -> Self {
+        Self { known_bytes_max, ..self }
+    }
+
+    /// Returns the memory of the keys that it remembers.
+    pub fn known_bytes(&self) -> usize {
+        self.known.values().map(KnownKeys::bytes).sum()
     }
 
     /// Sets a record, or deletes it.
     pub fn set(&mut self, table: &str, key: Bytes, record: Option<Versioned>) -> Replaced {
-        Replaced(self.current.of(table).records.insert(key, record))
+        let existed = self.known.get_mut(table).and_then(|it| it.follow(&key, record.is_some()));
+        if existed == Some(false) {
+            self.evict_known();
+        }
+        Replaced { change: self.current.of(table).records.insert(key, record), existed }
     }
 
     /// Undoes the last change of a record. That must not have been handed over.
-    pub fn undo(&mut self, table: &str, key: Bytes, Replaced(earlier): Replaced) {
+    pub fn undo(&mut self, table: &str, key: Bytes, Replaced { change, existed }: Replaced) {
+        if let Some(known) = self.known.get_mut(table) {
+            match existed {
+                Some(existed) => drop(known.follow(&key, existed)),
+                None => known.forget(&key),
+            }
+        }
         let records = &mut self.current.of(table).records;
-        match earlier {
+        match change {
             Some(change) => records.insert(key, change),
             None => records.remove(&key),
         };
@@ -86,6 +135,7 @@ impl<S: Source> Overlay<S> {
     pub fn reset(&mut self) {
         self.handed_over.clear();
         self.current = NamedChanges::default();
+        self.known.clear();
     }
 
     /// Returns the patch after which the records are those of the store with only the `wanted` changes.
@@ -118,17 +168,92 @@ impl<S: Source> Overlay<S> {
 
     /// See [`Source::get`].
     pub fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>> {
-        let changed: Vec<_> = keys.iter().map(|key| self.changed(table, key)).collect();
-        let others = keys.iter().zip(&changed).filter(|(_, changed)| changed.is_none());
+        let at_hand: Vec<_> = keys.iter().map(|key| self.at_hand(table, key)).collect();
+        let others = keys.iter().zip(&at_hand).filter(|(_, record)| record.is_none());
         let others: Vec<Bytes> = others.map(|(key, _)| key.clone()).collect();
         let stored =
             if others.is_empty() { Vec::new() } else { self.source.get(table, &others)? };
+        // The record is probably about to be created, and its neighbours may be next.
+        if let ([key], [None]) = (&*others, &*stored)
+            && self.may_read_wide()
+        {
+            let alone = KeyRange { start: key.clone(), stop: after(key).into(), is_reverse: false };
+            self.learn_wide(table, &alone, 1)?;
+        }
         let mut stored = stored.into_iter();
-        Ok(changed.into_iter().map_while(|changed| changed.or_else(|| stored.next())).collect())
+        Ok(at_hand.into_iter().map_while(|record| record.or_else(|| stored.next())).collect())
+    }
+
+    /// Returns a record or its absence, unless only the store knows.
+    fn at_hand(&mut self, table: &str, key: &[u8]) -> Option<Option<Versioned>> {
+        let changed = self.changed(table, key);
+        changed.or_else(|| (!self.known.get_mut(table)?.has(key)?).then_some(None))
     }
 
     /// See [`Source::keys`].
     pub fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
+        let mut found = Vec::new();
+        let Some(unknown) = self.known_of(table).list(range, count, &mut found) else {
+            return Ok(found);
+        };
+        let wanted = count - found.len();
+        let read = if wanted > LEARNED_KEYS_MAX || self.known_bytes_max == 0 {
+            self.read_keys(table, &unknown, wanted)?
+        } else if self.may_read_wide() {
+            self.learn_wide(table, &unknown, wanted)?
+        } else {
+            self.learn(table, &unknown, wanted)?
+        };
+        found.extend(read.into_iter().filter(|key| unknown.contains(key)).take(wanted));
+        Ok(found)
+    }
+
+    fn known_of(&mut self, table: &str) -> &mut KnownKeys {
+        if !self.known.contains_key(table) {
+            self.known.insert(table.into(), KnownKeys::default());
+        }
+        self.known.get_mut(table).expect("it was just added")
+    }
+
+    fn may_read_wide(&mut self) -> bool {
+        self.misses = self.misses.wrapping_add(1);
+        let has_room = self.known_bytes() < self.known_bytes_max / 8 * 7;
+        has_room || (self.known_bytes_max > 0 && self.misses.is_multiple_of(LISTINGS_PER_WIDE))
+    }
+
+    /// As [`Self::learn`], but it may also return the keys that follow the range.
+    fn learn_wide(
+        &mut self,
+        table: &str,
+        range: &KeyRange,
+        count: usize,
+    ) -> io::Result<Vec<Bytes>> {
+        let wide = self.known_of(table).widened(range);
+        self.learn(table, &wide, count.max(WIDE_KEYS))
+    }
+
+    /// Reads the first keys of a range, and remembers them.
+    fn learn(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
+        let keys = self.read_keys(table, range, count)?;
+        let covered = match keys.last() {
+            Some(last) if keys.len() == count => range.split_after(last).0,
+            Some(_) | None => range.clone(),
+        };
+        self.known_of(table).learn(&covered, &keys);
+        self.evict_known();
+        Ok(keys)
+    }
+
+    fn evict_known(&mut self) {
+        while self.known_bytes() > self.known_bytes_max
+            && let Some(largest) = self.known.values_mut().max_by_key(|it| it.bytes())
+        {
+            largest.evict();
+        }
+    }
+
+    /// Merges the keys of the store with the changes.
+    fn read_keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
         let (mut found, mut left, mut size) = (Vec::new(), Some(range.clone()), count);
         while let Some(range) = left.take().filter(|it| !it.is_empty() && found.len() < count) {
             let stored = self.source.keys(table, &range, size)?;

@@ -122,7 +122,7 @@ pub(crate) struct Options {
     /// Log each call of a Python object that takes longer [default: 1s]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     slow_call: Option<Duration>,
-    /// The memory for Python objects that are not in use [default: 128MiB]
+    /// The memory for Python objects that are not in use [default: an eighth of the memory, at most 1GiB]
     ///
     /// This estimate leaves out objects above 1 MiB, and those changed since the last checkpoint.
     /// For tests, `'10 objects'` sets a number.
@@ -587,7 +587,7 @@ fn object(options: &Options, class: String, classes: &[String], python: PathBuf)
     {
         worker.breakpoint_lock = Some(PathBuf::from(console).with_file_name("breakpoint"));
     }
-    let usual_cache = if options.forgetful { CacheLimit::Bytes(0) } else { CacheLimit::default() };
+    let usual_cache = if options.forgetful { CacheLimit::Bytes(0) } else { worker.cache };
     worker.cache = options.cache.unwrap_or(usual_cache);
     if let Some(CacheLimit::Bytes(bytes)) = options.cache {
         warn_if_tiny("--cache", Some(bytes), "each call loads its object");

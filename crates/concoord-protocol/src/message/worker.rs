@@ -37,6 +37,15 @@ pub enum CacheLimit {
     Objects(u64),
 }
 
+impl CacheLimit {
+    /// Returns the default for a replica that may use so many bytes: an eighth, and at most 1 GiB. With
+    /// more, calls would wait too long for a fork, or for the growth of the cache's table.
+    #[must_use]
+    pub fn for_memory(bytes: u64) -> Self {
+        Self::Bytes((bytes / 8).min(1 << 30))
+    }
+}
+
 impl Default for CacheLimit {
     fn default() -> Self {
         Self::Bytes(128 << 20)

@@ -14,6 +14,7 @@ mod instance_cache;
 pub(crate) mod key_kinds;
 pub(crate) mod keys;
 pub(crate) mod mappings;
+mod named_objects;
 pub(crate) mod pairs;
 pub(crate) mod patch;
 mod record_cache;

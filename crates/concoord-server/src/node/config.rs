@@ -234,7 +234,7 @@ impl WorkerSpec {
             load_timeout: Duration::from_secs(60),
             apply_timeout: Duration::from_secs(30),
             slow_call: Duration::from_secs(1),
-            cache: CacheLimit::default(),
+            cache: CacheLimit::for_memory(concoord_os::memory_limit()),
             is_renewed: false,
             spool_folder: None,
             breakpoint_lock: None,

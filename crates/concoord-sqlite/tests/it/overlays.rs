@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io::Write;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use crate::support::{Place, Records, fill, head, key, read, record, seeds};
 
 with_each_backend! {
     overlay_reads_the_same_whenever_the_store_takes_its_changes,
+    known_keys_need_no_request_and_stay_within_their_memory,
     large_records_come_in_several_answers,
     read_without_an_answer_fails,
 }
@@ -42,7 +44,7 @@ fn serve(
 }
 
 fn overlay_reads_the_same_whenever_the_store_takes_its_changes(place: Place) {
-    seeds(4, |random| {
+    seeds(12, |random| {
         let store = place.store();
         let tables = Tables::from(["a", "b"].map(|name| (name.into(), Default::default())));
         let empty = Checkpoint { tables: tables.clone(), ..Checkpoint::default() };
@@ -51,7 +53,9 @@ fn overlay_reads_the_same_whenever_the_store_takes_its_changes(place: Place) {
         let take = || waiting.lock().unwrap().pop_front().map(|it| store.commit(&it).unwrap());
         let mut timing = random.fork();
         let meanwhile = || drop((timing.u8(..12) == 0).then(take));
-        serve(&store, &tables, meanwhile, |mut worker| {
+        serve(&store, &tables, meanwhile, |worker| {
+            let known_bytes = [0, 3000, 20_000, usize::MAX][random.usize(..4)];
+            let mut worker = worker.remembering(known_bytes);
             let mut state = read(&head(&store));
             for index in 1..2000 {
                 let name = ["a", "b"][random.usize(..2)];
@@ -89,6 +93,9 @@ fn step(random: &mut Rng, worker: &mut Worker, name: &str, records: &mut Records
         }
         6 => {
             let replaced = worker.set(name, first.clone(), random.bool().then(|| record(random)));
+            if random.bool() {
+                worker.keys(name, &KeyRange::with_prefix(b"", &first), 2).unwrap();
+            }
             worker.undo(name, first, replaced);
         }
         5 => {
@@ -98,7 +105,7 @@ fn step(random: &mut Rng, worker: &mut Worker, name: &str, records: &mut Records
         }
         _ => {
             let range = KeyRange { start: first, stop: key(random), is_reverse: random.bool() };
-            let count = [0, 1, 2, 7, usize::MAX][random.usize(..5)];
+            let count = [0, 1, 2, 7, 200, usize::MAX][random.usize(..6)];
             let mut expected: Vec<_> = records
                 .keys()
                 .filter(|key| (&range.start..&range.stop).contains(key))
@@ -111,6 +118,39 @@ fn step(random: &mut Rng, worker: &mut Worker, name: &str, records: &mut Records
             assert_eq!(worker.keys(name, &range, count).unwrap(), expected);
         }
     }
+}
+
+fn known_keys_need_no_request_and_stay_within_their_memory(place: Place) {
+    const BYTES_MAX: usize = 50_000;
+    let store = place.store();
+    fill(&store, 0..5000, 1).unwrap();
+    let mut records = read(&head(&store)).remove("t").unwrap();
+    let stored: Vec<Bytes> = records.keys().cloned().collect();
+    let requests = AtomicUsize::new(0);
+    let work = |worker: Worker| {
+        let mut worker = worker.remembering(BYTES_MAX);
+        let page = KeyRange::with_prefix(b"", &stored[100]);
+        assert_eq!(worker.keys("t", &page, 20).unwrap(), stored[100..120]);
+        for number in 0..300_u16 {
+            let new = Bytes::from([&*stored[110], &number.to_be_bytes()].concat());
+            assert_eq!(worker.get("t", std::slice::from_ref(&new)).unwrap(), [None]);
+            let record = records[&stored[0]].clone();
+            worker.set("t", new.clone(), Some(record.clone()));
+            records.insert(new, record);
+        }
+        assert!(
+            worker.keys("t", &page, 320).unwrap().iter().eq(records.keys().skip(100).take(320))
+        );
+        assert_eq!(requests.load(Ordering::Relaxed), 1);
+        for stop in stored.iter().step_by(90) {
+            let range = KeyRange { start: Bytes::new(), stop: stop.clone(), is_reverse: true };
+            let expected = records.range(..stop.clone()).rev().take(300).map(|(key, _)| key);
+            assert!(worker.keys("t", &range, 300).unwrap().iter().eq(expected));
+            assert!(worker.known_bytes() <= BYTES_MAX);
+        }
+    };
+    let count = || drop(requests.fetch_add(1, Ordering::Relaxed));
+    serve(&store, head(&store).tables(), count, work);
 }
 
 fn large_records_come_in_several_answers(place: Place) {

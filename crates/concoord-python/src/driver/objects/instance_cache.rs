@@ -17,6 +17,10 @@ pub(super) const RESIDENT_BYTES: usize = 1 << 20;
 const OBJECT_BYTES: usize = 1500;
 const BYTES_FACTOR: usize = 6;
 
+/// A full collection of garbage visits each instance, while calls wait. So up to the largest default of the
+/// limit, only this many are kept. Further small objects stay in the cache as records.
+const INSTANCES_PER_GIB: usize = 130_000;
+
 /// Garbage is collected once the records of dropped instances exceed this size and the cache.
 const GARBAGE_BYTES_MIN: usize = 32 << 20;
 
@@ -46,6 +50,13 @@ impl InstanceCache {
     pub(super) const fn limit(&self) -> usize {
         let (CacheLimit::Bytes(limit) | CacheLimit::Objects(limit)) = self.limit;
         limit as usize
+    }
+
+    fn count_max(&self) -> usize {
+        match self.limit {
+            CacheLimit::Bytes(bytes) => INSTANCES_PER_GIB * bytes.div_ceil(1 << 30).max(1) as usize,
+            CacheLimit::Objects(_) => usize::MAX,
+        }
     }
 
     /// Returns how much of the limit an object takes.
@@ -98,7 +109,7 @@ impl InstanceCache {
         let evicted = self.state.with(|state| {
             let mut evicted = Vec::new();
             state.size += self.size_of(object);
-            while state.size + taken > self.limit()
+            while (state.size + taken > self.limit() || state.evictable.len() >= self.count_max())
                 && let Some((_, oldest)) = state.evictable.pop_front()
             {
                 state.size -= self.size_of(&oldest);

@@ -21,6 +21,14 @@ const BYTES_PER_OBJECT: u64 = 1 << 10;
 /// What the number of a class and the length of a key take.
 const ID_BYTES: usize = 4;
 
+/// Returns the memory for all that a worker keeps.
+pub(super) const fn bytes_of(limit: CacheLimit) -> usize {
+    match limit {
+        CacheLimit::Bytes(bytes) => bytes as usize,
+        CacheLimit::Objects(count) => count.saturating_mul(BYTES_PER_OBJECT) as usize,
+    }
+}
+
 /// A record in one allocation: the number of its class, the length of its key, its key, its version
 /// and its value.
 struct Packed(Box<[u8]>);
@@ -74,16 +82,12 @@ pub(super) struct RecordCache {
 impl RecordCache {
     /// Takes at most five eighths of the limit. Instances get what it does not use.
     pub(super) fn new(limit: CacheLimit) -> Self {
-        let bytes_max = match limit {
-            CacheLimit::Bytes(bytes) => bytes / 8 * 5,
-            CacheLimit::Objects(count) => count.saturating_mul(BYTES_PER_OBJECT),
-        };
         Self {
             records: HashTable::new(),
             hasher: RandomState::default(),
             evictions: 0,
             bytes: 0,
-            bytes_max: bytes_max as usize,
+            bytes_max: bytes_of(limit) / 8 * 5,
         }
     }
 

@@ -13,12 +13,18 @@ use foldhash::HashMap;
 use postcard::ser_flavors::Size;
 
 use super::keys;
-use super::record_cache::RecordCache;
+use super::record_cache::{RecordCache, bytes_of};
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::Class;
 use crate::driver::pickles;
 
 const PAGE_KEYS: usize = 4096;
+
+/// Ranges of keys take at most this part of the cache.
+const KEYS_DIVISOR: usize = 8;
+
+/// So many objects of a step are enough to learn from.
+const READ_ALONE_MAX: usize = 16;
 
 /// The store of the replica. `LocalObjects` has none, so all its records are changes.
 struct Store(Option<Remote<PolledSocket>>);
@@ -47,16 +53,18 @@ struct State {
     cache: RecordCache,
     /// What was read ahead for the running request.
     fetched: HashMap<RecordId, Option<Versioned>>,
+    /// The objects that were neither in the cache nor read ahead.
+    read_alone: Vec<RecordId>,
     /// How many savepoints are open.
     savepoints: usize,
     /// The changes since the first of them.
     undo_log: Vec<Change>,
 }
 
-#[derive(PartialEq, Eq, Hash)]
-struct RecordId {
-    class: usize,
-    key: Bytes,
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct RecordId {
+    pub(super) class: usize,
+    pub(super) key: Bytes,
 }
 
 struct Change {
@@ -86,6 +94,7 @@ impl Records {
             state.overlay.reset();
             state.cache = RecordCache::new(state.limit);
             state.fetched.clear();
+            state.read_alone.clear();
         });
     }
 
@@ -94,7 +103,7 @@ impl Records {
     }
 
     pub(super) fn cached_bytes(&self) -> usize {
-        self.0.with(|state| state.cache.bytes())
+        self.0.with(|state| state.cache.bytes() + state.overlay.known_bytes())
     }
 
     pub(crate) fn get(&self, class: &Class, key: Bytes) -> Option<Versioned> {
@@ -104,6 +113,9 @@ impl Records {
             }
             let id = RecordId { class: class.number, key };
             let record = state.fetched.remove(&id).unwrap_or_else(|| {
+                if id.key.starts_with(keys::OBJECT) && state.read_alone.len() < READ_ALONE_MAX {
+                    state.read_alone.push(id.clone());
+                }
                 let mut found = state.read(class, std::slice::from_ref(&id.key));
                 found.pop().flatten()
             });
@@ -121,6 +133,11 @@ impl Records {
                 state.fetched.insert(RecordId { class: class.number, key }, record);
             }
         });
+    }
+
+    /// Returns the first objects that were read by themselves since the last call of this.
+    pub(super) fn take_read_alone(&self) -> Vec<RecordId> {
+        self.0.with(|state| std::mem::take(&mut state.read_alone))
     }
 
     pub(super) fn forget_fetched(&self) {
@@ -277,10 +294,11 @@ impl Records {
 impl State {
     fn new(store: Store, limit: CacheLimit) -> Self {
         Self {
-            overlay: Overlay::new(store),
+            overlay: Overlay::new(store).remembering(bytes_of(limit) / KEYS_DIVISOR),
             limit,
             cache: RecordCache::new(limit),
             fetched: HashMap::default(),
+            read_alone: Vec::new(),
             savepoints: 0,
             undo_log: Vec::new(),
         }

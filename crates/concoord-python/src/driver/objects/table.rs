@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use concoord_protocol::message::MethodCall;
+use foldhash::HashSet;
 use pyo3::prelude::*;
 
 use super::backlog::Backlog;
@@ -14,7 +16,8 @@ use super::changed::Changed;
 use super::headers::Headers;
 use super::instance_cache::InstanceCache;
 use super::keys;
-use super::records::Records;
+use super::named_objects::NamedObjects;
+use super::records::{RecordId, Records};
 use super::type_list::TypeLists;
 use super::wait_indexes::WaitIndexes;
 use crate::driver::activity::Activity;
@@ -49,6 +52,7 @@ pub(crate) struct Objects {
     wait_indexes: WaitIndexes,
     changed: Changed,
     cache: InstanceCache,
+    named: NamedObjects,
     backlog: Backlog,
     types: TypeLists,
     rules: Exclusive<Rules>,
@@ -71,6 +75,7 @@ impl Objects {
             wait_indexes: WaitIndexes::new(Arc::clone(&records)),
             changed: Changed::default(),
             cache: InstanceCache::new(records.cache_limit()),
+            named: NamedObjects::default(),
             backlog: Backlog::default(),
             types: TypeLists::load(&classes.as_loaded, &headers, &records),
             rules: Exclusive::default(),
@@ -189,6 +194,8 @@ impl Objects {
     pub(crate) fn fetch(&self, wanted: &[Key]) {
         let is_missing = |key: &&Key| self.in_memory(key).is_none() && !self.is_set_aside(key);
         let mut missing: Vec<_> = wanted.iter().filter(is_missing).collect();
+        let mut seen = HashSet::default();
+        missing.retain(|key| seen.insert(*key));
         missing.sort_by_key(|key| key.class.number);
         self.records.forget_fetched();
         for of_class in missing.chunk_by(|one, other| one.class.number == other.class.number) {
@@ -196,6 +203,21 @@ impl Objects {
                 let record_keys = of_class.iter().map(|key| keys::object(&key.name));
                 self.records.fetch(&first.class, record_keys.collect());
             }
+        }
+    }
+
+    /// Notes which arguments of a call have named the objects that it had to read by themselves.
+    pub(crate) fn learn_names(&self, call: Option<&MethodCall>) {
+        let read_alone = self.records.take_read_alone();
+        let Some(call) = call.filter(|_| !read_alone.is_empty()) else { return };
+        let key_of = |RecordId { class, key }: &RecordId| {
+            Some(Key::new(self.classes.as_loaded.get(*class)?, keys::name(key)))
+        };
+        let is_other =
+            |key: &Key| *key.name != call.object.name || key.class.name != call.object.class;
+        let others: Vec<_> = read_alone.iter().filter_map(key_of).filter(is_other).collect();
+        if !others.is_empty() {
+            self.named.learn(call, &others);
         }
     }
 
