@@ -5,6 +5,7 @@ This is the one place that knows the class `Jobs` of release 2.1, which a cluste
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import enum
 import logging
@@ -32,7 +33,9 @@ from concoord.object._jobterms import SIGNAL, SLEEP, STEP, Step
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from concurrent.futures import Future
 
+    from concoord._jobs.shared_stores import SharedStores
     from concoord.object._jobterms import Outcome, StepKey, Wait
 
 PASSING = (
@@ -65,7 +68,9 @@ class Phase(enum.IntEnum):
 class JobLease:
     """A job that `take` has returned. Each call raises `JobInterrupted` once the job has left."""
 
-    def __init__(self, client: Any, taken: dict[str, Any]) -> None:
+    def __init__(
+        self, client: Any, taken: dict[str, Any], shared: SharedStores | None = None
+    ) -> None:
         """Take a `Client`, or what a unit test has in its place."""
         self.client, self.taken = client, taken
         self.scheduler: ThreadScheduler | LoopScheduler = ThreadScheduler()
@@ -73,6 +78,9 @@ class JobLease:
         self.is_lost = False
         self._session = client.health()[2]
         self._reached = [Phase.WORKING]
+        self._shared = shared
+        self._last_shared: Future[bool] | None = None
+        """Later calls wait for this one, even if the step that has made it was cancelled."""
 
     @property
     def phase(self) -> Phase:
@@ -117,12 +125,29 @@ class JobLease:
     async def store(self, steps: list[Step], warnings: list[str]) -> None:
         """Store outcomes and warnings. The old class takes only results."""
         if not self.has_old_class:
+            if not warnings and await self._store_with_others(steps):
+                return
             with self._if_allowed():
                 await self._demand("store", list(map(tuple, steps)), warnings)
                 return
         for it in steps:
             if it.kind == STEP:
                 await self._demand("store_step", it.former_name or it.name, it.result, it.seconds)
+
+    async def _store_with_others(self, stored: list[Step] | bytes) -> bool:
+        await self._await_shared(self._last_shared)
+        if self._shared is None or self.has_old_class or self.phase is Phase.LEFT:
+            return False
+        self._last_shared = self._shared.submit(self.taken["id"], self.taken["token"], stored)
+        return await self._await_shared(self._last_shared)
+
+    async def _await_shared(self, call: Future[bool] | None) -> bool:
+        """Return whether a shared call has stored the steps. A cancellation lets it go on."""
+        if call is None:
+            return False
+        if isinstance(self.scheduler, LoopScheduler) and not call.done():
+            await asyncio.shield(asyncio.wrap_future(call))
+        return call.result()
 
     async def poll(self, waits: list[Wait], number: int, *, may_suspend: bool) -> Step | None:
         """Return the outcome of the first wait, if any. The old class knows only that wait."""
@@ -147,7 +172,10 @@ class JobLease:
 
     async def finish(self, result: bytes) -> None:
         """End the job."""
-        await self._leave("finish", result)
+        async with self.scheduler.lock:
+            if not await self._store_with_others(result):
+                await self._demand("finish", result)
+            self.enter(Phase.LEFT)
 
     async def fail(
         self, error: str, traceback: str, retried: list[StepKey], *, is_fatal: bool
@@ -188,6 +216,7 @@ class JobLease:
 
     async def _call(self, method: str, *args: Any) -> Any:
         args = self.taken["id"], self.taken["token"], *args
+        await self._await_shared(self._last_shared)
         while self.phase is not Phase.LEFT:
             try:
                 with outside_of_block():

@@ -29,6 +29,7 @@ from concoord._duration import Duration, to_seconds
 from concoord._jobs import django_connections, execution, step_threads
 from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
 from concoord._jobs.scheduler import LoopScheduler
+from concoord._jobs.shared_stores import SharedStores
 from concoord._jobs.start import JOBS
 from concoord._jobs.threads import Threads
 from concoord.exception import ClosedError, ConcoordError
@@ -74,6 +75,7 @@ class Worker:
         self._warned: set[str | None] = set()
         """The tasks that have had a job with another `per_key`, and None for an old class."""
         self._threads = Threads()
+        self._stores = SharedStores(self._client, lambda: len(self._running))
         self._has_room = asyncio.Event()
         self._stopped: futures.Future[BaseException | None] = futures.Future()
         self._ends_processes = False
@@ -99,6 +101,7 @@ class Worker:
         log.info(
             "the worker %s of %r starts with the tasks %s", self._name, self._client.name, tasks
         )
+        self._stores.start()
         taking, watching = self._spawn(self._take_forever()), self._spawn(self._watch_forever())
         try:
             if (error := await asyncio.wrap_future(self._stopped)) is not None:
@@ -112,6 +115,7 @@ class Worker:
             finally:
                 watching.cancel()
                 self._threads.close()
+                self._stores.close()
                 await self._hand_back(taking)
                 log.info("the worker %s has stopped", self._name)
 
@@ -228,7 +232,7 @@ class Worker:
 
     def _begin(self, taken: dict[str, Any]) -> None:
         loop, task = asyncio.get_running_loop(), self._tasks[taken["task"]]
-        run = task._new_run(JobLease(self._client, taken))  # noqa: SLF001 - of this package
+        run = task._new_run(JobLease(self._client, taken, self._stores))  # noqa: SLF001 - of this package
         self._warn_once(task, run)
         work: asyncio.Future[None]
         if task.is_async:

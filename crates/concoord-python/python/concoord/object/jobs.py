@@ -346,11 +346,16 @@ class Jobs:
             if not (job := _held(id, token)):
                 return False
             job.warn(warnings)
-        # This is the most frequent call, so it saves the inner call of `_held`.
-        try:
-            return all(_job(id).store(token, *it) for it in steps)
-        except QuotaError:  # the job was deleted, and can't be created
-            return False
+        return _store(id, token, steps)
+
+    @concoord.atomic
+    def store_all(self, jobs: list[Any]) -> list[bool]:
+        """For workers: do `store` or `finish` for several jobs.
+
+        Each has its id, its token, and either a list of steps or its result.
+        """
+        check_number("the number of jobs", len(jobs), 0, COUNT_MAX)
+        return [(self._finish if isinstance(it[2], bytes) else _store)(*it) for it in jobs]
 
     @concoord.atomic
     def poll(
@@ -412,8 +417,7 @@ class Jobs:
     @concoord.atomic
     def finish(self, id: str, token: int, result: bytes) -> bool:
         """For workers: store the result of a job. Return False if the token is no longer valid."""
-        job = _held(id, token)
-        return job is not None and self._move(job.finish(_encoded(result), self.keep))
+        return self._finish(id, token, result)
 
     @concoord.atomic
     def fail(
@@ -479,6 +483,10 @@ class Jobs:
                 f"whose names begin with {_name_of('')!r}"
             )
             raise RefusedError(message)
+
+    def _finish(self, id: str, token: int, result: bytes) -> bool:
+        job = _held(id, token)
+        return job is not None and self._move(job.finish(_encoded(result), self.keep))
 
     def _forget_planner(self, session: int) -> None:
         self.planners.discard(session)
@@ -670,6 +678,14 @@ def _existing(id: str) -> StoredJob:
 def _held(id: str, token: int) -> StoredJob | None:
     job = _job(id)
     return job if job.is_held(token) else None
+
+
+def _store(id: str, token: int, steps: list[Any]) -> bool:
+    # This is the most frequent call, so it saves the inner call of `_held`.
+    try:
+        return all(_job(id).store(token, *it) for it in steps)
+    except QuotaError:  # the job was deleted, and can't be created
+        return False
 
 
 def _outcome(id: str) -> Outcome:
