@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pyo3::exceptions::{PyRuntimeError, PyTypeError};
 use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyList, PyString, PyTuple};
 
 use super::classes::{Key, Method, REMOVING_HOOK};
@@ -45,6 +46,7 @@ pub(super) fn deliverable<'py>(
     instance: &Any<'py>,
     result: Any<'py>,
 ) -> PyResult<Any<'py>> {
+    static COUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let is_usual = is_scalar(&result)
         || result.is_exact_instance_of::<PyList>()
         || result.is_exact_instance_of::<PyDict>()
@@ -53,7 +55,7 @@ pub(super) fn deliverable<'py>(
         return Ok(result);
     }
     let py = result.py();
-    let count = py.import("sys")?.getattr("getrefcount")?;
+    let count = COUNT.import(py, "sys", "getrefcount")?;
     let unshared: usize = count.call1((&PyList::empty(py),))?.extract()?;
     let is_shared = count.call1((&result,))?.extract::<usize>()? > unshared;
     runner.host().deliverable(py, instance, &result, is_shared, frame.route.depth > 0)

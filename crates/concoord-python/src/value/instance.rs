@@ -3,7 +3,9 @@
 
 use concoord_protocol::value::{Instance, InstanceKind, Value};
 use pyo3::exceptions::PyValueError;
+use pyo3::intern;
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::PyList;
 
 use super::{Decoder, Encoder, Unencodable, Written};
@@ -14,11 +16,21 @@ pub(super) type Named<'py> = Vec<(String, Bound<'py, PyAny>)>;
 /// Kind, hashable, ordered, module, name, fields, other attributes.
 type Parts<'py> = (usize, bool, bool, String, String, Named<'py>, Named<'py>);
 
+/// An import for each instance would take longer than its conversion.
+fn in_python(py: Python<'_>) -> PyResult<&Bound<'_, PyModule>> {
+    static MODULE: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
+    let import = || py.import("concoord._values.instances").map(Bound::unbind);
+    Ok(MODULE.get_or_try_init(py, import)?.bind(py))
+}
+
 impl<'py> Encoder<'py> {
     /// Writes a dataclass, model, named tuple or enum member. Any other object may be a common value.
     pub(super) fn instance(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
-        let records = object.py().import("concoord._values.instances")?;
-        let parts = records.call_method1("serialize", (object,))?.extract::<Option<Parts<'_>>>()?;
+        let py = object.py();
+        let records = in_python(py)?;
+        let parts = records
+            .call_method1(intern!(py, "serialize"), (object,))?
+            .extract::<Option<Parts<'_>>>()?;
         let Some(parts) = parts else {
             let advice = records.call_method1("advice", (object,))?.extract::<Option<String>>()?;
             return self.common(object, depth, Unencodable::class(&object.get_type(), advice));
@@ -64,7 +76,7 @@ impl Decoder {
         let uncompared = self.attributes(py, uncompared)?;
         let is_argument = self == Self::Checking;
         let parts = (kind, hashable, ordered, module, name, fields, uncompared, is_argument);
-        py.import("concoord._values.instances")?.call_method1("deserialize", parts)
+        in_python(py)?.call_method1(intern!(py, "deserialize"), parts)
     }
 
     pub(super) fn attributes<'py>(

@@ -218,10 +218,10 @@ class ObjectWaits:
         if not self._has_immutable_calls:
             self._has_immutable_calls = all(map(_is_immutable, self.parked.values()))
         is_enough = self._has_immutable_calls and not self.owned
-        for timer in *self.timers, *(it for it, _ in self._failed):
-            is_enough = (
-                is_enough and not timer.kwargs and UNCHANGING.issuperset(map(type, timer.args))
-            )
+        failed = [it for it, _ in self._failed] if self._failed else ()
+        for timer in *self.pending, *self._lost.values(), *failed:
+            if timer.kwargs or (timer.args and not UNCHANGING.issuperset(map(type, timer.args))):
+                is_enough = False
         copies = self.parked.copy(), self.pending.copy(), self.owned.copy(), self._lost.copy()
         return StateCopy((*copies, self.last_number, *self._failed), not is_enough)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import inspect
 from typing import Any
 
@@ -45,13 +46,21 @@ def attributes(cls: Any) -> list[Attribute]:
 
 def take_apart(value: Any) -> Parts:
     """Return the fields by which an instance compares, and all other attributes."""
-    fields = {field.name: field for field in dataclasses.fields(value)}
-    # A field may not be set yet.
-    present = {name: getattr(value, name) for name in fields if hasattr(value, name)}
-    compared = [(name, each) for name, each in present.items() if fields[name].compare]
-    others = [(name, each) for name, each in present.items() if not fields[name].compare]
-    is_ordered = inspect.getattr_static(type(value), "__dataclass_params__").order
+    fields, is_ordered = _description(type(value))
+    compared: list[tuple[str, Any]] = []
+    others: list[tuple[str, Any]] = []
+    for name, is_compared in fields.items():
+        # A field may not be set yet.
+        if hasattr(value, name):
+            (compared if is_compared else others).append((name, getattr(value, name)))
     return Parts(DATACLASS, is_ordered, compared, others + undeclared(value, fields))
+
+
+@functools.lru_cache(maxsize=1024)
+def _description(cls: type) -> tuple[dict[str, bool], bool]:
+    """Return for each field whether it is compared, and whether instances are ordered."""
+    fields = {field.name: field.compare for field in dataclasses.fields(cls)}
+    return fields, inspect.getattr_static(cls, "__dataclass_params__").order
 
 
 def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:

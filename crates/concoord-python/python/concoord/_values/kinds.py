@@ -29,6 +29,7 @@ is_model, is_named_tuple = pydantic_models.matches, named_tuples.matches
 _WITH_ATTRIBUTES: list[Adapter] = [data_classes, pydantic_models, attrs_classes]
 
 
+@functools.lru_cache(maxsize=1024)
 def adapter_of(cls: type) -> Adapter | None:
     """Return the adapter that sends the instances of a class, if they can be sent."""
     # The attributes of a list, for example, are not all that it contains.

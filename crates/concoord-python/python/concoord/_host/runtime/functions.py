@@ -8,7 +8,7 @@ import gc
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord import _forwarding
-from concoord._facets import MISSING, OPERATORS, declared, has_operator
+from concoord._facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
 from concoord._host import caller_warnings, rules
 from concoord._host.runtime import copies, determinism, scope
 from concoord._host.runtime.callers import Caller
@@ -16,6 +16,7 @@ from concoord._in_process import InProcess
 from concoord._interface import ATOMIC, is_declared_explicit
 from concoord._old_names import keep_old_name
 from concoord._values.iterators import as_argument, is_iterator
+from concoord._values.marks import Mark
 from concoord._waits import add_timer, check_timer
 
 if TYPE_CHECKING:
@@ -34,6 +35,9 @@ _FURTHER_OPERATORS = OPERATORS - {
     "__call__", "__next__", "__index__",
 }  # fmt: skip
 """With the last three, a reference would be sent or used as a function, an iterator or a number."""
+
+_NO_ITERATORS = copies.IMMUTABLE | {list, tuple, dict}
+_ITSELF = Mark.ITSELF
 
 NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and get it in a method"
 NOT_WITHOUT_CALL = "a constructor also runs without a call of a client: use {} in a method"
@@ -67,7 +71,9 @@ def atomic(method: F) -> F:
         # Outside of a replicated state there is nothing to undo.
         if scope.running is None and not determinism.is_version_1():
             return method(*args, **kwargs)
-        return running_for("concoord.atomic").run_atomic(run, method, args, kwargs)
+        return (scope.running or running_for("concoord.atomic")).run_atomic(
+            run, method, args, kwargs
+        )
 
     setattr(run, ATOMIC, True)
     return cast("F", run)
@@ -87,8 +93,9 @@ def get(cls: type[T], name: ObjectName = "", **arguments: Any) -> T:
     """
     if not rules.current.has_facets and arguments:
         raise TypeError(f"get() got an unexpected keyword argument {next(iter(arguments))!r}")
-    text: Any = _forwarding.name_text(name) if rules.current.has_facets else name
-    running_for("concoord.get").check_get(cls, text)
+    is_converted = type(name) is not str and rules.current.has_facets
+    text: Any = _forwarding.name_text(name) if is_converted else name
+    (scope.running or running_for("concoord.get")).check_get(cls, text)
     reference = Reference(cls, text)
     if arguments and is_declared_explicit(cls):
         raise TypeError(f"objects of {cls.__name__} need concoord.create(proxy, ...)")
@@ -267,7 +274,24 @@ def _with_operators(cls: type) -> type[Reference]:
             members[name] = _loop(name) if name in _LOOPS else _forwarding.operator(name)
         elif declared(cls, name) is None:
             members[name] = None
+    # `__getattr__` would find these, too, but examine the class for each call.
+    for name in sorted({it for base in cls.__mro__ for it in vars(base) if it[:1] != "_"}):
+        if kind_of(cls, name) is Kind.ORDINARY:
+            members[name] = _method(name)
     return cast("type[Reference]", type(Reference.__name__, (Reference,), members))
+
+
+def _method(name: str) -> property:
+    return property(lambda reference: functools.partial(_call_method, reference, name))
+
+
+def _call_method(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
+    if kwargs or not _NO_ITERATORS.issuperset(map(type, args)):
+        return _forwarding.call(reference, method, *args, **kwargs)
+    cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
+    running = scope.running or running_for("concoord.get")
+    result = running.call(cls, name, method, args, kwargs)
+    return reference if result is _ITSELF else result
 
 
 class _Indexed:

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 PATH_CHARS_MAX = 1000
 
+_WITHOUT_ATTRIBUTES = IMMUTABLE | {list, tuple, dict, set}
+
 
 def dump_pair(pair: Any, is_data_only: bool) -> bytes:
     """Return the record of an item or of an entry. Raise an error unless it can be loaded."""
@@ -76,7 +78,7 @@ def _nearby_paths(instance: Any, wanted: set[int]) -> dict[int, str]:
             continue
         attributes = reader.__get__(value)
         for name, part in attributes.items() if type(attributes) is dict else ():
-            if type(part) in IMMUTABLE or type(name) is not str or id(part) in seen:
+            if type(part) in _WITHOUT_ATTRIBUTES or type(name) is not str or id(part) in seen:
                 continue
             seen.add(id(part))
             if type(part) is not SortedDict:
