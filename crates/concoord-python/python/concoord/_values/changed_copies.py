@@ -142,7 +142,7 @@ def slots_of(cls: type) -> list[Any]:
 
 
 def _attributes(instance: Any) -> dict[str, Any]:
-    cls = type(instance)
+    cls: Any = type(instance)
     found = dict(object.__getattribute__(instance, "__dict__")) if cls.__dictoffset__ else {}
     # The members of classes in C may be new objects each time.
     for slot in (it for it in slots_of(cls) if hasattr(it.__objclass__, "__slots__")):

@@ -46,7 +46,8 @@ def attributes(cls: Any) -> list[Attribute]:
 
 def take_apart(value: Any) -> Parts:
     """Return the fields by which an instance compares, and all other attributes."""
-    fields, is_ordered = _description(type(value))
+    cls: Any = type(value)
+    fields, is_ordered = _description(cls)
     compared: list[tuple[str, Any]] = []
     others: list[tuple[str, Any]] = []
     for name, is_compared in fields.items():

@@ -164,7 +164,7 @@ def _freeze_attributes(value: Any, seen: _Seen) -> None:
 
 
 def _freeze_ordinary(value: Any, seen: _Seen) -> None:
-    cls = type(value)
+    cls: Any = type(value)
     if cls.__dictoffset__:
         vars(value).update({name: _frozen(it, seen) for name, it in vars(value).items()})
     for slot in changed_copies.slots_of(cls):

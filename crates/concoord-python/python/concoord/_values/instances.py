@@ -102,7 +102,7 @@ def as_arguments_for(modules: Container[str]) -> Iterator[None]:
         _local_modules.reset(before)
 
 
-def can_encode(cls: type) -> bool:
+def can_encode(cls: Any) -> bool:
     """Return whether instances of exactly this class have an encoding, if their parts have one."""
     return cls in _EXACT or issubclass(cls, BaseException) or adapter_of(cls) is not None
 
