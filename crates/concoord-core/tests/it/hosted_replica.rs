@@ -905,6 +905,6 @@ fn leader_asks_for_a_turn_at_the_end_of_its_collecting() {
     harness.now = end;
     harness.turn();
     let [_, Persist { records, .. }] = &*harness.persists else { panic!("it has not proposed") };
-    assert_eq!(records.iter().filter(|record| is_entry(record)).count(), 1);
+    assert_eq!(records.len(), 1, "the three calls share an entry");
     assert_eq!(harness.replica.next_timer(), None);
 }

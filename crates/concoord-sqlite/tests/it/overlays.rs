@@ -149,7 +149,9 @@ fn known_keys_need_no_request_and_stay_within_their_memory(place: Place) {
             assert!(worker.known_bytes() <= BYTES_MAX);
         }
     };
-    let count = || drop(requests.fetch_add(1, Ordering::Relaxed));
+    let count = || {
+        requests.fetch_add(1, Ordering::Relaxed);
+    };
     serve(&store, head(&store).tables(), count, work);
 }
 
