@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::limits::ORIGIN_TEXT_BYTES_MAX;
-use crate::value::common::Lack;
 
 /// The id of a client's session, the replicated record that makes its calls take effect exactly
 /// once. A log entry assigns it, so it is unique in the cluster.
@@ -60,6 +59,15 @@ impl Origin {
         }
         self
     }
+}
+
+/// Why a client gets no common values, such as a `deque`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lack {
+    /// It is older than release 2.3.
+    Release,
+    /// Its token lacks the right. It still gets marks, such as that for the object itself.
+    Right,
 }
 
 /// An [`Origin`] that is encoded once, for all calls of its session. The default is an unknown one.

@@ -6,12 +6,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use concoord_protocol::call::{Call, CallId, ConnectionId, ObjectName, Origin, SessionId};
+use concoord_protocol::call::{Call, CallId, ConnectionId, Lack, ObjectName, Origin, SessionId};
 use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::limits::ENTRY_FULL_BYTES;
 use concoord_protocol::quota::{PerQuota, Refusing};
 use concoord_protocol::unit::{Attempt, Culprit};
-use concoord_protocol::value::common::Lack;
 use concoord_protocol::view::ReplicaId;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use concoord_protocol::call::{Call, EncodedOrigin, IdempotencyKey, ObjectName, Outcome, Refusal};
+use concoord_protocol::call::{
+    Call, EncodedOrigin, IdempotencyKey, Lack, ObjectName, Outcome, Refusal,
+};
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::events;
 use concoord_protocol::facet::Facet;
@@ -14,7 +16,6 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::restore::Phase;
 use concoord_protocol::search::Search;
 use concoord_protocol::state_part::StatePart;
-use concoord_protocol::value::common::Lack;
 use concoord_protocol::value::{Arguments, Exception, SizeLimit, Value};
 use concoord_protocol::version::Version;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::address::Address;
-use concoord_protocol::call::{CallId, ConnectionId, ObjectName, Origin};
+use concoord_protocol::call::{CallId, ConnectionId, Lack, ObjectName, Origin};
 use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::history::Batch;
@@ -18,7 +18,6 @@ use concoord_protocol::message::{
 use concoord_protocol::quota::{ChosenQuotas, PerQuota};
 use concoord_protocol::retention::Erasure;
 use concoord_protocol::unit::{Attempt, Culprit, Restrictions, SkippedUnit};
-use concoord_protocol::value::common::Lack;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};

@@ -58,10 +58,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_protocol::activity::WorkerReport;
-use concoord_protocol::call::{Call, CallId, ConnectionId, Origin, Outcome, SessionId};
+use concoord_protocol::call::{Call, CallId, ConnectionId, Lack, Origin, Outcome, SessionId};
 use concoord_protocol::limits::{DEADLINE_NOTICE, RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::value::common::Lack;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, View};
 

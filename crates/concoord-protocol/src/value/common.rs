@@ -4,10 +4,8 @@
 //! But a worker before version 4 and a client before release 2.3 would make stand-ins of them. Those calls
 //! get the error that they had before these values could travel.
 
-use serde::{Deserialize, Serialize};
-
 use super::{Arguments, Exception, Instance, Value};
-use crate::call::{Call, Outcome};
+use crate::call::{Call, Lack, Outcome};
 use crate::operation::Operation;
 
 /// The module of these instances. Python has no such module.
@@ -19,15 +17,6 @@ pub const ERROR: &str = "__error__";
 
 /// Replaces the method of a call that a cluster before version 4 must not run. All releases refuse it.
 pub const TOO_NEW: &str = "_this_argument_needs_release_2_3";
-
-/// Why a client gets no common values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lack {
-    /// It is older than release 2.3.
-    Release,
-    /// Its token lacks the right. It still gets marks, such as that for the object itself.
-    Right,
-}
 
 impl Lack {
     /// Returns the message of a `TypeError` if such a client must not get this encoded result.

@@ -1,15 +1,8 @@
 //! The parts of an object's record, as Rust and Python pass them to each other.
 
-use bytes::Bytes;
-use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
 
-use super::classes::Key;
 use super::extra_records::ExtraRecords;
-use super::pickles;
-use super::plain::Plain;
-use super::python::ObjectWaits;
 
 /// `_concoord.pyi` describes the attributes.
 #[pyclass(frozen, get_all, module = "concoord._concoord")]
@@ -34,51 +27,7 @@ impl Contents {
     }
 }
 
-/// `_host/state/records.py` describes a record, and handles those that are not plain.
 impl Contents {
-    pub(super) fn load<'py>(
-        py: Python<'py>,
-        plain: Plain<'_>,
-        key: &Key,
-        record: &Bytes,
-    ) -> PyResult<Bound<'py, Self>> {
-        if let Some(loaded) = plain.load(py, record)?
-            && let Ok(parts) = loaded.cast::<PyTuple>()
-            && let Ok(instance) = parts.get_item(0)
-            && instance.get_type().is(&key.class.cls)
-        {
-            let state = Some(parts.get_item(1)?).filter(|state| !state.is_none());
-            let waits = state.map(|state| plain.host.waits_from(py, &state)).transpose()?;
-            let contents = Self {
-                instance: instance.unbind(),
-                waits: waits.map(|waits| waits.0),
-                sessions_seen: parts.get_item(2)?.extract()?,
-                extra_records: parts.iter().nth(3).filter(|it| !it.is_none()).map(Bound::unbind),
-            };
-            return Bound::new(py, contents);
-        }
-        key.class.format.load(py, &key.name, pickles::for_loading(py, record)?)
-    }
-
-    /// Returns the record of a data-only object. Fails if its class has changed.
-    pub(super) fn dump(contents: &Bound<'_, Self>, plain: Plain<'_>, key: &Key) -> PyResult<Bytes> {
-        let py = contents.py();
-        let Self { instance, waits, sessions_seen, extra_records } = contents.get();
-        if instance.bind(py).get_type().is(&key.class.cls) {
-            let state =
-                waits.as_ref().map(|it| ObjectWaits(it.clone_ref(py)).state(py)).transpose()?;
-            let parts = match extra_records {
-                Some(extra) => (instance, state, sessions_seen, extra).into_bound_py_any(py)?,
-                None => (instance, state, sessions_seen).into_bound_py_any(py)?,
-            };
-            if let Some(pickled) = plain.dump(&parts)? {
-                return Ok(Bytes::copy_from_slice(&pickled));
-            }
-        }
-        // The buffer of a pickle may be much larger than its contents.
-        Ok(Bytes::copy_from_slice(&key.class.format.dump(py, contents)?))
-    }
-
     pub(super) fn read_extra_records(&self, py: Python<'_>) -> PyResult<ExtraRecords> {
         match &self.extra_records {
             Some(listed) => listed.extract(py),

@@ -15,6 +15,7 @@ pub(crate) mod key_kinds;
 pub(crate) mod keys;
 pub(crate) mod mappings;
 mod named_objects;
+mod object_records;
 pub(crate) mod pairs;
 pub(crate) mod patch;
 mod record_cache;

@@ -13,7 +13,7 @@ use concoord_auth::Identity;
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
 use concoord_protocol::activity::Activity;
-use concoord_protocol::call::{Access, Call, ConnectionId, Outcome, Refusal};
+use concoord_protocol::call::{Access, Call, ConnectionId, Lack, Outcome, Refusal};
 use concoord_protocol::events::{chosen_keep_ms, chosen_limit};
 use concoord_protocol::history_query::Query;
 use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
@@ -26,7 +26,6 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, Refusing, Size};
 use concoord_protocol::retention::Retention;
 use concoord_protocol::transaction;
-use concoord_protocol::value::common::Lack;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
 

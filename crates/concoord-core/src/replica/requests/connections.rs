@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_protocol::call::{Call, ConnectionId, Origin};
+use concoord_protocol::call::{Call, ConnectionId, Lack, Origin};
 use concoord_protocol::limits::{
     CLIENT_CALL_BYTES_MAX, CLIENT_READERS_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX,
     CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
 };
-use concoord_protocol::value::common::Lack;
 use concoord_protocol::version::Version;
 
 use super::replies::{Replies, ReplyBudget, Window};

@@ -57,7 +57,7 @@ impl Requests {
 
     /// Returns when this leader must have a turn to propose the commands that it has collected.
     pub(crate) fn next_proposal(&self) -> Option<Duration> {
-        self.collects_until.filter(|_| self.queue.len() > 0)
+        if self.queue.len() > 0 { self.collects_until } else { None }
     }
 
     /// Queues the commands of clients that need not wait, and passes new deadlines to the replicas at

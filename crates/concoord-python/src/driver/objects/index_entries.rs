@@ -179,7 +179,7 @@ fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> 
         let common = keys::index_entry(&index.name, old, "");
         let owner = names(objects, &key.class, &common, 1).pop().filter(|it| **it != *key.name)?;
         let stored = keys::index_entry(&index.name, old, &owner);
-        (sort_key_now(py, objects, key, stored)? == entry.sort_key).then_some(common)
+        if sort_key_now(py, objects, key, stored)? == entry.sort_key { Some(common) } else { None }
     })
 }
 

@@ -25,7 +25,7 @@ use pyo3::prelude::*;
 use super::backlog::Surroundings;
 use super::instance_cache::RESIDENT_BYTES;
 use super::table::{LARGE, Objects};
-use super::{index_entries, keys, mappings};
+use super::{index_entries, keys, mappings, object_records};
 use crate::driver::activity::Activity;
 use crate::driver::classes::Key;
 use crate::driver::contents::Contents;
@@ -438,7 +438,7 @@ fn data_only_record(
     let Ok(Some(parts)) = fatal_if_out_of_memory(py, object, parts)? else { return Ok(None) };
     mappings::prepare_save(py, objects, object)?;
     let contents = object.contents(py)?.expect("it has an instance");
-    let pickled = Contents::dump(&contents, objects.plain(), &object.key);
+    let pickled = object_records::dump(&contents, objects.plain(), &object.key);
     let Ok(pickled) = fatal_if_out_of_memory(py, object, pickled)? else { return Ok(None) };
     if pickled.len() > RESIDENT_BYTES {
         return Ok(None);

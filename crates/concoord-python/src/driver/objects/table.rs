@@ -15,11 +15,11 @@ use super::backlog::Backlog;
 use super::changed::Changed;
 use super::headers::Headers;
 use super::instance_cache::InstanceCache;
-use super::keys;
 use super::named_objects::NamedObjects;
 use super::records::{RecordId, Records};
 use super::type_list::TypeLists;
 use super::wait_indexes::WaitIndexes;
+use super::{keys, object_records};
 use crate::driver::activity::Activity;
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::{Class, Classes, Key};
@@ -209,7 +209,10 @@ impl Objects {
     /// Notes which arguments of a call have named the objects that it had to read by themselves.
     pub(crate) fn learn_names(&self, call: Option<&MethodCall>) {
         let read_alone = self.records.take_read_alone();
-        let Some(call) = call.filter(|_| !read_alone.is_empty()) else { return };
+        if read_alone.is_empty() {
+            return;
+        }
+        let Some(call) = call else { return };
         let key_of = |RecordId { class, key }: &RecordId| {
             Some(Key::new(self.classes.as_loaded.get(*class)?, keys::name(key)))
         };
@@ -423,7 +426,7 @@ impl Objects {
             return object;
         };
         let load = || {
-            object.set_contents(&Contents::load(py, self.plain(), key, &record.value)?)?;
+            object.set_contents(&object_records::load(py, self.plain(), key, &record.value)?)?;
             WaitIndexes::note_stored(py, &object)
         };
         let loaded = self.activity.while_loading(|| self.frames.isolate(key, load));

@@ -28,7 +28,8 @@ pub(super) struct Reader<'a, 'py> {
 
 impl<'a, 'py> Reader<'a, 'py> {
     pub(super) fn new(py: Python<'py>, plain: Plain<'a>, pickled: &'a [u8]) -> Self {
-        let (stack, memo) = (Vec::with_capacity(32), Vec::with_capacity(32));
+        let stack = Vec::with_capacity(32);
+        let memo = Vec::with_capacity(32);
         Self { py, plain, unread: pickled, stack, marks: Vec::new(), memo }
     }
 
@@ -142,8 +143,11 @@ impl<'a, 'py> Reader<'a, 'py> {
         &self,
         start: usize,
     ) -> Attempt<(&Bound<'py, T>, &[Any<'py>])> {
+        if start <= self.floor() {
+            return Err(Stop::NotPlain);
+        }
         let (before, items) = self.stack.split_at(start);
-        let container = before.last().filter(|_| start > self.floor()).and_then(exactly::<T>);
+        let container = before.last().and_then(exactly::<T>);
         Ok((container.ok_or(Stop::NotPlain)?, items))
     }
 
@@ -167,7 +171,8 @@ impl<'a, 'py> Reader<'a, 'py> {
     }
 
     fn class(&mut self) -> Attempt<Any<'py>> {
-        let (name, module) = (self.pop()?, self.pop()?);
+        let name = self.pop()?;
+        let module = self.pop()?;
         let name = exactly::<PyString>(&name).ok_or(Stop::NotPlain)?;
         let module = exactly::<PyString>(&module).ok_or(Stop::NotPlain)?;
         let found = find_global(module, name)?;
@@ -178,7 +183,8 @@ impl<'a, 'py> Reader<'a, 'py> {
         let py = self.py;
         let (layout, arguments) = self.class_and_arguments()?;
         let plain = layout.plain.as_ref().ok_or(Stop::NotPlain)?;
-        let (new, class) = (plain.new.bind(py), layout.cls.bind(py));
+        let new = plain.new.bind(py);
+        let class = layout.cls.bind(py);
         Ok(match plain.form {
             PlainForm::Attributes | PlainForm::State if arguments.is_empty() => {
                 new.call1((class,))?

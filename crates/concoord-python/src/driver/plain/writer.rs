@@ -222,7 +222,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         let py = class.py();
         let layout = self.plain.layouts.of(self.plain.host, class)?;
         let global = layout.global_name.as_ref().ok_or(Stop::NotPlain)?;
-        let (module, name) = (global.module.bind(py), global.name.bind(py));
+        let module = global.module.bind(py);
+        let name = global.name.bind(py);
         if !find_global(module, name)?.is(class) {
             return Err(Stop::NotPlain);
         }
@@ -269,7 +270,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         if reduction.iter().skip(3).any(|part| !part.is_none()) {
             return Err(Stop::NotPlain);
         }
-        let (create, arguments) = (reduction.get_item(0)?, reduction.get_item(1)?);
+        let create = reduction.get_item(0)?;
+        let arguments = reduction.get_item(1)?;
         if create.is(NEW_OBJECT.import(py, "copyreg", "__newobj__")?) {
             let mut arguments = exactly::<PyTuple>(&arguments).ok_or(Stop::NotPlain)?.iter();
             let class = arguments.next().ok_or(Stop::NotPlain)?;
