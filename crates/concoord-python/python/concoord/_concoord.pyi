@@ -30,6 +30,7 @@ __all__ = [
     "NativeMethod",
     "OtherReplicas",
     "PickleSpool",
+    "PlainPickles",
     "RecordRange",
     "Running",
     "SentCalls",
