@@ -18,7 +18,7 @@ from concoord import decode, encode
 from concoord._concoord import plain_json
 from concoord._json.results import plain
 from concoord._values import common
-from concoord.exception import TooLargeError
+from concoord.exception import PartlyRunError, TooLargeError
 from concoord.proxy import Map
 from concoord.standin import Origin, Record
 from concoord.testing import Cluster
@@ -148,8 +148,10 @@ def test_exception_keeps_the_repr_of_a_common_value(db):
 def test_older_client_gets_the_error_of_its_release(address, method, kind):
     with contextlib.closing(RawClient(address, version=3)) as client:
         error = decode(client.call("", method, ending=RAISED))
-    assert type(error) is TypeError
-    assert str(error).startswith(f"the result: cannot encode {kind}. The call has run")
+    # A plain method has run. The decoder of an older client ignores that mark.
+    assert isinstance(error, TypeError)
+    assert isinstance(error, PartlyRunError)
+    assert str(error) == f"the result: cannot encode {kind}. This kind of result needs release 2.3"
 
 
 @pytest.mark.heavy
