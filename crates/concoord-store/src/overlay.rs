@@ -12,7 +12,7 @@ use crate::known_keys::KnownKeys;
 /// While a listing finds only deleted keys, it asks the store for ever more, up to so many.
 const ROUND_KEYS_MAX: usize = 4096;
 
-/// A listing that must ask the store gets at least so many keys, for later ones.
+/// A shorter listing that must ask the store gets so many keys, for later ones.
 const WIDE_KEYS: usize = 32;
 
 /// Once the known keys fill their memory, most of those would be forgotten unused. Then only one of so
@@ -178,7 +178,7 @@ impl<S: Source> Overlay<S> {
             && self.may_read_wide()
         {
             let alone = KeyRange { start: key.clone(), stop: after(key).into(), is_reverse: false };
-            self.learn_wide(table, &alone, 1)?;
+            self.learn_wide(table, &alone)?;
         }
         let mut stored = stored.into_iter();
         Ok(at_hand.into_iter().map_while(|record| record.or_else(|| stored.next())).collect())
@@ -199,8 +199,8 @@ impl<S: Source> Overlay<S> {
         let wanted = count - found.len();
         let read = if wanted > LEARNED_KEYS_MAX || self.known_bytes_max == 0 {
             self.read_keys(table, &unknown, wanted)?
-        } else if self.may_read_wide() {
-            self.learn_wide(table, &unknown, wanted)?
+        } else if wanted <= WIDE_KEYS && self.may_read_wide() {
+            self.learn_wide(table, &unknown)?
         } else {
             self.learn(table, &unknown, wanted)?
         };
@@ -221,15 +221,10 @@ impl<S: Source> Overlay<S> {
         has_room || (self.known_bytes_max > 0 && self.misses.is_multiple_of(LISTINGS_PER_WIDE))
     }
 
-    /// As [`Self::learn`], but it may also return the keys that follow the range.
-    fn learn_wide(
-        &mut self,
-        table: &str,
-        range: &KeyRange,
-        count: usize,
-    ) -> io::Result<Vec<Bytes>> {
+    /// As [`Self::learn`] for [`WIDE_KEYS`], which may also be keys that follow the range.
+    fn learn_wide(&mut self, table: &str, range: &KeyRange) -> io::Result<Vec<Bytes>> {
         let wide = self.known_of(table).widened(range);
-        self.learn(table, &wide, count.max(WIDE_KEYS))
+        self.learn(table, &wide, WIDE_KEYS)
     }
 
     /// Reads the first keys of a range, and remembers them.
