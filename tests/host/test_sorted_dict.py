@@ -222,7 +222,8 @@ def test_calls_touch_the_same_records_at_any_size():
             assert touched(worker, "post", "x") == (1, 2)
             assert touched(worker, "latest", 20) == (21, 1)
             worker.apply(*(("invite", (f"{count}-{it}",) * 2) for it in range(count // 10 + 20)))
-            assert touched(worker, "invite", str(count), str(count)) == (2, 4)
+            # A listing may have shown already that the new key is absent.
+            assert touched(worker, "invite", str(count), str(count)) in {(1, 4), (2, 4)}
             assert touched(worker, "users", "50-7", 1) == (3, 1)
             assert touched(worker, "users", "", 20) == (41, 1)
 
