@@ -73,8 +73,8 @@ impl KnownKeys {
             }
             Err(at) if exists => {
                 span.keys.insert(at, key.into());
-                let middle =
-                    span.keys.get(SPAN_KEYS_MAX / 2).filter(|_| span.keys.len() >= SPAN_KEYS_MAX);
+                let is_full = span.keys.len() >= SPAN_KEYS_MAX;
+                let middle = if is_full { span.keys.get(SPAN_KEYS_MAX / 2) } else { None };
                 let middle = middle.map(|it| Bytes::copy_from_slice(it));
                 self.bytes += KEY_BYTES + key.len();
                 if let Some(middle) = middle {

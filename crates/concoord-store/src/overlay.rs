@@ -174,7 +174,8 @@ impl<S: Source> Overlay<S> {
         let stored =
             if others.is_empty() { Vec::new() } else { self.source.get(table, &others)? };
         // The record is probably about to be created, and its neighbours may be next.
-        if let ([key], [None]) = (&*others, &*stored)
+        if let [key] = &*others
+            && let [None] = &*stored
             && self.may_read_wide()
         {
             let alone = KeyRange { start: key.clone(), stop: after(key).into(), is_reverse: false };

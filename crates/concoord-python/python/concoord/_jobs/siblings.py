@@ -188,7 +188,7 @@ class Siblings:
         owner = asker.strand.within, branches.current.get()
         path = _path.get() or {}
         if not asker.is_owner and owner not in path:
-            # Nothing tells who has started a plain thread.
+            # Python does not record the parent of a plain thread.
             fork = self._threads.setdefault(asker.runner, Fork(next(self._clock), set()))
             path = {**path, owner: fork}
         return {**path, owner if asker.is_owner else asker: Fork(next(self._clock), handles)}
