@@ -465,6 +465,13 @@ def first_fault(seeds, is_async, is_harmless=False, **options):
     return None
 
 
+LONG_PARTS = [
+    pytest.param(range(SEEDS)[at : at + 50], marks=[pytest.mark.long, pytest.mark.timeout(3600)])
+    for at in range(0, SEEDS, 50)
+]
+"""A seed mostly waits, so many processes can share them."""
+
+
 @pytest.fixture(autouse=True)
 def quiet(caplog):
     for logger in "concoord.jobs", "asyncio":
@@ -473,13 +480,33 @@ def quiet(caplog):
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
-@pytest.mark.parametrize(
-    "seeds",
-    [range(12), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
-)
+@pytest.mark.parametrize("seeds", [range(12), *LONG_PARTS], ids=lambda it: f"{it[0]}..{it[-1]}")
 @pytest.mark.parametrize("is_harmless", [False, True], ids=["any", "harmless"])
 def test_job_takes_one_way(seeds, is_async, is_harmless):
     assert first_fault(seeds, is_async, is_harmless) is None
+
+
+@pytest.mark.parametrize("is_pooled", [False, True])
+def test_thread_of_a_running_step_completes_inner_steps_while_the_worker_stops(is_pooled):
+    jobs, done = Jobs("127.0.0.1:1", strict_steps=True), []
+
+    def inner(job):
+        job.step("inner", done.append, "inner")
+
+    def outer(job):
+        job._run.lease.enter(Phase.STOPPING)
+        if is_pooled:
+            with ThreadPoolExecutor(1) as pool:
+                return pool.submit(inner, job).result()
+        thread = threading.Thread(target=inner, args=[job])
+        thread.start()
+        return thread.join()
+
+    jobs.task(lambda job: job.step("outer", outer, job), name="main")
+    with LocalJobs(jobs) as local:
+        jobs.start("main")
+        local.run()
+    assert done == ["inner"]
 
 
 @pytest.mark.long

@@ -145,7 +145,7 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
         if ledger.strictness is Strictness.STRICT_QUEUE:
             reason += (
                 "In a strict queue, even the next item of a loop counts as a reaction, and so does "
-                "a parallel step after a pause that is no job.sleep. "
+                "a parallel step after time.sleep or asyncio.sleep. "
             )
         reason += f"Give the failed step retries with job.step_with, or use {RETRY}"
         return AttemptEnd(keys, is_fatal=True, advice=reason)

@@ -119,8 +119,8 @@ class Run:
 
     @property
     def is_in_step(self) -> bool:
-        """Whether the caller is the function of a step."""
-        return _running.get() is not None
+        """Whether the caller is the function of a step, or a thread for which that may wait."""
+        return _running.get() is not None or self.strands.enclosing_step in self._working
 
     def step_key(self) -> str:
         """Return the idempotency key of the running step. A new name does not change it."""
