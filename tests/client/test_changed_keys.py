@@ -86,6 +86,21 @@ def test_map_warns_if_a_change_of_its_class_may_hide_a_key(shared, stored, prese
         assert seats.get(Seat(5)) is seats.get(Wide(5)) is None
 
 
+@dataclasses.dataclass(frozen=True)
+class Chair:
+    row: int
+    floor: int = 0
+    wing: str = dataclasses.field(default_factory=lambda: "west")
+
+
+def test_map_warns_of_a_renamed_class_and_of_a_new_field_with_a_factory(shared):
+    for stored in Seat(1), older(Chair, row=1, floor=0):
+        with Map(shared.bootstrap, name=type(stored).__name__) as seats:
+            seats.put(stored, "first")
+            with pytest.warns(ConcoordWarning, match="stored before the class"):
+                assert seats.get(Chair(1)) is None
+
+
 def test_named_tuple_does_not_find_a_shorter_plain_one(shared):
     with Map(shared.bootstrap) as points:
         points.put((1,), "plain")

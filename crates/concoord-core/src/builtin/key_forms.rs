@@ -2,6 +2,7 @@
 //!
 //! Replicas lack the class. So a Python client lists the fields that have their defaults, in an uncompared
 //! attribute of each instance in a key. Python reads a stored instance without such a field as an equal one.
+//! A field whose default comes from a user's function is listed with `()` after its name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,12 @@ use crate::object::Warning;
 
 /// A search tries each subset of at most so many fields: the last ones, where new fields usually are.
 const FIELDS_MAX: usize = 4;
+
+/// Bounds the work for a call. With more shapes of a class than a search tries, one is named anyway.
+const SHAPES_MAX: usize = (1 << FIELDS_MAX) + 1;
+
+/// Follows the name of a field that may have its default.
+const FACTORY: &str = "()";
 
 /// Larger keys have no earlier forms.
 const KEY_BYTES_MAX: usize = 4 << 10;
@@ -76,11 +83,16 @@ impl StoredShapes {
         }
     }
 
-    /// The limit bounds the work for a call. With more shapes than a search tries, one is named anyway.
     fn of_class(&self, class: &str) -> impl Iterator<Item = &Shape> {
         let from_first = self.0.range(Shape { class: class.into(), ..Shape::default() }..);
         let shapes = from_first.map(|(shape, _)| shape).take_while(move |it| it.class == class);
-        shapes.take((1 << FIELDS_MAX) + 1)
+        shapes.take(SHAPES_MAX)
+    }
+
+    /// Whether no key has the class of this shape, and some key has its fields in another class.
+    fn suggest_renaming(&self, new: &Shape) -> bool {
+        let mut others = self.0.keys().take(SHAPES_MAX);
+        self.of_class(&new.class).next().is_none() && others.any(|old| old.fields == new.fields)
     }
 }
 
@@ -127,12 +139,14 @@ impl KeyForms {
         let has_changed = |old: &Shape, new: &Shape, defaulted: &[String]| {
             old.module != new.module
                 || !old.fields.is_subset(&new.fields)
-                || defaulted.iter().any(|it| !old.fields.contains(it) && !is_tried(&new.class, it))
+                || defaulted.iter().any(|it| {
+                    !old.fields.contains(it.trim_end_matches(FACTORY)) && !is_tried(&new.class, it)
+                })
         };
         let changed = present.iter().find(|(new, defaulted)| {
             // A key may have classes of the same name from two modules.
             let mut others = stored.of_class(&new.class).filter(|it| !present.contains_key(it));
-            others.any(|old| has_changed(old, new, defaulted))
+            others.any(|old| has_changed(old, new, defaulted)) || stored.suggest_renaming(new)
         });
         changed.map(|(new, _)| Warning::ChangedKeyClass(new.class.clone()))
     }
@@ -169,7 +183,11 @@ pub(super) fn have_same_fields(one: &StoredValue, other: &StoredValue) -> bool {
 fn defaulted_in(instance: &Instance) -> Vec<Field> {
     let field =
         |name| Field { module: instance.module.clone(), class: instance.name.clone(), name };
-    names_of_defaulted(instance).into_iter().map(field).collect()
+    names_of_defaulted(instance)
+        .into_iter()
+        .filter(|it| !it.ends_with(FACTORY))
+        .map(field)
+        .collect()
 }
 
 fn names_of_defaulted(instance: &Instance) -> Vec<String> {

@@ -55,7 +55,7 @@ def _listed(key: Any, depth: int = 0) -> Any:
         if declared is None or parts is None:
             return key
         *origin, compared, others = parts
-        defaulted = [name for name, _ in compared if _has_fixed_default(key, name)]
+        defaulted = [it for name, _ in compared if (it := _as_defaulted(key, name))]
         fields = {name: _listed(it, depth + 1) for name, it in compared}
         further = dict(others) | ({DEFAULTS: defaulted} if defaulted else {})
         stand_in = Record(Origin._make(origin), fields, further)
@@ -65,8 +65,8 @@ def _listed(key: Any, depth: int = 0) -> Any:
     return stand_in
 
 
-def _has_fixed_default(key: Any, name: str) -> bool:
-    """Compare a field with its default, but run no factory of the user: it may hand out ids."""
+def _as_defaulted(key: Any, name: str) -> str | None:
+    """Return how a field is listed. This runs no factory of the user: it may hand out ids."""
     cls: Any = type(key)
     names = "__pydantic_fields__", "model_fields", "__dataclass_fields__"
     declared: Any = next((getattr(cls, it) for it in names if hasattr(cls, it)), {})
@@ -74,5 +74,6 @@ def _has_fixed_default(key: Any, name: str) -> bool:
     for attribute in getattr(cls, "__attrs_attrs__", ()):
         if attribute.name == name:
             factory = getattr(attribute.default, "factory", None)
-    is_fixed = factory in (None, dataclasses.MISSING, tuple, frozenset)
-    return is_fixed and has_default_value(key, name)
+    if factory not in (None, dataclasses.MISSING, tuple, frozenset):
+        return f"{name}()"
+    return name if has_default_value(key, name) else None
