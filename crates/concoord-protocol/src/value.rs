@@ -102,6 +102,9 @@ pub struct Exception {
     pub details: Option<Box<ExceptionDetails>>,
 }
 
+/// The attribute that makes an exception a `PartlyRunError`.
+const PARTLY_RUN: &str = "partly_run";
+
 /// Base classes and attributes of a user-defined exception.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ExceptionDetails {
@@ -127,7 +130,7 @@ impl Exception {
     pub fn is_partly_run(&self) -> bool {
         let mut attributes = self.details.iter().flat_map(|details| &details.attributes);
         (&*self.module, &*self.name) == ("concoord.exception", "ResultTooLargeError")
-            || attributes.any(|(name, value)| name == "partly_run" && *value == Value::Bool(true))
+            || attributes.any(|(name, value)| name == PARTLY_RUN && *value == Value::Bool(true))
     }
 
     /// Creates an exception of a module with a message.

@@ -4,7 +4,7 @@
 //! But a worker before version 4 and a client before release 2.3 would make stand-ins of them. Those calls
 //! get the error that they had before these values could travel.
 
-use super::{Arguments, Exception, Instance, Value};
+use super::{Arguments, Exception, ExceptionDetails, Instance, PARTLY_RUN, Value};
 use crate::call::{Call, Lack, Outcome};
 use crate::operation::Operation;
 
@@ -45,7 +45,9 @@ impl Outcome {
         if let Self::Returned(encoded) = self
             && let Some(text) = lack.refusal(encoded)
         {
-            let error = Exception::builtin("TypeError", format!("{text}. The call has run"));
+            let mut error = Exception::builtin("TypeError", format!("{text}. The call has run"));
+            let mark = (PARTLY_RUN.into(), Value::Bool(true));
+            error.details = ExceptionDetails::new(Vec::new(), vec![mark]);
             *self = Self::Raised(Value::Exception(Box::new(error)).encode().expect("it is flat"));
         }
         self.add_warnings(&warnings);
@@ -159,6 +161,9 @@ mod tests {
         };
         assert!(matches!(for_older(nested_range(vec![])), Outcome::Returned(_)));
         let marked = nested_range(vec![(ERROR.into(), "cannot encode range".into())]);
-        assert!(matches!(for_older(marked), Outcome::Raised(_)));
+        let mut refused = for_older(marked);
+        refused.take_warnings();
+        let Outcome::Raised(encoded) = refused else { panic!("{refused:?}") };
+        assert!(matches!(Value::decode(&encoded), Ok(Value::Exception(it)) if it.is_partly_run()));
     }
 }
