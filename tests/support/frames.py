@@ -365,6 +365,12 @@ class Emitted(NamedTuple):
     place: int
 
 
+class Erased(NamedTuple):
+    """A step has removed children of an erased object."""
+
+    names: list[tuple[str, str]]
+
+
 class Written(NamedTuple):
     size: int
     has_sets: bool
@@ -440,6 +446,8 @@ class Reader:
             return (number, Parked())
         if kind == 5:
             return (number, SKIPPED_UNIT)
+        if kind == 6:
+            return (number, Erased(self.list(lambda: (self.text(), self.text()))))
         if kind == 3:
             return (number, Emitted(self.text(), self.text(), decode(self.bytes()), self.varint()))
         return (number, Woken(self.varint(), self.varint(), self.outcome()))
@@ -542,6 +550,8 @@ class Store:
         elif kind == 1:
             self.failure = request.text()
             return None
+        elif kind == 3:
+            parts = [bytes([key in table]) for key in request.list(request.bytes)]
         else:
             first, second, count = request.bytes(), request.bytes(), request.varint()
             if request.data:

@@ -25,6 +25,20 @@ impl KeyRange {
         Self { start: start.max(prefix).to_vec().into(), stop: stop.into(), is_reverse: false }
     }
 
+    /// Returns the range that has only this key.
+    pub(crate) fn of(key: &Bytes) -> Self {
+        Self { start: key.clone(), stop: after(key).into(), is_reverse: false }
+    }
+
+    /// Leaves out a key, and all that are read before it.
+    pub fn continue_after(&mut self, key: &[u8]) {
+        if self.is_reverse {
+            self.stop = Bytes::copy_from_slice(key.min(&self.stop));
+        } else if *key >= *self.start {
+            self.start = after(key).into();
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.start >= self.stop
     }

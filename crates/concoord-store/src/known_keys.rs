@@ -93,16 +93,16 @@ impl KnownKeys {
         }
     }
 
-    /// Adds the first keys of a range to `found`, until that has `count`. Returns the rest of the range
-    /// if it begins with unknown keys, and more are wanted.
-    pub(crate) fn list(
+    /// Passes the first `count` keys of a range to `take`, in parts that are each in ascending order.
+    /// Returns the rest of the range if it begins with unknown keys, and more are wanted.
+    pub(crate) fn walk(
         &mut self,
         range: &KeyRange,
-        count: usize,
-        found: &mut Vec<Bytes>,
+        mut count: usize,
+        mut take: impl FnMut(&[Box<[u8]>]),
     ) -> Option<KeyRange> {
         let mut rest = range.clone();
-        while !rest.is_empty() && found.len() < count {
+        while !rest.is_empty() && count > 0 {
             let next = if rest.is_reverse {
                 self.span_before(&rest.stop)
             } else {
@@ -110,14 +110,17 @@ impl KnownKeys {
             };
             let Some((start, span)) = next else { return Some(rest) };
             span.is_used = true;
-            let within = span.count_before(&rest.start)..span.count_before(&rest.stop);
-            let keys = rest.order(span.keys.get(within).unwrap_or_default().iter());
-            found.extend(keys.take(count - found.len()).map(|key| Bytes::copy_from_slice(key)));
+            let mut within = span.count_before(&rest.start)..span.count_before(&rest.stop);
+            let taken = within.len().min(count);
+            count -= taken;
             if rest.is_reverse {
+                within.start = within.end - taken;
                 rest.stop = start.clone();
             } else {
+                within.end = within.start + taken;
                 rest.start = span.stop.clone();
             }
+            take(span.keys.get(within).unwrap_or_default());
         }
         None
     }

@@ -38,7 +38,7 @@ pub use self::backend::StoreError;
 pub use self::changes::{Changes, Checkpoint, NamedChanges, Versioned};
 pub use self::key_range::KeyRange;
 pub use self::memory::Memory;
-pub use self::overlay::{Overlay, Replaced, Source};
+pub use self::overlay::{Overlay, Replaced, Skipped, Source};
 pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
 pub use self::stream::{Export, Import, ImportError, Sections};

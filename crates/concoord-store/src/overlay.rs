@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 
 use crate::changes::{Changes, NamedChanges, Versioned};
-use crate::key_range::{KeyRange, after};
+use crate::key_range::KeyRange;
 use crate::known_keys::KnownKeys;
 
 /// While a listing finds only deleted keys, it asks the store for ever more, up to so many.
@@ -21,6 +21,18 @@ const LISTINGS_PER_WIDE: u32 = 8;
 
 /// A longer listing is not remembered, since it would push out many short ones.
 const LEARNED_KEYS_MAX: usize = 1024;
+
+/// About the memory of a known key. One count remembers keys up to half of the memory for all.
+const SKIPPED_KEY_BYTES: usize = 128;
+
+/// The keys that [`Overlay::skip`] has passed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Skipped {
+    /// How many there are.
+    pub count: usize,
+    /// The last one, in the direction of the range.
+    pub last: Option<Bytes>,
+}
 
 /// What [`Overlay::set`] has replaced.
 pub struct Replaced {
@@ -37,6 +49,11 @@ pub trait Source {
 
     /// See [`Reader::keys_in`](crate::Reader::keys_in).
     fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>>;
+
+    /// Returns for each of these keys whether it has a record.
+    fn has(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<bool>> {
+        keys.iter().map(|key| Ok(!self.keys(table, &KeyRange::of(key), 1)?.is_empty())).collect()
+    }
 }
 
 /// Changes on top of a store. The store may take them at any moment: what is read stays the same.
@@ -178,8 +195,7 @@ impl<S: Source> Overlay<S> {
             && let [None] = &*stored
             && self.may_read_wide()
         {
-            let alone = KeyRange { start: key.clone(), stop: after(key).into(), is_reverse: false };
-            self.learn_wide(table, &alone)?;
+            self.learn_wide(table, &KeyRange::of(key))?;
         }
         let mut stored = stored.into_iter();
         Ok(at_hand.into_iter().map_while(|record| record.or_else(|| stored.next())).collect())
@@ -194,7 +210,10 @@ impl<S: Source> Overlay<S> {
     /// See [`Source::keys`].
     pub fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
         let mut found = Vec::new();
-        let Some(unknown) = self.known_of(table).list(range, count, &mut found) else {
+        let copy = |keys: &[Box<[u8]>]| {
+            found.extend(range.order(keys.iter()).map(|key| Bytes::copy_from_slice(key)));
+        };
+        let Some(unknown) = self.known_of(table).walk(range, count, copy) else {
             return Ok(found);
         };
         let wanted = count - found.len();
@@ -207,6 +226,55 @@ impl<S: Source> Overlay<S> {
         };
         found.extend(read.into_iter().filter(|key| unknown.contains(key)).take(wanted));
         Ok(found)
+    }
+
+    /// Counts the first keys of a range, up to `count`. Known ones are counted a span at a time.
+    pub fn skip(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Skipped> {
+        let mut skipped = Skipped::default();
+        let mut rest = range.clone();
+        loop {
+            let wanted = count - skipped.count;
+            let pass = |keys: &[Box<[u8]>]| {
+                if let Some(last) = range.order(keys.iter().rev()).next() {
+                    skipped.count += keys.len();
+                    skipped.last = Some(Bytes::copy_from_slice(last));
+                }
+            };
+            let Some(unknown) = self.known_of(table).walk(&rest, wanted, pass) else {
+                return Ok(skipped);
+            };
+            let size = ROUND_KEYS_MAX.min(count - skipped.count);
+            let keys = if (skipped.count + size) * SKIPPED_KEY_BYTES < self.known_bytes_max / 2 {
+                self.learn(table, &unknown, size)?
+            } else {
+                self.read_keys(table, &unknown, size)?
+            };
+            let Some(last) = keys.last() else { return Ok(skipped) };
+            skipped.count += keys.len();
+            skipped.last = Some(last.clone());
+            if keys.len() < size {
+                return Ok(skipped);
+            }
+            rest = unknown.split_after(last).1;
+        }
+    }
+
+    /// See [`Source::has`]. It asks the store at most once.
+    pub fn has(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<bool>> {
+        let mut at_hand = Vec::with_capacity(keys.len());
+        let mut others = Vec::new();
+        for key in keys {
+            let changed = self.changed(table, key).map(|record| record.is_some());
+            let exists = changed.or_else(|| self.known.get_mut(table)?.has(key));
+            if exists.is_none() {
+                others.push(key.clone());
+            }
+            at_hand.push(exists);
+        }
+        let stored =
+            if others.is_empty() { Vec::new() } else { self.source.has(table, &others)? };
+        let mut stored = stored.into_iter();
+        Ok(at_hand.into_iter().map_while(|exists| exists.or_else(|| stored.next())).collect())
     }
 
     fn known_of(&mut self, table: &str) -> &mut KnownKeys {

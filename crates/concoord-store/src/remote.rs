@@ -32,6 +32,7 @@ enum Query {
     /// The reader can't use a record, for this reason.
     Fail(String),
     Keys(KeyRange, usize),
+    Has(Vec<Bytes>),
 }
 
 impl Request {
@@ -51,6 +52,10 @@ impl Request {
         match &self.query {
             Query::Fail(reason) => Err(StoreError::Failed(reason.clone())),
             Query::Keys(range, count) => Ok(encode(&reader.keys_in(table, range, *count)?)),
+            Query::Has(keys) => {
+                let has = |key| Ok(!reader.keys_in(table, &KeyRange::of(key), 1)?.is_empty());
+                Ok(encode(&keys.iter().map(has).collect::<Result<Vec<_>, StoreError>>()?))
+            }
             Query::Get(keys) => {
                 let (mut records, mut bytes) = (Vec::new(), 0);
                 for key in keys {
@@ -122,6 +127,10 @@ impl<S: Read + Write> Source for Remote<S> {
 
     fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
         decode(&self.ask(table, Query::Keys(range.clone(), count))?)
+    }
+
+    fn has(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<bool>> {
+        decode(&self.ask(table, Query::Has(keys.to_vec()))?)
     }
 }
 

@@ -8,7 +8,7 @@ use std::thread;
 
 use bytes::Bytes;
 use concoord_store::remote::{Remote, Request};
-use concoord_store::{Checkpoint, KeyRange, Overlay, Store, Tables};
+use concoord_store::{Checkpoint, KeyRange, Overlay, Skipped, Store, Tables};
 use fastrand::Rng;
 
 use crate::support::{Place, Records, fill, head, key, read, record, seeds};
@@ -16,6 +16,7 @@ use crate::support::{Place, Records, fill, head, key, read, record, seeds};
 with_each_backend! {
     overlay_reads_the_same_whenever_the_store_takes_its_changes,
     known_keys_need_no_request_and_stay_within_their_memory,
+    second_count_needs_no_request_if_its_keys_fit,
     large_records_come_in_several_answers,
     read_without_an_answer_fails,
 }
@@ -101,6 +102,8 @@ fn step(random: &mut Rng, worker: &mut Worker, name: &str, records: &mut Records
         5 => {
             let keys: Vec<_> = (0..random.usize(..6)).map(|_| key(random)).collect();
             let expected: Vec<_> = keys.iter().map(|key| records.get(key).cloned()).collect();
+            let exist: Vec<_> = expected.iter().map(Option::is_some).collect();
+            assert_eq!(worker.has(name, &keys).unwrap(), exist);
             assert_eq!(worker.get(name, &keys).unwrap(), expected);
         }
         _ => {
@@ -115,7 +118,12 @@ fn step(random: &mut Rng, worker: &mut Worker, name: &str, records: &mut Records
                 expected.reverse();
             }
             expected.truncate(count);
-            assert_eq!(worker.keys(name, &range, count).unwrap(), expected);
+            if random.bool() {
+                let skipped = Skipped { count: expected.len(), last: expected.pop() };
+                assert_eq!(worker.skip(name, &range, count).unwrap(), skipped);
+            } else {
+                assert_eq!(worker.keys(name, &range, count).unwrap(), expected);
+            }
         }
     }
 }
@@ -153,6 +161,29 @@ fn known_keys_need_no_request_and_stay_within_their_memory(place: Place) {
         requests.fetch_add(1, Ordering::Relaxed);
     };
     serve(&store, head(&store).tables(), count, work);
+}
+
+fn second_count_needs_no_request_if_its_keys_fit(place: Place) {
+    let store = place.store();
+    fill(&store, 0..10_000, 1).unwrap();
+    for (bytes_max, is_reverse, fits) in
+        [(4 << 20, false, true), (4 << 20, true, true), (50_000, false, false)]
+    {
+        let requests = AtomicUsize::new(0);
+        let work = |worker: Worker| {
+            let mut worker = worker.remembering(bytes_max);
+            let all = KeyRange { is_reverse, ..KeyRange::with_prefix(b"", b"") };
+            assert_eq!(worker.skip("t", &all, usize::MAX).unwrap().count, 10_000);
+            assert_eq!(requests.swap(0, Ordering::Relaxed), 3);
+            assert_eq!(worker.skip("t", &all, 9000).unwrap().count, 9000);
+            assert_eq!(requests.load(Ordering::Relaxed) == 0, fits);
+            assert!(worker.known_bytes() <= bytes_max);
+        };
+        let count = || {
+            requests.fetch_add(1, Ordering::Relaxed);
+        };
+        serve(&store, head(&store).tables(), count, work);
+    }
 }
 
 fn large_records_come_in_several_answers(place: Place) {
