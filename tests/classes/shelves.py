@@ -44,6 +44,12 @@ class Shelf:
     def _page(self, start, stop, reverse, limit):
         return repr(self.books.items(start=start, stop=stop, reverse=reverse, limit=limit))
 
+    def _count(self, start, stop):
+        return self.books.count(start=start, stop=stop)
+
+    def _cut(self, start, stop, limit):
+        return self.books.delete_range(start=start, stop=stop, limit=limit)
+
     def _clear(self):
         self.books.clear()
 

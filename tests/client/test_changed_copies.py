@@ -1,7 +1,9 @@
 """An assignment within the copy of an attribute warns, wherever the class keeps the value."""
 
+import array
 import dataclasses
 import functools
+import heapq
 import subprocess
 import sys
 
@@ -79,7 +81,6 @@ def test_caller_of_a_method_is_warned(cls, monkeypatch):
     for module in frozen, changed_copies:
         monkeypatch.setattr(module, "_of_this_call", None)
     monkeypatch.setattr(changed_copies, "_by_id", {})
-    monkeypatch.setattr(frozen, "is_used", True)
     frozen.begin_call()
     use(cls, 3)
     assert frozen.warnings_of_call() == []
@@ -96,6 +97,49 @@ def test_new_attribute_warns_unless_a_read_has_cached_it(recwarn):
     assert not recwarn
     frozen.frozen(Loan(7)).renewed = True
     assert "Loan.renewed was changed" in str(recwarn.pop(ConcoordWarning).message)
+
+
+class Flags:
+    urgent = False
+
+
+class Sparse:
+    __slots__ = ("note",)
+
+
+class Tally:
+    def __init__(self):
+        self._count = 1000
+
+    def add(self, number):
+        self._count += number
+
+
+class Table(dict):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("create", "change"),
+    [
+        (Flags, lambda it: setattr(it, "urgent", True)),
+        (Flags, lambda it: setattr(it, "note", None)),
+        (Sparse, lambda it: setattr(it, "note", 1)),
+        (Tally, lambda it: it.add(1)),
+        (bytearray, lambda it: it.extend(b"x")),
+        (lambda: array.array("i"), lambda it: it.append(1)),
+        (lambda: Table(a=1), lambda it: it.update(a=2)),
+        (lambda: [1, 2], lambda it: heapq.heapreplace(it, 3)),
+    ],
+)
+def test_other_changes_warn_too(create, change, recwarn):
+    frozen.frozen(create())
+    frozen.frozen(Tally()).add(0)
+    read_further_attributes()
+    assert not recwarn
+    change(frozen.frozen(create()))
+    read_further_attributes()
+    assert "changed only in the copy" in str(recwarn.pop(ConcoordWarning).message)
 
 
 def test_watched_copies_are_freed():

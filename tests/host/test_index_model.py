@@ -54,6 +54,11 @@ class Model:
             case "page", start, stop, reverse, limit:
                 items = sorted(shelf.books.items(), reverse=reverse)
                 return repr([it for it in items if start <= it[0] < stop][:limit])
+            case "count", start, stop:
+                return sum(start <= it < stop for it in shelf.books)
+            case "cut", start, stop, limit:
+                keys = sorted(it for it in shelf.books if start <= it < stop)[:limit]
+                return len([shelf.books.pop(it) for it in keys])
             case ["clear" | "replace"]:
                 shelf.books = {}
             case ["swap"]:
@@ -103,6 +108,8 @@ def instructions(rng, running, is_atomic):
             (10, ("append", key, rng.random())),
             (6, ("pop", key)),
             (8, ("page", key - 4, rng.randrange(9), rng.random() < 0.5, rng.randrange(5))),
+            (3, ("count", key - 4, rng.randrange(9))),
+            (3, ("cut", key - 3, key + 2, rng.choice([None, 0, 2]))),
             (4, (rng.choice(["clear", "replace", "swap", "swap"]),)),
             (2, ("loosen", rng.sample(range(9), rng.randrange(3)))),
             (8, ("label", code, rng.choice(ROOMS), rng.choice([None, -1, 0.5, 2]))),

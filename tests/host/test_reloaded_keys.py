@@ -137,6 +137,7 @@ def test_keys_of_an_index_are_found_with_other_zone_data(diary):
         (-7, 10, True),
         (-7, 11, True),
         (-9, 10, True),
+        (-7, 14, False),
         (-8, 10, False),
         (-8, 9, False),
     ],

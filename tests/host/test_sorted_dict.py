@@ -152,6 +152,28 @@ def test_views_select_ranges_and_allow_changes(run, is_hosted):
     run(script) if is_hosted else script(None)
 
 
+@pytest.mark.parametrize("is_hosted", [False, True])
+def test_range_is_counted_and_deleted(run, is_hosted):
+    def script(_):
+        numbers = SortedDict((it, [it]) for it in range(100))
+        assert (numbers.count(start=10, stop=20.5), numbers.count(start=5, stop=5)) == (11, 0)
+        assert (numbers.delete_range(start=3, limit=2), numbers.delete_range(start=6)) == (2, 94)
+        assert (numbers.delete_range(start=9, stop=1), list(numbers)) == (0, [0, 1, 2, 5])
+
+    run(script) if is_hosted else script(None)
+
+
+@pytest.mark.heavy
+def test_range_beyond_the_limit_of_a_call_is_deleted_in_parts(run):
+    for start in 3, 50_003:
+        run(lambda it, start=start: it.items.update(dict.fromkeys(range(start, start + 50_000))))
+    with pytest.raises(TooLargeError, match="100,000 items"):
+        run(lambda it: it.items.delete_range(start=2))
+    assert run(lambda it: it.items.count(start=2), "read") == 100_001
+    assert run(lambda it: it.items.delete_range(start=2, limit=100_000)) == 100_000
+    assert run(lambda it: list(it.items)) == [1, 100_002]
+
+
 def test_reference_to_an_item_is_a_copy_after_its_call(run):
     run(lambda it: (setattr(it, "held", it.items[1]), setattr(it.held, "text", "new")))
     run(lambda it: setattr(it.held, "text", "later"))

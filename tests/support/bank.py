@@ -69,12 +69,6 @@ class Bank(Cluster):
         assert old in file.read_text()
         file.write_text(file.read_text().replace(old, new))
 
-    def leader(self):
-        def find():
-            return [it["address"] for it in self.status()["members"] if it["role"] == "leader"]
-
-        return self.addresses.index(self.until(find)[0])
-
     def files_with(self, marker, pattern="**/*"):
         found = []
         for file in self.folder.glob(pattern):

@@ -181,6 +181,14 @@ class Cluster(contextlib.ExitStack):
         output = self.run("status", "--json", "-b", boot).stdout
         return json.loads(output) if output else {"members": [], "diverged": [], "version": 0}
 
+    def leader(self) -> int:
+        """Wait for a leader, and return its number."""
+
+        def find() -> list[str]:
+            return [it["address"] for it in self.status()["members"] if it["role"] == "leader"]
+
+        return self.addresses.index(self.until(find)[0])
+
     def metrics(self, n: int, timeout: float = PATIENCE_SECONDS) -> dict[str, int]:
         """Return the integer metrics of a replica; none if it does not answer."""
         try:

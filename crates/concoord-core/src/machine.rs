@@ -407,7 +407,13 @@ impl Machine {
         if matches!(done, StepProgress::Noted(..)) {
             return None;
         }
-        self.steps.result(done).inspect(observe).map(|result| result.record(&mut self.state))
+        let recorded = self.steps.result(done).inspect(observe)?.record(&mut self.state);
+        if let StepProgress::Erased(number, children) = done
+            && let Some(index) = self.steps.index_of(*number)
+        {
+            self.recorder.erase(&self.state, index, Some(self.state.all_names(children)));
+        }
+        Some(recorded)
     }
 
     pub(crate) fn version(&self) -> Version {

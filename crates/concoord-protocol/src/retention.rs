@@ -32,7 +32,7 @@ pub struct ArchiveStatus {
 /// What the history of each replica must forget.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Erasure {
-    /// How many erasures the cluster has had, with this one.
+    /// Is greater than that of each earlier erasure.
     pub number: u64,
     /// It concerns the records before this position.
     pub until: Position,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! step ─▶ Driver ─┬─ client_call, transactions ───────────┐
+//!                 ├─ cascades ────────────────────────────┤
 //!                 └─ timers, session_ends ─▶ timer_calls ─┼─▶ Runner::run ─▶ user's method
 //!                                            inner_calls ─┘                        │
 //!                                                 ▲                                ▼
@@ -27,6 +28,7 @@
 
 pub(crate) mod activity;
 mod atomic;
+mod cascades;
 mod cells;
 pub(crate) mod classes;
 mod client_call;
@@ -42,6 +44,7 @@ mod maintenance;
 mod method_ends;
 mod methods;
 pub(crate) mod migration;
+pub(crate) mod misfits;
 mod object;
 pub(crate) mod objects;
 mod partly_run;
@@ -64,16 +67,19 @@ use std::sync::Arc;
 
 use concoord_protocol::call::{ObjectName, Outcome, Refusal};
 use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
+use concoord_protocol::operation::Operation;
 use foldhash::HashSet;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use self::activity::Activity;
+use self::cascades::Cascades;
 use self::classes::Key;
 use self::client_call::ClientCall;
 use self::codec::{Codec, DONE, Failure};
 use self::functions::Running;
 use self::maintenance::Maintenance;
+use self::objects::headers::Cascade;
 use self::objects::records::Records;
 use self::objects::saver::{Saver, Unsaved};
 use self::objects::table::Objects;
@@ -139,11 +145,13 @@ impl Driver {
         self.objects().begin_entry(entry.index);
         objects::freeing::free_due(self.objects(), self.clock_ms());
         let is_skipped = first.is_some_and(|call| call.step.is_skipped());
-        if !runner.rules().contains_failures {
-            return self.version2.begin_entry(py, &self.timers, &self.session_ends, is_skipped);
+        if runner.rules().contains_failures {
+            self.version2.reset();
+            self.timers.begin_entry(py, is_skipped)?;
+        } else {
+            self.version2.begin_entry(py, &self.timers, &self.session_ends, is_skipped)?;
         }
-        self.version2.reset();
-        self.timers.begin_entry(py, is_skipped)
+        Cascades::new(py, runner).begin_new()
     }
 
     /// Runs a step, and appends its progress.
@@ -164,6 +172,11 @@ impl Driver {
                 timer_calls::load_for_removal(py, &self.runner, key);
             }
             self.catch_up(py, key, call_of(work))?;
+            if call_of(work).method == Operation::Erase.method()
+                && matches!(work, HostedStep::Delete(_))
+            {
+                self.runner.begin_cascade(key, Cascade { is_erasure: true });
+            }
         }
         step.begin_own_work()?;
         let reply = if let HostedStep::Query(..) = work {
@@ -181,6 +194,12 @@ impl Driver {
             Reply::Ended(DONE)
         };
         self.objects().learn_names(work.method_call());
+        step.end_own_work(&reply)?;
+        let mut cascades = Cascades::new(py, &self.runner);
+        cascades.begin_new()?;
+        if matches!(work, HostedStep::Fire(_) | HostedStep::Wake) {
+            cascades.resume()?;
+        }
         step.end(reply)
     }
 
@@ -264,7 +283,11 @@ impl Driver {
 
     /// Returns the log time at which the next entry is needed.
     pub(crate) fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
-        let frees_at = self.objects().headers().next_free_at_ms();
+        let objects = self.objects();
+        if objects.headers().first_cascade(objects.classes()).is_some() {
+            return Ok(Some(self.clock_ms() + 1));
+        }
+        let frees_at = objects.headers().next_free_at_ms();
         let frees_at = frees_at.map(|due| due.max(self.clock_ms() + 1));
         Ok([self.timers.wake_at(py)?, frees_at].into_iter().flatten().min())
     }

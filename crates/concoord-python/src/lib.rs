@@ -70,7 +70,7 @@ mod _concoord {
     #[pymodule_export]
     use super::local_driver::LocalDriver;
     #[pymodule_export]
-    use super::sort_key::sort_key;
+    use super::sort_key::{joined, sort_key};
     #[pymodule_export]
     use super::value::{
         basic_size, decode, decode_event, encode, encode_quietly, encode_to_store, encode_within,

@@ -69,6 +69,7 @@ python_class! {
         fn fenced();
         fn warn(reason: &Any<'py>);
         fn warn_caller(warnings: &[String]);
+        fn erased(class: &str, name: &str);
         fn emitted(class: &str, name: &str, value: &[u8]);
     }
 }
@@ -190,6 +191,8 @@ impl LocalDriver {
         for each in &progress {
             if let StepProgress::Emitted(_, event) = each {
                 local.emitted(py, &event.object.class, &event.object.name, &event.value)?;
+            } else if let StepProgress::Erased(_, children) = each {
+                children.iter().try_for_each(|it| local.erased(py, &it.class, &it.name))?;
             }
         }
         Ok(matches!(progress.last(), Some(StepProgress::Ended(_, Outcome::Returned(_)))))
@@ -214,7 +217,7 @@ impl Request {
             guard: guard.map(Box::new),
             ..MethodCall::default()
         };
-        if call.method == Operation::Remove.method() {
+        if matches!(Operation::of(&call.method), Some(Operation::Remove | Operation::Erase)) {
             HostedStep::Delete(call)
         } else {
             HostedStep::Call(call)

@@ -13,6 +13,7 @@ const BYTES_MAX: usize = 1024;
 const DEPTH_MAX: usize = 16;
 
 /// `_values/sort_kinds.py` has all kinds.
+const NONE: u8 = 0x08;
 const NUMBER: u8 = 0x10;
 const TEXT: u8 = 0x20;
 const BYTES: u8 = 0x28;
@@ -32,15 +33,37 @@ const END: u8 = 0;
 /// Returns the sort key of a value.
 #[pyfunction]
 pub(crate) fn sort_key(value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-    joined([value.clone()])
+    let mut key = Vec::with_capacity(32);
+    write(value, 0, &mut key).map(|()| key)
 }
 
-/// Returns the sort keys of some values, one after the other.
-pub(crate) fn joined<'py>(
-    values: impl IntoIterator<Item = Bound<'py, PyAny>>,
-) -> PyResult<Vec<u8>> {
+/// Returns the sort keys of the values in an index, one after the other. Only these may be `None`.
+#[pyfunction(name = "index_key")]
+pub(crate) fn joined(values: &Bound<'_, PyTuple>) -> PyResult<Vec<u8>> {
     let mut key = Vec::with_capacity(32);
-    values.into_iter().try_for_each(|value| write(&value, 0, &mut key)).map(|()| key)
+    for value in values {
+        if value.is_none() {
+            key.extend([NONE, ZERO]);
+        } else {
+            write(&value, 0, &mut key)?;
+        }
+    }
+    Ok(key)
+}
+
+/// Divides these bytes after so many sort keys. Returns `None` if they have fewer.
+pub(crate) fn split(bytes: &[u8], count: usize) -> Option<(&[u8], &[u8])> {
+    let rest = (0..count).try_fold(bytes, |rest, _| skip(rest))?;
+    Some(bytes.split_at(bytes.len() - rest.len()))
+}
+
+/// Divides these bytes into parts of so many sort keys.
+pub(crate) fn chunks(mut bytes: &[u8], count: usize) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (chunk, rest) = split(bytes, count)?;
+        bytes = rest;
+        Some(chunk)
+    })
 }
 
 /// Returns false if no value in these sort keys is a `datetime` with a time zone.
@@ -49,7 +72,7 @@ pub(crate) fn may_have_zone(bytes: &[u8]) -> bool {
 }
 
 /// Returns what follows the first sort key in these bytes.
-pub(crate) fn skip(bytes: &[u8]) -> Option<&[u8]> {
+fn skip(bytes: &[u8]) -> Option<&[u8]> {
     match bytes {
         [TEXT | BYTES | MEMBER | UUID, rest @ ..] => after(END, rest),
         [TUPLE, items @ ..] => {
@@ -81,7 +104,8 @@ pub(crate) fn clash(key: &[u8], neighbours: &[&[u8]]) -> Option<Clash> {
     let at = shared(nearest);
     let clash = Clash { kind: *key.get(at)?, stored_kind: *nearest.get(at)? };
     let is_kind = parts(key).any(|part| key.len() - part.len() == at);
-    (is_kind && clash.kind != END && clash.stored_kind != END).then_some(clash)
+    let are_values = [clash.kind, clash.stored_kind].iter().all(|it| ![END, NONE].contains(it));
+    (is_kind && are_values).then_some(clash)
 }
 
 /// Whether another key begins with values of the same kinds as this one has.

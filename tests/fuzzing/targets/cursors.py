@@ -15,7 +15,7 @@ from fuzzing.inputs import Input
 import concoord
 from concoord._concoord import sort_key
 from concoord._host.runtime import searches
-from concoord._index import Search
+from concoord._search import Search
 from concoord.testing import LocalObjects
 
 TIMES = [dt.datetime(2000 + it, 1, 1, it, tzinfo=dt.timezone.utc) for it in range(3)]

@@ -33,6 +33,8 @@ impl AnswerHash {
             StepProgress::Woken(_, woken, outcome) => (2, *woken, hash_of(outcome)),
             StepProgress::Emitted(_, event) => (3, CallId::default(), hash_of_event(event)),
             StepProgress::SkippedUnit(_) => (4, step.into(), 0),
+            // Checkpoints keep no erased names.
+            StepProgress::Erased(..) => (5, CallId::default(), 0),
             StepProgress::Noted(..) => unreachable!("notes are no answers"),
         };
         let parts = [kind, call.session.0, call.sequence];

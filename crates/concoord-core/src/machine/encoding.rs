@@ -152,6 +152,11 @@ impl CapturedState {
         self.late.iter().fold(self.state.answers, |sum, result| sum.wrapping_add(result.hash()))
     }
 
+    /// Returns the count of erasures, with the late results.
+    pub(crate) fn erasures(&self) -> u64 {
+        self.late.iter().fold(self.state.erasures, |sum, result| sum + result.erasures())
+    }
+
     /// Records the late results in the state, which must be complete.
     pub(super) fn record_late_results(&mut self) {
         for result in self.late.drain(..) {

@@ -29,6 +29,10 @@ const STEP_BYTES: usize = 256;
 /// The capacity that `unfinished` keeps when it becomes empty.
 const KEPT_CAPACITY: usize = 4096;
 
+/// What a step of an erasing cascade adds to [`State::erasures`]. A worker may report it after erasures
+/// that are later in the log. It is so large that those can't make up for a step that was missed.
+const CASCADE_ERASURES: u64 = 1 << 32;
+
 /// What this replica has asked of its worker.
 #[derive(Default)]
 pub(crate) struct HostedSteps {
@@ -266,7 +270,13 @@ impl HostedSteps {
                 self.unfinished.shrink_to(KEPT_CAPACITY);
             }
         }
-        Some(StepResult { step, progress: progress.clone() })
+        let progress = if let StepProgress::Erased(..) = progress {
+            // A checkpoint may store the result, and must not keep the names.
+            StepProgress::Erased(number, Vec::new())
+        } else {
+            progress.clone()
+        };
+        Some(StepResult { step, progress })
     }
 }
 
@@ -283,15 +293,23 @@ impl StepResult {
         AnswerHash::new(self.step.index, self.step.id, &self.progress).hash
     }
 
+    /// Returns what this adds to the count of erasures.
+    pub(super) const fn erasures(&self) -> u64 {
+        if let StepProgress::Erased(..) = self.progress { CASCADE_ERASURES } else { 0 }
+    }
+
     /// Records this in a state that contains the step. Returns the hash to compare with other
     /// replicas, and the reply to the client.
     pub(super) fn record(self, state: &mut State) -> (AnswerHash, Option<Effect>) {
         let Unfinished { index, step, id, cancels, .. } = self.step;
         let answer = AnswerHash::new(index, id, &self.progress);
         state.answers = state.answers.wrapping_add(answer.hash);
+        state.erasures += self.erasures();
         let effect = match (self.progress, id) {
             // `Machine::take_events` has added it to the records.
-            (StepProgress::Emitted(..) | StepProgress::Noted(..), _) => None,
+            (StepProgress::Emitted(..) | StepProgress::Erased(..) | StepProgress::Noted(..), _) => {
+                None
+            }
             (StepProgress::Woken(_, call, outcome), _) => {
                 state.record_parked_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))

@@ -152,10 +152,7 @@ impl Applying<'_> {
 
     /// Counts an erasure, also without a history. Returns all names that the object has had.
     pub(super) fn erase_history(&mut self, object: &ObjectName) -> Vec<ObjectName> {
-        let classes = self.state.catalog.names(&object.class);
-        let names = Vec::from_iter(
-            classes.map(|class| ObjectName { class: class.into(), name: object.name.clone() }),
-        );
+        let names = self.state.all_names(std::slice::from_ref(object));
         self.state.erasures += 1;
         self.recorder.erase(self.state, self.index, Some(names.clone()));
         names

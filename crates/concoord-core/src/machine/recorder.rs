@@ -185,7 +185,10 @@ impl Recorder {
             StepProgress::Noted(_, notes) => self.notes.push(notes.clone()),
             StepProgress::Ended(_, outcome) => self.end_steps(state, Some(outcome)),
             StepProgress::Parked(_) => self.end_steps(state, None),
-            StepProgress::Woken(..) | StepProgress::Emitted(..) | StepProgress::SkippedUnit(_) => {}
+            StepProgress::Woken(..)
+            | StepProgress::Emitted(..)
+            | StepProgress::SkippedUnit(_)
+            | StepProgress::Erased(..) => {}
         }
     }
 

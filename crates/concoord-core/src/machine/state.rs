@@ -80,7 +80,7 @@ pub(crate) struct State {
     pub(crate) containment: Containment,
     #[serde(skip)]
     pub(super) previous_code: Option<PreviousCode>,
-    /// How many objects were erased.
+    /// Grows with each erasure.
     #[serde(skip)]
     pub(crate) erasures: u64,
     /// By how much operators have set `time_ms` back so far. Only version 4 encodes this.
@@ -253,6 +253,16 @@ impl State {
         } else {
             CallStatus::Unknown
         }
+    }
+
+    /// Returns these objects under each name that their classes have had.
+    pub(super) fn all_names(&self, objects: &[ObjectName]) -> Vec<ObjectName> {
+        let mut names = Vec::new();
+        for ObjectName { class, name } in objects {
+            let classes = self.catalog.names(class);
+            names.extend(classes.map(|it| ObjectName { class: it.into(), name: name.clone() }));
+        }
+        names
     }
 
     /// Returns a digest of the state. `objects` is the digest of the built-in objects.

@@ -459,6 +459,8 @@ pub enum StepProgress {
     Noted(u64, Bytes),
     /// The step with this number has skipped a timer or a hook.
     SkippedUnit(u64),
+    /// The step with this number has removed these children of an erased object. They are erased, too.
+    Erased(u64, Vec<ObjectName>),
 }
 
 /// An event of a hosted object.
@@ -483,6 +485,7 @@ impl StepProgress {
             | Self::SkippedUnit(number)
             | Self::Woken(number, ..)
             | Self::Emitted(number, _)
+            | Self::Erased(number, _)
             | Self::Noted(number, _) => *number,
         }
     }

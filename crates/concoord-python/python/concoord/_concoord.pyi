@@ -6,6 +6,7 @@ from typing import Any, Final, TypeAlias, TypedDict, final, overload, type_check
 from concoord._host.host import Host
 from concoord._host.local_objects import Call, Key, LocalStep
 from concoord._host.rules import Rules
+from concoord._host.runtime.search_plans import Plan
 from concoord._host.waits import ObjectWaits
 
 __all__ = [
@@ -52,6 +53,7 @@ __all__ = [
     "encode_to_store",
     "encode_within",
     "history_page",
+    "index_key",
     "plain_json",
     "run",
     "sort_key",
@@ -400,6 +402,10 @@ class RecordRange:
 
     def scan(self, start: bytes, stop: bytes, is_reverse: bool, count: int) -> list[bytes]:
         """Return the first sort keys from `start` on and before `stop`."""
+    def find(self, plan: Plan, offset: int, count: int) -> list[bytes]:
+        """Return the sort keys of the first rows of a search, after `offset` others."""
+    def count(self, plan: Plan, count: int) -> tuple[int, bytes | None]:
+        """Count the first rows of a search. Also return the last sort key, if more rows follow."""
     def read_ahead(self, sort_keys: list[bytes]) -> None:
         """Fetch these records with one request."""
     def peek(self, sort_key: bytes) -> Any:
@@ -424,10 +430,18 @@ class StoredItems:
     def put(self, sort_key: bytes, pair: tuple[Any, Any]) -> None: ...
     def delete(self, sort_key: bytes) -> bool:
         """Return whether the item existed."""
+    def count(self, start: bytes, stop: bytes) -> int: ...
+    def delete_range(self, start: bytes, stop: bytes, limit: int) -> int:
+        """Delete the first items of a range, and return their number."""
+    def uncounted(self) -> RecordRange:
+        """Return the records, for reads that don't count towards the limit of a call."""
     def clear(self) -> None: ...
 
 def sort_key(value: object) -> bytes:
     """Return bytes that sort as the value does. Raise an error if it can't be a key."""
+
+def index_key(values: tuple[object, ...]) -> bytes:
+    """Join the sort keys of the values in an index. These may also be `None`."""
 
 @final
 class Definitions:

@@ -1,19 +1,33 @@
-"""The declaration of an index, and what a search in it takes and returns."""
+"""The declaration of an index."""
 
 from __future__ import annotations
 
 import copy
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Generic, Literal, NamedTuple, TypeVar, cast
 
 from concoord._argument_types import check_type
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 T = TypeVar("T")
 
 AN_INDEX = "an index, such as Order.by_customer"
 
-PAGE_ROWS_MAX = 1000
-COUNTED_MAX = 100_000
-"""One request returns or counts at most so many objects."""
+
+class Each(NamedTuple):
+    """An attribute whose items are indexed."""
+
+    attribute: str
+
+
+def each(attribute: str, /) -> Each:
+    """Give an object an entry for each distinct item of a list, tuple or set.
+
+    >>> by_tag = concoord.Index(concoord.each("tags"), "created")
+    """
+    check_type("the attribute of each", attribute, str, "its name, as a str")
+    return Each(attribute)
 
 
 class Index:
@@ -21,21 +35,49 @@ class Index:
 
     >>> class Order:
     ...     by_number = concoord.Index("number", unique=True)
-    ...     by_customer = concoord.Index("customer", "data.created")
+    ...     by_customer = concoord.Index("customer", "data.created", references=Customer)
 
-    An object with `None` in one of the attributes is left out. A call that would give a second
-    object the key of a unique index is undone, and raises `DuplicateError`.
+    A call that would give a second object the key of a `unique` index is undone, and raises
+    `DuplicateError`. An object with `None` in one of the attributes is left out, unless `keep_none`
+    is set.
+
+    With `references`, the first attribute is `None` or names an object of that class. If that
+    object is removed, `on_remove` either refuses this, or removes the objects that name it, too.
     """
 
-    def __init__(self, attribute: str, /, *further: str, unique: bool = False) -> None:
+    def __init__(
+        self,
+        attribute: str | Each,
+        /,
+        *further: str | Each,
+        unique: bool = False,
+        keep_none: bool = False,
+        references: type | str | None = None,
+        on_remove: Literal["refuse", "cascade"] = "refuse",
+    ) -> None:
         """Take the names of stored attributes. Dots lead to nested ones, and to keys of dicts."""
-        self.attributes, self.unique = (attribute, *further), unique
+        given = attribute, *further
+        self.attributes = tuple(it.attribute if isinstance(it, Each) else it for it in given)
+        positions = [at for at, it in enumerate(given) if isinstance(it, Each)]
+        if len(positions) > 1:
+            raise ValueError("an index may have only one attribute with each")
+        self.each_position = next(iter(positions), None)
         check_type("unique", unique, bool, "a bool")
-        for each in self.attributes:
-            check_type("each attribute of an Index", each, str, "its name, as a str")
-            if not all(map(str.isidentifier, each.split("."))):
-                message = f"{each!r} is no name of an attribute, such as 'email' or 'data.status'"
+        check_type("keep_none", keep_none, bool, "a bool")
+        check_type("references", references, type | str | None, "a hosted class, or its name")
+        if on_remove not in ("refuse", "cascade"):
+            raise ValueError(f"on_remove must be 'refuse' or 'cascade', not {on_remove!r:.80}")
+        if on_remove == "cascade" and references is None:
+            raise ValueError("on_remove needs references=, the class of the parents")
+        for name in self.attributes:
+            check_type("each attribute of an Index", name, str, "its name, as a str")
+            if not all(map(str.isidentifier, name.split("."))):
+                message = f"{name!r} is no name of an attribute, such as 'email' or 'data.status'"
                 raise ValueError(message)
+        self.unique = unique
+        self.keep_none = keep_none
+        self.references = references
+        self.on_remove = on_remove
         self.owner: type = object
         self.name = ""
 
@@ -64,65 +106,20 @@ if TYPE_CHECKING:
         owner: type[T]
 
 
-class Row(NamedTuple):
-    """An object that a search has found."""
-
-    name: str
-    key: tuple[Any, ...]
-    """Its value for each attribute of the index."""
-    result: Any
-    """What the method of `call=` has returned."""
-    cursor: str
-    """With `after=cursor`, the same search continues after this row."""
-
-
-class Search(NamedTuple):
-    """A request for one page. Its fields are the keyword arguments of the operation."""
-
-    index_name: str
-    values: tuple[Any, ...] = ()
-    start: Any = None
-    stop: Any = None
-    reverse: bool = False
-    limit: int | None = None
-    after: str | None = None
-    call: str | None = None
-    counts: bool = False
-    """Whether the page is only the number of its rows."""
-    has_texts: bool = False
-    """Whether the values and bounds are texts that a person has typed."""
-    is_plain: bool = False
-    """Whether the results become plain JSON."""
-
-    def check(self) -> None:
-        """Raise an error for an argument that no index would take."""
-        check_type("reverse", self.reverse, bool, "a bool")
-        check_type("after", self.after, str | None, "the cursor of a row")
-        check_type("call", self.call, str | None, "the name of a read-only method")
-        check_limit(self.limit)
-        if any(it is None for it in self.values):
-            raise TypeError("an index leaves out the objects with None, so it can't find them")
-
-
-def only_name(index: Index, rows: list[Row]) -> str | None:
-    """Return the name of the object that `one` has found, given the first two rows."""
-    if len(rows) > 1:
-        raise LookupError(f"several objects have these values in {index}: use find")
-    return rows[0].name if rows else None
-
-
-def check_limit(limit: object) -> None:
-    """Raise an error unless this is `None` or a count."""
-    if limit is not None and (not isinstance(limit, int) or limit < 0):
-        message = f"limit must be None or a whole number from 0 on, not {limit!r:.80}"
-        raise ValueError(message)
-
-
 def indexes_of(cls: type) -> dict[str, Index]:
     """Return the indexes of a class by their names."""
     members = {name: it for base in reversed(cls.__mro__) for name, it in vars(base).items()}
     return {name: it.__get__(None, cls) for name, it in members.items() if type(it) is Index}
 
 
-# Objects may store rows.
-Row.__module__ = "concoord"
+def parent_class(classes: Mapping[str, type], index: Index) -> str:
+    """Return the name of the hosted class that an index references, or raise `LookupError`."""
+    wanted = index.references
+    found = [name for name, cls in classes.items() if wanted in (cls, name, cls.__name__)]
+    if len(found) > 1:
+        found = [it for it in found if classes[it].__module__ == index.owner.__module__] or found
+    if len(found) == 1:
+        return found[0]
+    shown = getattr(wanted, "__name__", wanted)
+    reason = f"is one of {', '.join(found)}: name it in full" if found else "is not hosted"
+    raise LookupError(f"the index {index} references {shown}, which {reason}")

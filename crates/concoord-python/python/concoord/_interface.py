@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import SPECIAL_METHODS
+from concoord._index import indexes_of
 from concoord._inherited_mark import INTERNAL
 
 if TYPE_CHECKING:
@@ -152,6 +153,8 @@ def needed_by(classes: Iterable[type]) -> list[type]:
         if not isinstance(needs, tuple | list) or not all(isinstance(it, type) for it in needs):
             message = f"{cls.__name__}.{NEEDS} must be a tuple of classes"
             raise TypeError(message)
+        parents = (it.references for it in indexes_of(cls).values())
+        needs = *needs, *(it for it in parents if isinstance(it, type))
         found += [it for it in dict.fromkeys(needs) if it not in found]
     return found[given:]
 

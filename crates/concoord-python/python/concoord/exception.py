@@ -19,6 +19,7 @@ __all__ = [
     "AccessDeniedError",
     "BlockingReturn",
     "BootstrapError",
+    "BrokenReferenceError",
     "CallCancelledError",
     "CallTimeoutError",
     "ClosedError",
@@ -251,6 +252,13 @@ class DuplicateError(ConcoordError, ValueError):
 
     index = ""
     """The name of the index, such as `by_email`."""
+
+
+class BrokenReferenceError(ConcoordError, ValueError):
+    """The call would leave an object that refers to a missing one. It was undone."""
+
+    index = ""
+    """The name of the index with that reference, such as `by_author`."""
 
 
 class NoSuchObjectError(ConcoordError, LookupError):

@@ -42,7 +42,16 @@ pub(crate) struct Index {
     pub(crate) name: String,
     pub(crate) is_unique: bool,
     pub(crate) attribute_count: usize,
+    pub(crate) reference: Option<Reference>,
     pub(crate) python: KeyReader,
+}
+
+/// Says that the first attribute of an index names a *parent* of its object.
+#[derive(FromPyObject)]
+pub(crate) struct Reference {
+    pub(crate) parent_class: String,
+    /// Whether children go with their parent. Otherwise they prevent its removal.
+    pub(crate) cascades: bool,
 }
 
 impl Index {
@@ -51,6 +60,7 @@ impl Index {
             name: reader.getattr("name")?.extract()?,
             is_unique: reader.getattr("is_unique")?.extract()?,
             attribute_count: reader.getattr("attribute_count")?.extract()?,
+            reference: reader.getattr("reference")?.extract()?,
             python: KeyReader(reader.unbind()),
         })
     }
@@ -93,6 +103,11 @@ impl Class {
             format: hosted.getattr("format")?.extract()?,
             python: HostedClass(hosted.unbind()),
         }))
+    }
+
+    pub(crate) fn index(&self, name: &str) -> PyResult<&Index> {
+        let found = self.indexes.iter().find(|index| index.name == name);
+        found.ok_or_else(|| PyKeyError::new_err(name.to_owned()))
     }
 
     pub(crate) fn has(&self, py: Python<'_>, hook: &str) -> bool {

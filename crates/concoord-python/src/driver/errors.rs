@@ -10,6 +10,7 @@ use super::python::Any;
 import_exception!(concoord.exception, BlockingReturn);
 import_exception!(concoord.exception, UnblockingReturn);
 import_exception!(concoord.exception, ObjectRemovedError);
+import_exception!(concoord.exception, BrokenReferenceError);
 import_exception!(concoord.exception, DuplicateError);
 import_exception!(concoord.exception, NoSuchObjectError);
 import_exception!(concoord.exception, QuotaError);

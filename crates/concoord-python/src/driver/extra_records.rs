@@ -15,7 +15,7 @@ pub(crate) type Mappings = BTreeMap<u64, Mapping>;
 #[derive(Clone, Default, FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct ExtraRecords {
-    /// The sort key of the object in each index that has it, by the name of the index.
+    /// The sort keys of the object's entries, in order and joined, by the name of their index.
     keys: BTreeMap<String, Vec<u8>>,
     mappings: Mappings,
     /// The record omits 0, so that of a class without numbered migrations is as in release 2.2.
@@ -38,20 +38,16 @@ impl ExtraRecords {
         Ok(Some(dict.into_any().unbind()))
     }
 
-    pub(crate) fn index_key(&self, index: &str) -> Option<&[u8]> {
-        self.keys.get(index).map(Vec::as_slice)
+    pub(crate) fn index_keys(&self, index: &str) -> &[u8] {
+        self.keys.get(index).map_or(&[], Vec::as_slice)
     }
 
-    pub(crate) fn add_index_key(&mut self, index: &str, sort_key: Vec<u8>) {
-        self.keys.insert(index.into(), sort_key);
-    }
-
-    pub(crate) fn take_index_key(&mut self, index: &str) -> Option<Vec<u8>> {
-        self.keys.remove(index)
-    }
-
-    pub(crate) fn take_index_keys(&mut self) -> BTreeMap<String, Vec<u8>> {
-        std::mem::take(&mut self.keys)
+    pub(crate) fn set_index_keys(&mut self, index: &str, sort_keys: Vec<u8>) {
+        if sort_keys.is_empty() {
+            self.keys.remove(index);
+        } else {
+            self.keys.insert(index.into(), sort_keys);
+        }
     }
 
     pub(crate) fn has_mappings(&self) -> bool {

@@ -166,10 +166,9 @@ impl Running {
         }
     }
 
-    fn remove_self(&self) -> PyResult<()> {
+    fn remove_self(&self, py: Python<'_>) -> PyResult<()> {
         let frame = self.changing("remove_self")?;
-        self.runner.remove_later(&frame.key);
-        Ok(())
+        self.runner.remove_later(py, &frame.key)
     }
 
     fn hosted_class(&self, name: &str) -> Option<&Py<PyAny>> {

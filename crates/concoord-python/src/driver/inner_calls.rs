@@ -15,6 +15,7 @@ use super::classes::{CANCELLED_HOOK, Class, Key, Method, REMOVING_HOOK};
 use super::errors::{Signal, runtime_error};
 use super::frames::{Frame, Mode};
 use super::object::Object;
+use super::objects::references;
 use super::objects::set_aside::ParkedCall;
 use super::python::{Any, Arguments, Atomicity};
 use super::runner::duties::Kind;
@@ -110,17 +111,20 @@ impl<'a, 'py> Target<'a, 'py> {
         }
         runner.count_use(py, key)?;
         if runner.frames().is_changing(key) {
-            runner.remove_later(key);
+            runner.remove_later(py, key)?;
             return Ok(true);
         }
         if !runner.objects().exists(key) {
             return Ok(false);
         }
+        references::check_removal(py, runner.objects(), key)?;
         if key.class.has(py, REMOVING_HOOK) {
             self.change(Callee::RemovingHook, Arguments::none(py))?;
             if !runner.objects().exists(key) {
                 return Ok(true);
             }
+            // The hook may have given it a child.
+            references::check_removal(py, runner.objects(), key)?;
         }
         runner.take_image(py, &runner.change(py, key)?)?;
         runner.notes().add_removal(key);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::item_key;
+use concoord_store::KeyRange;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict};
@@ -132,21 +133,27 @@ impl StoredItems {
     }
 
     fn touch(&self) -> PyResult<()> {
-        if self.records.runner().context().touch_item() > TOUCHED_MAX {
-            return Err(TooLargeError::new_err(format!(
-                "a call may load, assign and delete at most {} items: use start= and limit=, and continue \
-                 in another call or a timer",
-                grouped(TOUCHED_MAX)
-            )));
+        if self.records.runner().context().touch_items(1) > TOUCHED_MAX {
+            return Err(too_many());
         }
         Ok(())
     }
 
     fn begin_change(&self) -> PyResult<()> {
+        self.check_changeable()?;
+        self.touch()
+    }
+
+    fn check_changeable(&self) -> PyResult<()> {
         if !self.may_change {
             return runtime_error("a read-only method can't change a SortedDict");
         }
-        self.touch()
+        Ok(())
+    }
+
+    /// Returns the part of a range of sort keys that may have items.
+    fn clamped(&self, start: &[u8], stop: &[u8]) -> KeyRange {
+        self.mapping(|mapping| mapping.clamp(&span(start, stop, false)))
     }
 
     /// Makes sure that an item is not put away.
@@ -234,6 +241,38 @@ impl StoredItems {
         Ok(true)
     }
 
+    fn count(&self, start: &[u8], stop: &[u8]) -> usize {
+        self.records.count_keys(&self.clamped(start, stop), self.length() as usize)
+    }
+
+    fn delete_range(
+        &self,
+        py: Python<'_>,
+        start: &[u8],
+        stop: &[u8],
+        limit: usize,
+    ) -> PyResult<usize> {
+        self.check_changeable()?;
+        let context = self.records.runner().context();
+        let allowed = TOUCHED_MAX.saturating_sub(context.touch_items(0));
+        let keys = self.records.keys(&self.clamped(start, stop), limit.min(allowed + 1));
+        let count = keys.len();
+        if count > allowed {
+            return Err(too_many());
+        }
+        context.touch_items(count);
+        for key in keys {
+            self.close(py, &key)?;
+            self.objects().delete_record(&self.object.key.class, key);
+            self.mapping(Mapping::remove_item);
+        }
+        Ok(count)
+    }
+
+    fn uncounted(&self) -> RecordRange {
+        self.records.clone()
+    }
+
     fn clear(&self, py: Python<'_>) -> PyResult<()> {
         self.begin_change()?;
         let open = self.open(py);
@@ -278,4 +317,12 @@ impl StoredItems {
     fn read_ahead(&self, sort_keys: Vec<PyBackedBytes>) {
         self.records.read_ahead(sort_keys);
     }
+}
+
+fn too_many() -> PyErr {
+    TooLargeError::new_err(format!(
+        "a call may load, assign and delete at most {} items: use start= and limit=, and continue in \
+         another call or a timer",
+        grouped(TOUCHED_MAX)
+    ))
 }

@@ -3,7 +3,7 @@
 //! | what fails | a plain method | an atomic method |
 //! | --- | --- | --- |
 //! | an item can't be saved | raises, and that item keeps its record | is undone |
-//! | a key of an index is taken or invalid | is undone | is undone |
+//! | a key of an index is taken or invalid, or names a missing object | is undone | is undone |
 
 use std::cell::Cell;
 
@@ -14,7 +14,8 @@ use super::errors::{RefusedError, Signal};
 use super::frames::Frame;
 use super::items::write_back;
 use super::object::Object;
-use super::objects::index_entries;
+use super::objects::index_entries::{self, Finding};
+use super::objects::references;
 use super::partly_run;
 use super::python::Atomicity;
 use super::runner::savepoints::Owner;
@@ -49,8 +50,8 @@ pub(super) fn run<T>(
         if runner.removals().contains(&frame.key) {
             return result;
         }
-        let refuse = |index: &Index, _| Err(index_entries::duplicate(py, index)?);
-        let Err(error) = index_entries::update(py, runner.objects(), object, refuse) else {
+        let judge = |index: &Index, finding| judge(py, runner, index, finding);
+        let Err(error) = index_entries::update(py, runner.objects(), object, judge) else {
             return result;
         };
         is_refused.set(true);
@@ -69,6 +70,16 @@ pub(super) fn run<T>(
         index_entries::follow_copy(runner.objects(), object, &instance)?;
     }
     result
+}
+
+fn judge(py: Python<'_>, runner: &Runner, index: &Index, finding: Finding) -> PyResult<()> {
+    let Finding::NewParent(parent) = finding else {
+        return Err(index_entries::duplicate(py, index)?);
+    };
+    if !runner.objects().exists(&parent) || runner.removals().contains(&parent) {
+        return Err(references::missing(py, index, &parent));
+    }
+    Ok(())
 }
 
 /// Saves the open items at the end of the outermost method, while that can still be undone.

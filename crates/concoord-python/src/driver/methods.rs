@@ -13,6 +13,7 @@ use super::errors::{NoSuchObjectError, RefusedError, Signal, exception, runtime_
 use super::frames::{Frame, Mode};
 use super::method_ends;
 use super::object::Object;
+use super::objects::references;
 use super::parts::is_scalar;
 use super::python::{Any, Arguments, Atomicity, TimerMethod};
 use super::runner::duties::Kind;
@@ -169,6 +170,7 @@ fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> 
     let py = arguments.py();
     let object = changed(frame);
     let Key { class, name } = &frame.key;
+    references::check_creation(py, runner.objects(), &frame.key)?;
     let last_old = object.ask(py, |waits| waits.latest_number(py))?;
     let access = Access::Only(Mode::Construct(Arc::clone(object)));
     let unit = Unit {
@@ -195,12 +197,12 @@ fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> 
 pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<bool> {
     let key = &frame.key;
     let has_hook = key.class.has(py, REMOVING_HOOK);
+    references::check_removal(py, runner.objects(), key)?;
     if has_hook && let Err(reason) = changed(frame).check_loaded() {
         report_failed_removal(py, runner, key, &reason)?;
     } else if has_hook {
         let earlier_events = runner.outbox().count();
-        let hook = || call_removing_hook(py, runner, frame);
-        if let Err(error) = method_ends::run(py, runner, frame, Atomicity::Plain, hook) {
+        if let Err(error) = run_removing_hook(py, runner, frame) {
             if error.value(py).is_exact_instance_of::<RefusedError>() {
                 let hook = PyString::new(py, REMOVING_HOOK);
                 frame.set_keeps_changes(!key.class.python.is_wholly_atomic(py, &hook)?);
@@ -211,8 +213,16 @@ pub(super) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult
             report_failure(runner, key, &PyString::new(py, REMOVING_HOOK), &error)?;
             report_failed_removal(py, runner, key, &error)?;
         }
+        // The hook may have given it a child.
+        frame.set_keeps_changes(true);
+        references::check_removal(py, runner.objects(), key)?;
     }
     runner.remove(py, key)
+}
+
+/// Runs the hook as the outermost method of its object.
+pub(super) fn run_removing_hook(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<()> {
+    method_ends::run(py, runner, frame, Atomicity::Plain, || call_removing_hook(py, runner, frame))
 }
 
 /// Tells the caller and the history that an object goes without the work of its hook.

@@ -16,24 +16,20 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
 use super::classes::{Class, Index, Key};
-use super::errors::{describe, quoted};
+use super::errors::{describe, exit_if_out_of_memory};
+use super::misfits::Misfits;
 use super::object::Object;
 use super::objects::headers::Header;
+use super::objects::index_entries::{self, Finding};
 use super::objects::keys::{self, DROPPED, HEADER, OBJECT};
+use super::objects::mappings;
 use super::objects::pairs::Pair;
 use super::objects::saver::Saver;
 use super::objects::table::Objects;
-use super::objects::{index_entries, mappings};
 use super::python::{Any, Unstored, Upgrade};
 
 /// The numbers of the mappings that one upgrade creates differ only in this many bytes at their end.
 const COUNTED_BYTES: usize = 3;
-
-/// With more duplicate keys than this, an upgrade fails before its end.
-const DUPLICATES_MAX: usize = 10_000;
-
-/// Its error shows at most this many of them, each with at most this many names.
-const SHOWN_MAX: usize = 10;
 
 /// See `StoredPage` in `_host/migration/pages.py`.
 #[derive(IntoPyObject)]
@@ -150,50 +146,11 @@ fn stored_page<'a>(
     page
 }
 
-/// The keys of unique indexes that have had two objects, each with the name of its index. That is an error
-/// only at the end: one of the two may have given the key up, and is then migrated again.
-#[derive(Default)]
-pub(crate) struct Duplicates(BTreeMap<DuplicateKey, String>);
-
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct DuplicateKey {
-    class: String,
-    /// The common beginning of the entries.
-    common: Bytes,
-}
-
-impl Duplicates {
-    /// Fails if more than `tolerated` keys still have two objects.
-    fn check(&mut self, py: Python<'_>, objects: &Objects, tolerated: usize) -> PyResult<()> {
-        let mut lines = Vec::new();
-        self.0.retain(|DuplicateKey { class, common }, index| {
-            let class = objects.classes().named(class).expect("its objects were migrated");
-            let names = index_entries::names(objects, class, common, SHOWN_MAX);
-            if names.len() < 2 {
-                return false;
-            }
-            let names: Vec<_> = names.iter().map(|it| format!("{:.80}", quoted(py, it))).collect();
-            lines.push(format!("\n  {index}: {}", names.join(", ")));
-            true
-        });
-        if lines.len() <= tolerated {
-            return Ok(());
-        }
-        if lines.len() > SHOWN_MAX {
-            let more = lines.len() - SHOWN_MAX;
-            lines.truncate(SHOWN_MAX);
-            lines.push(format!("\n  and at least {more} more keys"));
-        }
-        let text = "objects have the same key in a unique index. Change or remove all but one of each line:";
-        Err(PyValueError::new_err(format!("{text}{}", lines.concat())))
-    }
-}
-
 /// Replaces the records of an exported page, which it reads from a pipe.
 pub(crate) fn migrate(
     py: Python<'_>,
     objects: &Objects,
-    duplicates: &mut Duplicates,
+    misfits: &mut Misfits,
     pipe: i32,
     upgrade: Upgrade,
 ) -> PyResult<()> {
@@ -205,23 +162,19 @@ pub(crate) fn migrate(
     let keys: Vec<_> = page.objects.iter().map(|object| Key::new(class, &object.name)).collect();
     objects.fetch(&keys);
     for (key, migrated) in keys.iter().zip(page.objects) {
-        let stored = store_object(py, objects, key, migrated, first_number, duplicates);
+        let stored = store_object(py, objects, key, migrated, first_number, misfits);
         stored.map_err(|error| failure(py, key, &error))?;
     }
     for item in page.items {
         store_item(py, objects, class, item)?;
-    }
-    if page.is_last {
-        duplicates.check(py, objects, 0)?;
-    } else if duplicates.0.len() > 2 * DUPLICATES_MAX {
-        duplicates.check(py, objects, DUPLICATES_MAX)?;
     }
 
     let headers = objects.headers();
     headers.take_over(class, Header::load(py, objects.host(), page.header.as_deref())?);
     let has_dropped = !objects.records().keys(&class.name, DROPPED, b"", 1).is_empty();
     headers.set_frees_at_ms(class, if has_dropped { Some(0) } else { None });
-    Ok(())
+    misfits.note_class(class);
+    if page.is_last { misfits.check_all(py, objects) } else { misfits.check_number(py, objects) }
 }
 
 /// Replaces an object. Its new mappings get the numbers from `first_number` on.
@@ -231,9 +184,10 @@ fn store_object(
     key: &Key,
     migrated: MigratedObject<'_>,
     first_number: u64,
-    duplicates: &mut Duplicates,
+    misfits: &mut Misfits,
 ) -> PyResult<()> {
     let object = objects.keep_changed(py, key);
+    misfits.forget(key);
     if object.exists() {
         delete_extra_records(objects, &object, first_number);
     }
@@ -244,11 +198,17 @@ fn store_object(
     objects.overwrite(&object, migrated.version, &unstored.contents)?;
     mappings::adopt(objects, &object, &unstored.mappings, first_number)?;
     mappings::prepare_save(py, objects, &object)?;
-    index_entries::update(py, objects, &object, |index: &Index, common| {
-        let duplicate = DuplicateKey { class: key.class.name.clone(), common };
-        duplicates.0.insert(duplicate, index.python.0.to_string());
+    let updated = index_entries::update(py, objects, &object, |index: &Index, finding| {
+        if let Finding::TakenKey(common) = finding {
+            misfits.add_duplicate(key, index, common);
+        }
         Ok(())
-    })
+    });
+    if let Err(error) = updated {
+        exit_if_out_of_memory(py, &error);
+        misfits.add_invalid(key, failure(py, key, &error).value(py).to_string());
+    }
+    Ok(())
 }
 
 fn store_item(

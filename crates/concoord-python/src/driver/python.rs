@@ -9,7 +9,7 @@ use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::version::Version;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyDict, PyList, PyString, PyTuple};
+use pyo3::types::{PyDict, PyList, PySet, PyString, PyTuple};
 
 use super::contents::Contents;
 use crate::sort_key::Clash;
@@ -61,6 +61,7 @@ python_class! {
         fn seed_step(session: u64, sequence: u64, thread: u64, method: &str, class: Option<&str>, name: Option<&str>);
         fn seed_timer(class: &str, name: &str, number: u64);
         fn seed_lost_hook(class: &str, name: &str, session: u64);
+        fn seed_removal(class: &str, name: &str);
         fn reset_budget();
 
         fn new_waits() -> ObjectWaits;
@@ -72,6 +73,7 @@ python_class! {
         fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
         fn warn(text: &str);
         fn warn_of_removal(class: &str, error: &Any<'py>);
+        fn warning_signs() -> Py<PySet>;
         fn take_warnings() -> Vec<String>;
         fn fit_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Arguments<'py>;
 
@@ -131,7 +133,9 @@ python_class! {
 python_class! {
     /// `_host/code/index_keys.py`.
     KeyReader {
-        fn read(instance: &Any<'py>) -> Option<Bound<'py, PyTuple>>;
+        fn read(instance: &Any<'py>) -> Vec<Bound<'py, PyTuple>>;
+        fn parent_name(values: &Any<'py>) -> Option<String>;
+        fn keys_for_name(name: &str) -> Vec<PyBackedBytes>;
         fn refusal(error: &Any<'py>) -> Any<'py>;
         fn warn_of(clash: Clash);
         fn warn_of_shared_key();

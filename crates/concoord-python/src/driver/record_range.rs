@@ -9,12 +9,14 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
 use super::classes::Key;
+use super::objects::index_search::{Counted, Plan, Search};
 use super::objects::{key_kinds, pairs};
 use super::python::Any;
 use super::runner::Runner;
 use crate::sort_key::Clash;
 
 /// Its methods take and return keys without the prefix. `_concoord.pyi` describes them.
+#[derive(Clone)]
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct RecordRange {
     runner: Arc<Runner>,
@@ -43,16 +45,33 @@ impl RecordRange {
         span: &KeyRange,
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
+        self.without_prefix(py, &self.keys(span, count))
+    }
+
+    /// As [`Self::sort_keys`], with the prefix.
+    pub(super) fn keys(&self, span: &KeyRange, count: usize) -> Vec<Bytes> {
+        self.runner.objects().records().keys_in(&self.owner.class.name, &self.range(span), count)
+    }
+
+    /// Counts the sort keys in a range, up to `count`.
+    pub(super) fn count_keys(&self, span: &KeyRange, count: usize) -> usize {
+        self.runner.objects().records().skip(&self.owner.class.name, &self.range(span), count).count
+    }
+
+    fn range(&self, span: &KeyRange) -> KeyRange {
         // The prefix itself may be the key of a head.
         let start = if span.start.is_empty() { &[0] } else { &*span.start };
-        let range = KeyRange {
-            start: self.key(start),
-            stop: self.key(&span.stop),
-            is_reverse: span.is_reverse,
-        };
-        let keys = self.runner.objects().records().keys_in(&self.owner.class.name, &range, count);
+        KeyRange { start: self.key(start), stop: self.key(&span.stop), is_reverse: span.is_reverse }
+    }
+
+    fn without_prefix<'py>(&self, py: Python<'py>, keys: &[Bytes]) -> Vec<Bound<'py, PyBytes>> {
         let sort_keys = keys.iter().filter_map(|key| key.get(self.prefix.len()..));
         sort_keys.map(|sort_key| PyBytes::new(py, sort_key)).collect()
+    }
+
+    fn search<'a>(&'a self, plan: &'a Plan) -> PyResult<Search<'a>> {
+        let class = &self.owner.class;
+        Search::new(self.runner.objects().records(), class, plan)
     }
 
     pub(super) fn record(&self, sort_key: &[u8]) -> Option<Bytes> {
@@ -71,6 +90,26 @@ impl RecordRange {
         count: usize,
     ) -> Vec<Bound<'py, PyBytes>> {
         self.sort_keys(py, &span(start, stop, is_reverse), count)
+    }
+
+    fn find<'py>(
+        &self,
+        py: Python<'py>,
+        plan: Plan,
+        offset: usize,
+        count: usize,
+    ) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+        Ok(self.without_prefix(py, &self.search(&plan)?.rows(offset, count)?))
+    }
+
+    fn count<'py>(
+        &self,
+        py: Python<'py>,
+        plan: Plan,
+        count: usize,
+    ) -> PyResult<(usize, Option<Bound<'py, PyBytes>>)> {
+        let Counted { count, next } = self.search(&plan)?.count(count)?;
+        Ok((count, self.without_prefix(py, next.as_slice()).pop()))
     }
 
     pub(super) fn clash(&self, sort_key: &[u8]) -> Option<Clash> {

@@ -21,7 +21,7 @@ use super::object::Object;
 use super::objects::pairs::{self, Pair};
 use super::objects::staging::{Staged, Staging};
 use super::objects::table::Objects;
-use super::objects::{index_entries, mappings};
+use super::objects::{index_entries, mappings, references};
 use super::python::Any;
 use super::runner::Runner;
 
@@ -143,6 +143,7 @@ fn restore(
     let key = &object.key;
 
     // All that may fail comes first. An undo would have to pickle the present state, which may be broken.
+    references::check_creation(py, objects, key)?;
     let saved = runner.frames().isolate(key, || key.class.format.load(py, &key.name, record))?;
     let saved = saved.get();
     if runner.rules().restores_in_parts {

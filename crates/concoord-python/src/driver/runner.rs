@@ -11,6 +11,7 @@ mod before_image;
 mod context;
 pub(crate) mod duties;
 mod nesting;
+mod new_cascades;
 mod notes;
 pub(crate) mod outbox;
 mod removals;
@@ -25,11 +26,13 @@ use std::sync::Arc;
 
 use concoord_protocol::call::{Guard, Refusal};
 use pyo3::prelude::*;
+use pyo3::types::PySet;
 
 pub(crate) use self::before_image::KeptParts;
 use self::context::Context;
 use self::duties::{Block, Duties, Events, History, Kind, Limit, Loading, Nesting, Removals};
 use self::nesting::UsedObjects;
+use self::new_cascades::NewCascades;
 use self::notes::Notes;
 use self::outbox::Outbox;
 use self::removals::PendingRemovals;
@@ -42,7 +45,9 @@ use super::codec::Failure;
 use super::errors::{blocked, exception, over_quota, removed, skipped};
 use super::frames::{Entrance, Frame, Frames, Mode};
 use super::object::Object;
+use super::objects::headers::Cascade;
 use super::objects::records::Records;
+use super::objects::references::{self, OnRemove};
 use super::objects::table::Objects;
 use super::objects::{index_entries, mappings, unloadable};
 use super::python::{Arguments, Host, ObjectWaits, Rules};
@@ -58,6 +63,9 @@ pub(crate) struct Runner {
     notes: Notes,
     used: UsedObjects,
     removals: PendingRemovals,
+    new_cascades: NewCascades,
+    /// See `_host/caller_warnings.py`.
+    warning_signs: Py<PySet>,
 }
 
 /// Running a unit.
@@ -359,8 +367,15 @@ impl Runner {
         self.objects.replace(&object, None);
         unused_items::take_all_out(py, self, key, b"")?;
         self.frames().replace_open_items(key, None);
+        let is_erasure = references::has_erased_parent(py, &self.objects, &object)?;
         index_entries::delete(&self.objects, &object);
         mappings::drop_all(&self.objects, &object);
+        if is_erasure {
+            self.new_cascades.add_erased(key);
+        }
+        if !references::children(py, &self.objects, key, OnRemove::Cascade, 1)?.is_empty() {
+            self.begin_cascade(key, Cascade { is_erasure });
+        }
         if object.has_waits() {
             let error = exception(py, &removed(py, &key.name));
             self.change_waits(py, key, |waits| waits.forget_object(py, &error, None))?;
@@ -369,11 +384,20 @@ impl Runner {
     }
 
     /// Removes an object once its methods have ended.
-    pub(crate) fn remove_later(&self, key: &Key) {
+    pub(crate) fn remove_later(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         if !self.removals.contains(key) {
+            references::check_removal(py, &self.objects, key)?;
             self.notes.add_removal(key);
             self.removals.add(key);
         }
+        Ok(())
+    }
+
+    /// Lets the step remove the children of an object, if that is gone by then. An erasure begins before
+    /// the hook of the object, which may remove children itself.
+    pub(crate) fn begin_cascade(&self, parent: &Key, cascade: Cascade) {
+        self.objects.headers().begin_cascade(parent, cascade);
+        self.new_cascades.add_parent(parent);
     }
 
     /// Removes the objects whose methods have asked for that.
@@ -398,6 +422,8 @@ impl Runner {
         let objects = Objects::open(py, host, records, frames, Arc::clone(&activity))?;
         let notes = Notes::new(objects.host().unrecorded(py)?);
         Ok(Self {
+            warning_signs: objects.host().warning_signs(py)?,
+            new_cascades: NewCascades::default(),
             objects,
             activity,
             entrance,
@@ -445,6 +471,10 @@ impl Runner {
 
     pub(crate) const fn notes(&self) -> &Notes {
         &self.notes
+    }
+
+    pub(crate) const fn new_cascades(&self) -> &NewCascades {
+        &self.new_cascades
     }
 
     pub(crate) const fn removals(&self) -> &PendingRemovals {

@@ -263,6 +263,7 @@ fn size(done: &StepProgress) -> usize {
         StepProgress::Emitted(_, it) => {
             it.object.class.len() + it.object.name.len() + it.value.len()
         }
+        StepProgress::Erased(_, all) => all.iter().map(|it| it.class.len() + it.name.len()).sum(),
         StepProgress::Noted(_, notes) => notes.len(),
         StepProgress::Parked(_) | StepProgress::SkippedUnit(_) => 0,
     }

@@ -21,7 +21,7 @@ use super::saving::{self, Pickled, Writer};
 use super::version1::{self, Version1Host};
 use crate::driver::activity::{Activity, REPORT_INTERVAL};
 use crate::driver::codec::Wire;
-use crate::driver::migration::Duplicates;
+use crate::driver::misfits::Misfits;
 use crate::driver::objects::patch;
 use crate::driver::objects::records::Records;
 use crate::driver::objects::saver::Saver;
@@ -60,7 +60,7 @@ pub(super) struct Service<'py> {
     rules: Rules,
     /// By how much the time has been set back, as the host knows it.
     rewound_ms: u64,
-    duplicates: Duplicates,
+    misfits: Misfits,
     /// The pieces of a patch that have arrived.
     patch: Vec<u8>,
     /// Whether [`ToWorker::Revert`] has come before that patch.
@@ -81,7 +81,7 @@ impl<'py> Service<'py> {
             version: Version::V1,
             rules: Rules::default(),
             rewound_ms: 0,
-            duplicates: Duplicates::default(),
+            misfits: Misfits::default(),
             patch: Vec::new(),
             reverts: false,
         }
@@ -156,7 +156,7 @@ impl<'py> Service<'py> {
                 let driver = self.driver(version)?;
                 let upgrade = Upgrade { id: id.0, time_ms, clock_ms };
                 self.connection.restore(py, |pipe| {
-                    migration::migrate(py, driver.objects(), &mut self.duplicates, pipe, upgrade)
+                    migration::migrate(py, driver.objects(), &mut self.misfits, pipe, upgrade)
                 })?;
             }
             ToWorker::CompareTypes(version) => {

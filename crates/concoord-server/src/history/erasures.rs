@@ -46,14 +46,19 @@ impl Erasures {
 
     pub(super) fn add(&mut self, Erasure { number, until, names }: Erasure) {
         match names {
-            Some(names) => self.objects.extend(
-                names.iter().map(|it| (FilterKey::class(&it.class).object(&it.name), until)),
-            ),
+            Some(names) => {
+                for key in names.iter().map(|it| FilterKey::class(&it.class).object(&it.name)) {
+                    let end = self.objects.entry(key).or_default();
+                    *end = until.max(*end);
+                }
+            }
             None if number > self.known => self.all_until = until,
             None => return,
         }
         (self.known, self.concerns_blocks) = (number, true);
-        self.pending.push_back((number, until));
+        // The worker reports the steps of a cascade late.
+        let last = self.pending.back().map_or(until, |(_, last)| *last);
+        self.pending.push_back((number, until.max(last)));
     }
 
     /// Erases a record if it must be. Returns its new bytes.

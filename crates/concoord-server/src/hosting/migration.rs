@@ -194,8 +194,11 @@ impl Migrator {
 
     /// Takes over the headers, and makes the checks that need all objects.
     pub(crate) async fn finish(&mut self) -> Result<(), LoadError> {
+        let last = self.drafted.keys().next_back();
         for class in self.drafted.keys() {
-            let page = self.old.export(class, TablePart::End).await?;
+            let part =
+                if Some(class) == last { TablePart::End } else { TablePart::Records(Vec::new()) };
+            let page = self.old.export(class, part).await?;
             self.old.import(class, (page, 0), &mut self.new).await?;
         }
         Ok(())

@@ -53,6 +53,11 @@ impl Machine {
             self.state.events.hosted.erase(names);
             return true;
         }
+        if let StepProgress::Erased(_, children) = progress {
+            let names = self.state.all_names(children);
+            self.state.events.hosted.erase(&names);
+            return true;
+        }
         has_changed
     }
 

@@ -262,6 +262,8 @@ struct Lagging {
     /// The digests of the store and of the answers at each checkpoint.
     digests: BTreeMap<u64, (u64, u64)>,
     applied: u64,
+    /// Whether some steps erase the children of objects.
+    has_cascades: bool,
 }
 
 /// Returns what a step emits. That depends only on its number in the cluster. `None` if it is skipped.
@@ -282,7 +284,15 @@ impl Lagging {
         machine.found([1; 32], ForkPoint::default(), None);
         machine.set_first_quotas(PerQuota { stored: 1 << 30, memory: 1 << 30 });
         let (steps, open, digests) = Default::default();
-        Self { machine, saved: Saved::default(), steps, open, digests, applied: 0 }
+        Self {
+            machine,
+            saved: Saved::default(),
+            steps,
+            open,
+            digests,
+            applied: 0,
+            has_cascades: false,
+        }
     }
 
     fn apply(&mut self, command: Command) {
@@ -311,10 +321,13 @@ impl Lagging {
         let Some(HostedCall { number, first_token, .. }) = self.steps.remove(place) else { return };
         let events = emitted(first_token);
         let crashed = Outcome::Refused(Refusal::ObjectCrashed);
-        let outcome = if events.is_some() { returned(Value::None) } else { crashed };
+        let outcome = if events.is_some() { returned(Value::None) } else { crashed.clone() };
         let events =
             events.into_iter().flatten().map(|it| StepProgress::Emitted(number, it.into()));
-        for progress in events.chain([StepProgress::Ended(number, outcome)]) {
+        let objects = emitted(first_token + 1).into_iter().flatten().map(|it| it.object);
+        let is_cascade = self.has_cascades && first_token.is_multiple_of(5) && outcome != crashed;
+        let erased = is_cascade.then(|| StepProgress::Erased(number, objects.collect()));
+        for progress in events.chain(erased).chain([StepProgress::Ended(number, outcome)]) {
             let mut later: Vec<_> = self.open.iter_mut().filter(|open| number < open.0).collect();
             if self.machine.take_events(&progress)
                 && let Some(first) = later.first_mut()
@@ -448,7 +461,8 @@ fn replicas_that_lag_and_restart_erase_and_expire_the_same_events() {
             log.extend([Command::Publish(map("m"), 0), entry]);
         }
         log.push(Command::Checkpoint(0));
-        let (mut fast, mut slow) = (Lagging::new(), Lagging::new());
+        let [mut fast, mut slow] =
+            [(); 2].map(|()| Lagging { has_cascades: true, ..Lagging::new() });
         for command in &log {
             fast.apply(command.clone());
             fast.finish(0);
@@ -467,7 +481,8 @@ fn replicas_that_lag_and_restart_erase_and_expire_the_same_events() {
         assert!(slow.machine.state.events == fast.machine.state.events, "seed {seed}");
         assert_eq!(slow.machine.state.erasures, fast.machine.state.erasures, "seed {seed}");
         assert!(
-            fast.machine.state.erasures > 5 && fast.machine.state.events.usage().hosted < 200_000,
+            fast.machine.state.erasures > 5 << 32
+                && fast.machine.state.events.usage().hosted < 200_000,
             "seed {seed}"
         );
     }

@@ -83,7 +83,7 @@ pub(super) struct Checkpoints {
     stored: Option<u64>,
     /// Whether a worker may wait for the store. The log may have removed the last one already.
     has_asked_worker: bool,
-    /// How many objects were erased up to the last complete one.
+    /// The count of erasures at the last complete one.
     erasures: u64,
     schedule: Schedule,
     /// The keys of hosted tables that a follower has written since its last comparison.
@@ -289,7 +289,7 @@ impl Checkpoints {
         self.abandon(number - 1);
         let Some(mut open) = self.take_open(number) else { return };
         self.carried.merge(open.changes);
-        let erasures = open.state.state.erasures;
+        let erasures = open.state.erasures();
         // The late results may contain what was just erased, and an idle cluster would keep them.
         self.schedule.is_wanted |= std::mem::replace(&mut self.erasures, erasures) != erasures
             && !open.state.late.is_empty();

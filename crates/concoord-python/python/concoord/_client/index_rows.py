@@ -10,14 +10,16 @@ from concoord._block import refuse_in_block
 from concoord._client import class_identity
 from concoord._client.blocking import finish
 from concoord._client.object_names import class_client
-from concoord._index import PAGE_ROWS_MAX, Index, Row, Search
+from concoord._index import Index
 from concoord._interface import FIND
+from concoord._search import PAGE_ROWS_MAX, Row, Search
 from concoord.exception import NoSuchMethodError, RefusedError, ResultTooLargeError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
     from concoord._concoord import Client
+    from concoord._search import Where
 
 CALLED_ROWS = 100
 """The size of a page with `call=` and without a limit. Other calls wait while it is read."""
@@ -28,20 +30,25 @@ class Rows:
 
     __slots__ = ("_client", "_has_rows", "_page", "_search", "_size")
 
-    def __init__(self, client: Client, index: Index | str, search: Search) -> None:
+    def __init__(
+        self,
+        client: Client,
+        index: Index | str,
+        values: tuple[object, ...],
+        where: Where | None,
+        **options: Any,
+    ) -> None:
         """Take the arguments of `Session.find`."""
         check_type("index", index, Index | str, "an index, or a name such as 'shop.User.by_email'")
-        search.check()
-        cls, name = (
-            index.rpartition(".")[::2] if isinstance(index, str) else (index.owner, index.name)
-        )
+        self._search = search = Search.of(index, values, where, **options)
+        cls = index.rpartition(".")[0] if isinstance(index, str) else index.owner
         if not cls:
             raise ValueError(
                 f"{index!r} lacks the class: write a name such as 'shop.User.by_email'"
             )
-        self._client, self._search = class_client(client, cls), search._replace(index_name=name)
+        self._client = class_client(client, cls)
         self._size = CALLED_ROWS if search.call and search.limit is None else PAGE_ROWS_MAX
-        self._page: collections.deque[Row] = collections.deque()
+        self._page: collections.deque[Any] = collections.deque()
         self._has_rows = False
 
     def __bool__(self) -> bool:
@@ -56,7 +63,7 @@ class Rows:
         """Return the next row."""
         if not finish(self._has_next(is_awaited=False)):
             raise StopIteration
-        return self._page.popleft()
+        return Row._make(self._page.popleft())
 
     def __aiter__(self) -> Self:
         """Return the iterator itself."""
@@ -66,7 +73,7 @@ class Rows:
         """Return the next row, and let other tasks run while a page is read."""
         if not await self._has_next(is_awaited=True):
             raise StopAsyncIteration
-        return self._page.popleft()
+        return Row._make(self._page.popleft())
 
     async def _has_next(self, *, is_awaited: bool) -> bool:
         while not self._page and (search := self._search).limit != 0:
@@ -80,10 +87,10 @@ class Rows:
                 continue
             # Another task may have read the same page meanwhile.
             if search is self._search:
-                self._page.extend(map(Row._make, rows))
+                self._page.extend(rows)
                 self._has_rows |= bool(rows)
                 left = search.limit and search.limit - len(rows)
-                self._search = search._replace(after=cursor, limit=left if cursor else 0)
+                self._search = search._replace(after=cursor, offset=0, limit=left if cursor else 0)
         return bool(self._page)
 
     async def _count(self, *, is_awaited: bool) -> int:
@@ -95,14 +102,22 @@ class Rows:
             if cursor is None:
                 return total
 
+    async def _distinct(self, *, is_awaited: bool) -> list[Any]:
+        self._search = self._search._replace(is_distinct=True)
+        values: list[Any] = []
+        while await self._has_next(is_awaited=is_awaited):
+            values += self._page
+            self._page.clear()
+        return values
+
     async def _read(self, search: Search, is_awaited: bool) -> Any:
         refuse_in_block("a search for objects")
         self._client = await class_identity.resolved(self._client, is_awaited=is_awaited)
         try:
             if not is_awaited:
-                return self._client.call(FIND, **search._asdict())
+                return self._client.call(FIND, **search.arguments())
             from concoord._client.loop_calls import call  # it imports asyncio
 
-            return await call(self._client, FIND, (), search._asdict())
+            return await call(self._client, FIND, (), search.arguments())
         except NoSuchMethodError:
             raise RefusedError("indexes need cluster version 3: see `concoord status`") from None

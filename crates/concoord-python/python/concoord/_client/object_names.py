@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._block import refuse_in_block
 from concoord._client import class_identity
-from concoord._index import check_limit
+from concoord._search import check_limit
 from concoord.exception import RefusedError
 
 if TYPE_CHECKING:

@@ -22,12 +22,13 @@ from concoord._compat import Compat
 from concoord._concoord import Client
 from concoord._duration import Duration, to_seconds
 from concoord._folder.presence import leave_unused_folders
-from concoord._index import AN_INDEX, Index, Search, only_name
+from concoord._index import AN_INDEX, Index
 from concoord._old_names import keep_old_name
 from concoord._program_warnings import warn
+from concoord._search import only_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from datetime import datetime
 
     from typing_extensions import Self
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from concoord._client.session_types import AioProxy, AsyncJobs, Jobs
     from concoord._forwarding import ObjectName
     from concoord._index import IndexOf
+    from concoord._search import Where
 
 T = TypeVar("T")
 A = TypeVar("A", bound="AioProxy")
@@ -186,33 +188,72 @@ class Session:
         index: Index | str,
         /,
         *values: object,
+        where: Where | None = None,
         start: object = None,
         stop: object = None,
+        prefix: str | None = None,
         reverse: bool = False,
+        offset: int = 0,
         limit: int | None = None,
         after: str | None = None,
         call: str | None = None,
+        args: Sequence[object] = (),
     ) -> Rows:
         """Return the objects with these values in an index, for `for` or `async for`.
 
-        >>> for row in session.find(Order.by_customer, "bob", reverse=True, limit=20):
+        >>> for row in db.find(Order.by_customer, "bob", reverse=True, limit=20):
         ...     print(row.name, row.key)
 
-        The values are for the first attributes of the index, and `start <= value < stop` holds for
-        the next one. Rows come in the order of their keys, and then of their names. `after` is the
-        cursor of a row. `call` names a read-only method without arguments, which runs on each
-        object. With a `limit` of at most 1,000, all rows are read at one moment, if they fit 4 MiB.
+        The values are for the first attributes of the index, and may be `concoord.any_of(...)`.
+        `start <= value < stop` holds for the next one, or it begins with `prefix`.
+        `where=[(index, value)]` keeps the objects that other indexes find, too.
+
+        Rows come in the order of their keys, and then of their names. `after` is the cursor of a
+        row. `call` names a read-only method, which runs with `args` on each object. With a `limit`
+        of at most 1,000, all rows are read at one moment, if they fit 4 MiB.
         """
         return Rows(
-            self._client, index, Search("", values, start, stop, reverse, limit, after, call)
-        )
+            self._client, index, values, where, start=start, stop=stop, prefix=prefix,
+            reverse=reverse, offset=offset, limit=limit, after=after, call=call, args=args,
+        )  # fmt: skip
 
     def count(
-        self, index: Index | str, /, *values: object, start: object = None, stop: object = None
+        self,
+        index: Index | str,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
     ) -> int:
         """Return how many rows `find` has. Beyond 100,000, it counts in several requests."""
-        rows = self.find(index, *values, start=start, stop=stop)
+        rows = self.find(index, *values, where=where, start=start, stop=stop, prefix=prefix)
         return finish(rows._count(is_awaited=False))  # noqa: SLF001 - of this package
+
+    def distinct(
+        self,
+        index: Index | str,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+    ) -> list[Any]:
+        """Return the values that the next attribute has among the rows of `find`, each once.
+
+        >>> db.distinct(Article.by_tag, prefix="t", limit=10)
+        ['tea', 'travel']
+        """
+        rows = self.find(
+            index, *values, where=where, start=start, stop=stop, prefix=prefix,
+            reverse=reverse, offset=offset, limit=limit,
+        )  # fmt: skip
+        return finish(rows._distinct(is_awaited=False))  # noqa: SLF001 - of this package
 
     def events(self, cls: Callable[..., object] | str, after: int | None = None) -> Events:
         """Start to read the events of all objects of a hosted class, as `concoord.events` does.
@@ -289,7 +330,7 @@ class Session:
 
 
 class AsyncSession(Session):
-    """A `Session` for asyncio. Its proxies, `one`, `count` and `events` are awaited."""
+    """A `Session` for asyncio. Its proxies, `one`, `count`, `distinct` and `events` are awaited."""
 
     __slots__ = ()
 
@@ -325,11 +366,38 @@ class AsyncSession(Session):
         return cast("AsyncJobs", queue(name=name, session=self, strict_steps=strict_steps))
 
     async def count(  # type: ignore[override]
-        self, index: Index | str, /, *values: object, start: object = None, stop: object = None
+        self,
+        index: Index | str,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
     ) -> int:
         """Return how many rows `find` has."""
-        rows = self.find(index, *values, start=start, stop=stop)
+        rows = self.find(index, *values, where=where, start=start, stop=stop, prefix=prefix)
         return await rows._count(is_awaited=True)  # noqa: SLF001 - of this package
+
+    async def distinct(  # type: ignore[override]
+        self,
+        index: Index | str,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+    ) -> list[Any]:
+        """Return the values that the next attribute has among the rows of `find`, each once."""
+        rows = self.find(
+            index, *values, where=where, start=start, stop=stop, prefix=prefix,
+            reverse=reverse, offset=offset, limit=limit,
+        )  # fmt: skip
+        return await rows._distinct(is_awaited=True)  # noqa: SLF001 - of this package
 
     async def events(  # type: ignore[override]
         self, cls: Callable[..., object] | str, after: int | None = None

@@ -16,12 +16,16 @@ CHARS_MAX = 600
 
 _pending: list[str] = []
 
+signs = {"the first call"}
+"""What may cause a warning in the running call. Without any, a worker skips all work on them."""
+
 
 def add(text: str) -> None:
     """Warn the caller of the running call. A timer has none, so the log gets each text once."""
     line = " ".join(text[:CHARS_MAX].split())
     if rules.current.warns_callers and line not in _pending and len(_pending) < WARNINGS_MAX:
         _pending.append(line)
+        signs.add("a warning")
         if rules.is_worker:
             _log_once(line)
 
@@ -33,7 +37,10 @@ def take() -> list[str]:
     return taken
 
 
-clear = _pending.clear
+def clear() -> None:
+    """Begin a call."""
+    _pending.clear()
+    signs.clear()
 
 
 @functools.lru_cache(maxsize=1024)

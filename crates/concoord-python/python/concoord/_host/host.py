@@ -9,7 +9,7 @@ import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord import _traceback, _waits
-from concoord._concoord import Contents
+from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments, caller_warnings, rules
 from concoord._host.arguments import Arguments
 from concoord._host.migration import pages, stored_types
@@ -23,6 +23,7 @@ from concoord._host.runtime import (
     origins,
     results,
     scope,
+    search_plans,
     searches,
     sorted_dict,
 )
@@ -38,10 +39,10 @@ from concoord._host.waits import (
     PlainCommand,
     report_dropped,
 )
-from concoord._index import Search
 from concoord._interface import CREATE, INIT
 from concoord._json.methods import JsonMethods
 from concoord._json.results import plain, plain_outcome
+from concoord._search import Search
 from concoord._unrecorded import unrecorded_methods
 from concoord._values import (
     changed_copies,
@@ -190,7 +191,10 @@ class Host:
         name: str | None,
     ) -> None:
         """Begin the random numbers and the budget of a step. Only a call has a class and a name."""
-        _forget_last_call()
+        # As `_forget_last_call` does. Calling that would slow each step.
+        call_budget.steps = call_budget.unsent_bytes = 0
+        if caller_warnings.signs:
+            _forget_warnings()
         called = None if class_name is None else (class_name, name)
         draws.step = session, sequence, thread, method, called
         origins.timer = None
@@ -205,6 +209,12 @@ class Host:
         """Begin the random numbers and the budget of `__concoord_lost__`."""
         _forget_last_call()
         draws.step = "lost", (class_name, name), session
+        origins.timer = None
+
+    def seed_removal(self, class_name: str, name: str) -> None:
+        """Begin the random numbers and the budget of the hook of a child in a cascade."""
+        call_budget.steps = call_budget.unsent_bytes = 0
+        draws.step = "removal", (class_name, name)
         origins.timer = None
 
     def reset_budget(self) -> None:
@@ -256,9 +266,13 @@ class Host:
             f"work ({type(error).__name__}). See the log of the replica"
         )
 
+    def warning_signs(self) -> set[str]:
+        """Return a set that is empty whenever `take_warnings` would return nothing."""
+        return caller_warnings.signs
+
     def take_warnings(self) -> list[str]:
         """Return the warnings for the caller of the call that has just ended."""
-        for text in frozen.warnings_of_call() if frozen.is_used else ():
+        for text in frozen.warnings_of_call():
             caller_warnings.add(text)
         return caller_warnings.take()
 
@@ -295,9 +309,18 @@ class Host:
         """Return a page for the operation `Find`."""
         hosted = self.hosted[class_name]
         search = Search(**kwargs or {})
+        search.check()
         if search.call in hosted.methods and hosted.methods[search.call].is_internal:
             raise TypeError(f"{hosted.cls.__name__} has no read-only method {search.call!r}")
-        page = searches.read_page(searches.index_named(hosted.cls, search.index_name), search)
+        if search.args and search.call in hosted.methods:
+            args = tuple(search.args)
+            if search.has_texts:
+                mark: dict[str, Any] = {JSON_MARK: (False, {}, JSON_MARK)}
+                args = self.json_arguments(class_name, search.call, args, mark).args
+            else:
+                args = self.fit_arguments(class_name, search.call, args, None).args
+            search = search._replace(args=args)
+        page = searches.read_page(search_plans.index_named(hosted.cls, search.index_name), search)
         return plain(page) if search.is_plain else page
 
     def fit_arguments(
@@ -351,10 +374,14 @@ class Host:
 
 
 def _forget_last_call() -> None:
-    call_budget.steps = 0
-    call_budget.unsent_bytes = 0
+    call_budget.steps = call_budget.unsent_bytes = 0
+    if caller_warnings.signs:
+        _forget_warnings()
+
+
+def _forget_warnings() -> None:
     caller_warnings.clear()
-    if frozen.is_used and rules.is_worker:
+    if rules.is_worker:
         frozen.begin_call()
     instances.take_mark_of_stand_ins()
 

@@ -28,9 +28,18 @@ from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.copies import copy, detached
 from concoord._host.state import pickling, sentinels
 from concoord._in_process import InProcess
-from concoord._index import AN_INDEX, Index, Row, Search, only_name
-from concoord._interface import CREATE, FIND, REMOVE, is_declared_explicit, module_name, needed_by
+from concoord._index import AN_INDEX, Index
+from concoord._interface import (
+    CREATE,
+    ERASE,
+    FIND,
+    REMOVE,
+    is_declared_explicit,
+    module_name,
+    needed_by,
+)
 from concoord._module_classes import classes_in
+from concoord._search import Row, Search, only_name
 from concoord._values.effort import call_budget
 from concoord._values.iterators import as_argument
 from concoord._values.kinds import adapter_of, check_argument
@@ -44,7 +53,7 @@ from concoord.exception import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
     from types import ModuleType
 
     from typing_extensions import Self
@@ -52,6 +61,7 @@ if TYPE_CHECKING:
     from concoord._block import Placeholder
     from concoord._forwarding import ObjectName
     from concoord._index import IndexOf
+    from concoord._search import Where
 
 T = TypeVar("T")
 
@@ -102,6 +112,7 @@ class LocalStep:
         self.warnings: dict[str, str] = {}
         self.caller_warnings: list[str] = []
         self.events: dict[Key, list[bytes]] = {}
+        self.erased_children: list[Key] = []
 
     @property
     def _call(self) -> Call:
@@ -138,6 +149,10 @@ class LocalStep:
         """Note the warnings that its reply would have."""
         self.caller_warnings += warnings
 
+    def erased(self, class_name: str, name: str) -> None:
+        """Note a child that the step has erased with its parent."""
+        self.erased_children.append(Key(class_name, name))
+
     def emitted(self, class_name: str, name: str, value: bytes) -> None:
         """Note an event that the step has published."""
         self.events.setdefault(Key(class_name, name), []).append(value)
@@ -170,6 +185,7 @@ class LocalObjects:
         self._names = {cls: f"{module_name(cls)}.{cls.__qualname__}" for cls in named}
         self._step = self._clock_ms = 0
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
+        hosted.resolve_references()
         _findings.report(_findings.LOCAL_TITLE, hosted.warnings())
         sentinels.find_in(with_own_imports(hosted.modules()))
         self._hosted = hosted
@@ -205,25 +221,23 @@ class LocalObjects:
         index: Index,
         /,
         *values: object,
+        where: Where | None = None,
         start: object = None,
         stop: object = None,
+        prefix: str | None = None,
         reverse: bool = False,
+        offset: int = 0,
         limit: int | None = None,
         after: str | None = None,
         call: str | None = None,
+        args: Sequence[object] = (),
     ) -> list[Row]:
         """Return the objects with these values in an index, as `Session.find` does."""
-        refuse_in_block("a search for objects")
-        check_type("index", index, Index, AN_INDEX)
-        rows: list[Row] = []
-        while True:
-            left = limit and limit - len(rows)
-            search = Search(index.name, values, start, stop, reverse, left, after, call)
-            read = Call(self._key(index.owner, ""), FIND, None, Arguments((), search._asdict()))
-            page, after = self._result(self._driver.read, read)
-            rows += map(Row._make, page)
-            if after is None or len(rows) == limit:
-                return rows
+        pages = self._pages(
+            index, values, where, start=start, stop=stop, prefix=prefix,
+            reverse=reverse, offset=offset, limit=limit, after=after, call=call, args=args,
+        )  # fmt: skip
+        return [Row._make(row) for page in pages for row in page]
 
     def one(self, index: IndexOf[T], /, *values: object) -> T | None:
         """Return the object with these values in an index, or `None`, as `Session.one` does."""
@@ -231,10 +245,55 @@ class LocalObjects:
         return None if name is None else self.get(index.owner, name)
 
     def count(
-        self, index: Index, /, *values: object, start: object = None, stop: object = None
+        self,
+        index: Index,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
     ) -> int:
         """Return how many rows `find` has."""
-        return len(self.find(index, *values, start=start, stop=stop))
+        pages = self._pages(
+            index, values, where, start=start, stop=stop, prefix=prefix, counts=True
+        )
+        return sum(pages)
+
+    def distinct(
+        self,
+        index: Index,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+    ) -> list[Any]:
+        """Return the values of the next attribute, as `Session.distinct` does."""
+        pages = self._pages(
+            index, values, where, start=start, stop=stop, prefix=prefix,
+            reverse=reverse, offset=offset, limit=limit, is_distinct=True,
+        )  # fmt: skip
+        return [value for page in pages for value in page]
+
+    def _pages(
+        self, index: Index, values: tuple[object, ...], where: Where | None, **options: Any
+    ) -> Iterator[Any]:
+        refuse_in_block("a search for objects")
+        check_type("index", index, Index, AN_INDEX)
+        search = Search.of(index, values, where, **options)
+        while True:
+            read = Call(self._key(index.owner, ""), FIND, None, Arguments((), search.arguments()))
+            page, cursor = self._result(self._driver.read, read)
+            yield page
+            left = search.limit and search.limit - len(page)
+            if cursor is None or left == 0:
+                return
+            search = search._replace(after=cursor, offset=0, limit=left)
 
     def exists(self, cls: type, name: ObjectName = "") -> bool:
         """Return whether an object exists."""
@@ -313,6 +372,8 @@ class LocalObjects:
             has_succeeded = apply(step)
             for key, values in step.events.items():
                 self._published.setdefault(key, []).extend(values)
+            for key in step.erased_children:
+                self._published.pop(key, None)
         new = [text for it, text in step.warnings.items() if it not in self._warned]
         _findings.report(_findings.LOCAL_TITLE, new)
         self._warned.update(step.warnings)
@@ -456,7 +517,7 @@ class _Proxy(InProcess):
         return cast("bool", self._call(REMOVE))
 
     def _concoord_erase(self) -> bool:
-        existed = self._concoord_remove()
+        existed = cast("bool", self._call(ERASE))
         self._objects._published.pop(self._key, None)  # noqa: SLF001 - of this module
         return existed
 

@@ -91,13 +91,15 @@ class Rules:
     repeats_jobs_of_timers: bool = True
     """A timer that fires again starts its jobs with the same step keys."""
     knows_newer_classes: bool = True
-    """A class may have numbered migrations, or be explicit because of its constructor."""
+    """Numbered migrations, new options of indexes, and being explicit because of a constructor."""
     leaves_per_key_to_task: bool = True
     """`start_job` passes `per_key` only if it is given."""
     sends_common_values: bool = True
     """A `deque`, a `range` or an array can be sent, and an iterator or a view as its items."""
     has_facets: bool = True
     """A result of `concoord.get` has attributes and operators. Its name may be an int or a UUID."""
+    has_list_searches: bool = True
+    """Methods have `any_of`, `where`, `distinct` and the like, and ranges of a `SortedDict`."""
 
 
 LATEST = Rules()
@@ -122,6 +124,7 @@ VERSION_3 = dataclasses.replace(
     leaves_per_key_to_task=False,
     sends_common_values=False,
     has_facets=False,
+    has_list_searches=False,
 )
 VERSION_2 = dataclasses.replace(
     VERSION_3,

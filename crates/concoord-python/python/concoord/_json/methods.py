@@ -10,7 +10,7 @@ from inspect import Parameter
 from typing import Any
 
 from concoord._concoord import JSON_MARK
-from concoord._index import indexes_of
+from concoord._index import Index, indexes_of, parent_class
 from concoord._interface import CREATE, INIT, callables_of, default_of, parameters_of
 from concoord._json.annotations import Shapes, scope_of
 from concoord._json.errors import MismatchError, Path, refusal
@@ -178,6 +178,16 @@ class JsonMethods:
         """Return a method that clients may call."""
         return self._methods[class_name, name]
 
+    def _described(self, index: Index) -> dict[str, Any]:
+        described: dict[str, Any] = {"attributes": index.attributes, "unique": index.unique}
+        if index.each_position is not None:
+            described["each"] = index.attributes[index.each_position]
+        if index.keep_none:
+            described["keep_none"] = True
+        if index.references is not None:
+            described["references"] = parent_class(self._classes, index)
+        return described
+
     @functools.cached_property
     def schemas(self) -> str:
         """The schemas as JSON, which the gateway's `openapi.rs` reads."""
@@ -191,10 +201,7 @@ class JsonMethods:
         for each in classes.values():
             each[CREATE] = {**each[INIT], "result": {"type": "boolean"}}
         indexes = {
-            name: {
-                key: {"attributes": it.attributes, "unique": it.unique}
-                for key, it in indexes_of(cls).items()
-            }
+            name: {key: self._described(it) for key, it in indexes_of(cls).items()}
             for name, cls in self._classes.items()
         }
         return json.dumps(

@@ -7,9 +7,14 @@ they are freed.
 
 from __future__ import annotations
 
+import array
 import atexit
+import collections
 import contextlib
+import decimal
 import functools
+import itertools
+import operator
 import sys
 import types
 import weakref
@@ -18,11 +23,18 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from concoord import _program_warnings
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
 ADVICE = "so the change is lost: call a method of the object that makes it"
 
 LIST_WARNING = f"a list was changed only in the copy of an attribute, {ADVICE}, or change a .copy()"
+
+_UNSET = object()
+_CONTENTS = "items()"
+"""Stands for the contents of a container among its attributes."""
+
+_COMPARED = int, float, str, bytes, decimal.Decimal
+"""Private attributes of these types are state. Others may be caches, which a read changes."""
 
 
 class _Watched(NamedTuple):
@@ -37,12 +49,33 @@ class _Watched(NamedTuple):
             f"{self.cls.__name__}.{name} was changed only in the copy of an attribute, {ADVICE}, "
             "or change a copy.copy() of it"
             for name in self.first | {it: None for it in now if self._is_new(it)}
-            if now.get(name) is not self.first.get(name)
+            if _differ(self.first.get(name, _UNSET), now.get(name, _UNSET))
         ]
 
     def _is_new(self, name: str) -> bool:
+        member = getattr(self.cls, name, None)
         # A `cached_property` adds its name when it is read.
-        return not name.startswith("_") and not hasattr(getattr(self.cls, name, None), "__get__")
+        is_computed = hasattr(member, "__get__") and type(member) is not types.MemberDescriptorType
+        return not name.startswith("_") and not is_computed
+
+
+class _Items(tuple[Any, ...]):
+    """What a subclass of a container has now."""
+
+    __slots__ = ()
+
+
+def _differ(first: Any, now: Any) -> bool:
+    if first is now:
+        return False
+    if type(first) is _Items:
+        return not are_same(first, now)
+    return type(first) is not type(now) or type(first) not in _COMPARED or bool(first != now)
+
+
+def are_same(first: Sequence[Any], now: Sequence[Any]) -> bool:
+    """Return whether two sequences have the very same items."""
+    return len(first) == len(now) and all(map(operator.is_, first, now))
 
 
 _by_id: dict[int, _Watched] = {}
@@ -96,10 +129,10 @@ def begin_call() -> None:
 
 
 def watch(instance: object) -> None:
-    """Note the public attributes that an instance has now, and those behind its properties."""
+    """Note the state that an instance has now."""
     cls = type(instance)
-    first = {name: it for name, it in _attributes(instance).items() if _is_public(cls, name)}
-    if not first:
+    first = _state(cls, _attributes(instance))
+    if not first and not cls.__dictoffset__ and not _python_slots(cls):
         return
     instance_id = id(instance)
     if _of_this_call is not None:
@@ -121,10 +154,8 @@ def is_watching() -> bool:
 def note_sent(instance: object) -> None:
     """Accept the changes of an instance so far, since they go somewhere."""
     if watched := _by_id.get(id(instance)):
-        now = watched.read()
-        watched.first.update(
-            {name: it for name, it in now.items() if _is_public(watched.cls, name)}
-        )
+        watched.first.clear()
+        watched.first.update(_state(watched.cls, watched.read()))
 
 
 def warnings_of_call() -> list[str]:
@@ -144,15 +175,35 @@ def slots_of(cls: type) -> list[Any]:
 def _attributes(instance: Any) -> dict[str, Any]:
     cls: Any = type(instance)
     found = dict(object.__getattribute__(instance, "__dict__")) if cls.__dictoffset__ else {}
-    # The members of classes in C may be new objects each time.
-    for slot in (it for it in slots_of(cls) if hasattr(it.__objclass__, "__slots__")):
+    for slot in _python_slots(cls):
         with contextlib.suppress(AttributeError):  # it is empty
             found[slot.__name__] = slot.__get__(instance)
+    if issubclass(cls, bytearray | array.array):
+        found[_CONTENTS] = bytes(memoryview(instance))
+    elif issubclass(cls, dict):
+        found[_CONTENTS] = _Items(itertools.chain.from_iterable(dict.items(instance)))
+    elif base := next((it for it in _SEQUENCES if issubclass(cls, it)), None):
+        found[_CONTENTS] = _Items(base.__iter__(instance))
     return found
 
 
+_SEQUENCES: tuple[Any, ...] = list, set, collections.deque
+
+
+def _python_slots(cls: type) -> list[Any]:
+    """Leave out the members of classes in C, which may be new objects each time."""
+    return [it for it in slots_of(cls) if hasattr(it.__objclass__, "__slots__")]
+
+
+def _state(cls: type, attributes: dict[str, Any]) -> dict[str, Any]:
+    return {
+        name: it
+        for name, it in attributes.items()
+        if type(it) in _COMPARED or _is_public(cls, name)
+    }
+
+
 def _is_public(cls: type, name: str) -> bool:
-    """Other private attributes may be caches, which a read changes."""
     if not name.startswith("_"):
         return True
     member = getattr(cls, name.rpartition("__")[2].lstrip("_"), None)
@@ -165,8 +216,10 @@ def _has_lasting_dict(instance: Any, first: dict[str, Any]) -> bool:
     # Such a model of pydantic gets a new one with each assignment.
     is_model = hasattr(cls, "__pydantic_validator__")
     is_replaced = is_model and getattr(cls, "model_config", {}).get("validate_assignment")
-    has_all = first.keys() <= getattr(instance, "__dict__", {}).keys()
-    return bool(cls.__weakrefoffset__) and has_all and not is_replaced
+    has_public_slot = any(not it.__name__.startswith("_") for it in _python_slots(cls))
+    if is_replaced or has_public_slot or not (cls.__weakrefoffset__ and cls.__dictoffset__):
+        return False
+    return all(name in vars(instance) for name in first)
 
 
 def _warn_program(instance_id: int) -> None:

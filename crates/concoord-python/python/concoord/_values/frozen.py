@@ -21,6 +21,7 @@ import uuid
 from typing import TYPE_CHECKING, Any
 
 from concoord import _program_warnings
+from concoord._host import caller_warnings
 from concoord._values import changed_copies
 
 if TYPE_CHECKING:
@@ -53,33 +54,30 @@ _SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
 _of_this_call: dict[int, Any] | None = None
 """The containers that refuse changes, by their ids. `None` outside of a worker, where all do."""
 
-is_used = True
-"""False while nothing was frozen since `begin_call`. A worker then skips this module."""
-
 
 def begin_call() -> None:
     """Let the copies of earlier calls accept changes."""
-    global _of_this_call, is_used
+    global _of_this_call
     _of_this_call = {}
-    is_used = False
     changed_copies.begin_call()
 
 
 def warnings_of_call() -> list[str]:
     """Return a warning for each change of a copy that the running call of a worker has made."""
     texts = changed_copies.warnings_of_call()
-    if _of_this_call and any(map(_is_resized, _of_this_call.values())):
+    if _of_this_call and any(map(_is_changed, _of_this_call.values())):
         texts.append(changed_copies.LIST_WARNING)
     return texts
 
 
-def _is_resized(container: Any) -> bool:
+def _is_changed(container: Any) -> bool:
     """Return whether C code such as `heapq` has gone around the methods of a list."""
-    return getattr(container, "_first_length", len(container)) != len(container)
+    first = getattr(container, "_first_items", None)
+    return first is not None and not changed_copies.are_same(first, container)
 
 
-def _warn_if_resized(self: Any) -> None:
-    if _of_this_call is None and _is_resized(self):
+def _warn_if_changed(self: Any) -> None:
+    if _of_this_call is None and _is_changed(self):
         _program_warnings.show([changed_copies.LIST_WARNING], may_raise=False)
 
 
@@ -98,8 +96,7 @@ class _Seen(dict[int, tuple[Any, Any]]):
 
 def frozen(value: Any) -> Any:
     """Return a value whose containers refuse changes. It takes over the parts of this one."""
-    global is_used
-    is_used = True
+    caller_warnings.signs.add("the copy of an attribute")
     changed_copies.release_unused()
     seen = _Seen()
     result = _frozen(value, seen)
@@ -137,9 +134,10 @@ def _frozen(value: Any, seen: _Seen) -> Any:
             return _filled(result, cls, value)
         if issubclass(cls, dict):
             return _filled(result, cls, {key: _frozen(it, seen) for key, it in value.items()})
+        items = [_frozen(it, seen) for it in value]
         if cls is list:
-            result._first_length = len(value)  # noqa: SLF001 - of this module
-        return _filled(result, cls, [_frozen(it, seen) for it in value])
+            result._first_items = items  # noqa: SLF001 - of this module
+        return _filled(result, cls, items)
     if cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_fields")):
         result = tuple.__new__(cls, [_frozen(it, seen) for it in value])
         if cls.__dictoffset__:
@@ -254,7 +252,7 @@ def _frozen_class(base: Any) -> type:
     members |= {name: _refusing(getattr(base, name)) for name in _CHANGES if hasattr(base, name)}
     members |= {name: _of_copy(name) for name in _OF_COPY if hasattr(base, name)}
     if base is list:
-        members |= {"__slots__": ("_first_length",), "__del__": _warn_if_resized}
+        members |= {"__slots__": ("_first_items",), "__del__": _warn_if_changed}
     if base is collections.defaultdict:
         members["__missing__"] = _default
     return type(f"frozen_{base.__name__}", (base,), members)

@@ -19,7 +19,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, cast
 
 from concoord._block import Placeholder
-from concoord._host import rules
+from concoord._host import caller_warnings, rules
 from concoord._host.runtime import copies, sorted_dict
 from concoord._host.state import sentinels
 from concoord._interface import main_module, module_name
@@ -211,6 +211,7 @@ def _instance_or_stand_in(
         _misfits.get([]).append(stand_in)
     if is_argument and rules.current.warns_callers:
         _has_stand_ins = True
+        caller_warnings.signs.add("a stand-in")
     return stand_in
 
 

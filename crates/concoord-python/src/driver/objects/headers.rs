@@ -1,5 +1,7 @@
 //! What a worker knows about all objects of a class. Each class has one record for that.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use concoord_protocol::facet::name_in_python;
 use concoord_protocol::unit::Block;
@@ -31,6 +33,15 @@ pub(crate) struct Header {
     has_overdue: bool,
     /// The counts of the whole worker. Only the first header uses them.
     failures: FailureCounts,
+    /// The removed objects that may still have children, by their names.
+    cascades: BTreeMap<String, Cascade>,
+}
+
+/// The removal of the children of an object.
+#[derive(Clone, Copy, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct Cascade {
+    pub(crate) is_erasure: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, FromPyObject, IntoPyObject)]
@@ -203,6 +214,34 @@ impl Headers {
 
     pub(crate) fn set_frees_at_ms(&self, class: &Class, due: Option<u64>) {
         self.of(class, |header| header.frees_at_ms = due);
+    }
+
+    pub(crate) fn cascade(&self, parent: &Key) -> Option<Cascade> {
+        self.of(&parent.class, |header| header.cascades.get(&*parent.name).copied())
+    }
+
+    /// Returns the first parent with a cascade.
+    pub(crate) fn first_cascade(&self, classes: &Classes) -> Option<Key> {
+        self.all.with(|all| {
+            classes.by_name.iter().find_map(|class| {
+                Some(Key::new(class, all.get(class.number)?.current.cascades.keys().next()?))
+            })
+        })
+    }
+
+    /// No savepoint undoes this. So a cascade does nothing if its parent exists. An erasure stays one.
+    pub(crate) fn begin_cascade(&self, parent: &Key, Cascade { is_erasure }: Cascade) {
+        self.of(&parent.class, |header| {
+            header.cascades.entry(parent.name.to_string()).or_default().is_erasure |= is_erasure;
+        });
+    }
+
+    pub(crate) fn has_cascades(&self, class: &Class) -> bool {
+        self.of(class, |header| !header.cascades.is_empty())
+    }
+
+    pub(crate) fn end_cascade(&self, parent: &Key) {
+        self.of(&parent.class, |header| header.cascades.remove(&*parent.name));
     }
 
     pub(crate) fn has_overdue(&self) -> bool {

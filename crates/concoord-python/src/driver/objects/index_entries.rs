@@ -10,44 +10,56 @@ use pyo3::types::PyTuple;
 
 use super::pairs::{self, Pair};
 use super::table::Objects;
-use super::{key_kinds, keys};
+use super::{key_kinds, keys, references};
 use crate::driver::classes::{Class, Index, Key};
 use crate::driver::errors::{DuplicateError, exception, exit_if_out_of_memory};
 use crate::driver::object::Object;
 use crate::driver::python::Any;
 use crate::sort_key;
 
-/// Gives an object the entries that its attributes call for. If another object has the same key in a
-/// unique index, `on_duplicate` gets the index and the common beginning of their entries.
+/// What the caller of [`update`] must judge.
+pub(crate) enum Finding {
+    /// Another object has the same key in a unique index. This is the common beginning of their entries.
+    TakenKey(Bytes),
+    /// The object now names this one.
+    NewParent(Key),
+}
+
+/// Gives an object the entries that its attributes call for, unless `judge` refuses a finding.
 pub(crate) fn update(
     py: Python<'_>,
     objects: &Objects,
     object: &Object,
-    mut on_duplicate: impl FnMut(&Index, Bytes) -> PyResult<()>,
+    mut judge: impl FnMut(&Index, Finding) -> PyResult<()>,
 ) -> PyResult<()> {
     let Some(instance) = object.instance(py) else { return Ok(()) };
     let class = &object.key.class;
     for index in &class.indexes {
-        let new = Entry::of(index, &instance)?;
-        if is_listed(object, index, new.as_ref()) {
+        let Some(change) = Change::to(object, index, Entry::all_of(index, &instance)?) else {
             continue;
-        }
-        if let Some(new) = &new
-            && let Some(common) = taken_key(objects, &object.key, index, new)
-        {
-            if has_only_moved(objects, object, index, new) {
-                index.python.warn_of_shared_key(py)?;
-            } else {
-                on_duplicate(index, common)?;
+        };
+        for new in change.added() {
+            if let Some(common) = taken_key(objects, &object.key, index, new) {
+                if has_only_moved(objects, &change, new) {
+                    index.python.warn_of_shared_key(py)?;
+                } else {
+                    judge(index, Finding::TakenKey(common))?;
+                }
+            }
+            if index.reference.is_some()
+                && !change.had_first_value(new)
+                && let Some(parent) = references::parent(objects, index, &new.values)?
+            {
+                judge(index, Finding::NewParent(parent))?;
             }
         }
-        let old_key = unlist(objects, object, index);
-        if let Some(new) = new {
-            if old_key.is_none_or(|old| !sort_key::has_kinds_of(&old, &new.sort_key)) {
-                warn_of_kind(objects, class, index, &new)?;
+        change.delete_old(objects);
+        for new in change.added() {
+            if !change.old.iter().any(|old| sort_key::has_kinds_of(old, &new.sort_key)) {
+                warn_of_kind(objects, class, index, new)?;
             }
-            list(objects, object, index, new)?;
         }
+        change.add_new(objects)?;
     }
     Ok(())
 }
@@ -56,7 +68,7 @@ pub(crate) fn update(
 pub(crate) fn agree(objects: &Objects, object: &Object, copy: &Any<'_>) -> bool {
     let mut indexes = object.key.class.indexes.iter();
     !objects.rules().indexes_copies
-        || indexes.all(|index| is_listed(object, index, Entry::valid(index, copy).as_ref()))
+        || indexes.all(|index| Change::to(object, index, Entry::valid(index, copy)).is_none())
 }
 
 /// Gives an object the entries of the copy that takes its place. Its class has made that copy while it
@@ -68,11 +80,8 @@ pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) ->
         return Ok(());
     }
     for index in &key.class.indexes {
-        let new = Entry::valid(index, copy);
-        if is_listed(object, index, new.as_ref()) {
-            continue;
-        }
-        if new.as_ref().is_some_and(|new| taken_key(objects, key, index, new).is_some()) {
+        let Some(change) = Change::to(object, index, Entry::valid(index, copy)) else { continue };
+        if change.added().any(|new| taken_key(objects, key, index, new).is_some()) {
             let text = format!(
                 "{} is loaded with a key that another object has in the unique index {}: store \
                  the attributes of that index unchanged",
@@ -81,10 +90,8 @@ pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) ->
             );
             objects.host().warn(py, &text)?;
         }
-        unlist(objects, object, index);
-        if let Some(new) = new {
-            list(objects, object, index, new)?;
-        }
+        change.delete_old(objects);
+        change.add_new(objects)?;
     }
     Ok(())
 }
@@ -97,13 +104,16 @@ pub(crate) fn check_free(objects: &Objects, object: &Object, instance: &Any<'_>)
     let mut first_taken = None;
     let mut owners = Vec::new();
     for index in &class.indexes {
-        let Some(new) = Entry::of(index, instance)? else { continue };
-        if !is_listed(object, index, Some(&new))
-            && let Some(common) = taken_key(objects, &object.key, index, &new)
-            && !has_only_moved(objects, object, index, &new)
-        {
-            first_taken.get_or_insert(index);
-            owners.extend(names(objects, class, &common, 1));
+        let Some(change) = Change::to(object, index, Entry::all_of(index, instance)?) else {
+            continue;
+        };
+        for new in change.added() {
+            if let Some(common) = taken_key(objects, &object.key, index, new)
+                && !has_only_moved(objects, &change, new)
+            {
+                first_taken.get_or_insert(index);
+                owners.extend(names(objects, class, &common, 1));
+            }
         }
     }
     let Some(index) = first_taken else { return Ok(()) };
@@ -122,9 +132,10 @@ pub(crate) fn duplicate(py: Python<'_>, index: &Index) -> PyResult<PyErr> {
 
 /// Deletes all entries of an object.
 pub(crate) fn delete(objects: &Objects, object: &Object) {
-    let Key { class, name } = &object.key;
-    for (index, sort_key) in object.with_extra_records(|extra| extra.take_index_keys()) {
-        objects.delete_record(class, keys::index_entry(&index, &sort_key, name));
+    for index in &object.key.class.indexes {
+        if let Some(change) = Change::to(object, index, Vec::new()) {
+            change.delete_old(objects);
+        }
     }
 }
 
@@ -141,22 +152,98 @@ struct Entry<'py> {
 }
 
 impl<'py> Entry<'py> {
-    /// Returns `None` if the index leaves the instance out.
-    fn of(index: &Index, instance: &Any<'py>) -> PyResult<Option<Self>> {
-        let Some(values) = index.python.read(instance.py(), instance)? else { return Ok(None) };
-        Ok(Some(Self { sort_key: sort_key_in(index, &values)?, values }))
+    /// Returns the entries of an instance in order. Of equal keys, the first one counts.
+    fn all_of(index: &Index, instance: &Any<'py>) -> PyResult<Vec<Self>> {
+        let mut entries = Vec::new();
+        for values in index.python.read(instance.py(), instance)? {
+            entries.push(Self { sort_key: sort_key_in(index, &values)?, values });
+        }
+        entries.sort_by(|one, other| one.sort_key.cmp(&other.sort_key));
+        entries.dedup_by(|one, other| one.sort_key == other.sort_key);
+        Ok(entries)
     }
 
-    /// Returns `None` for an invalid key, too.
-    fn valid(index: &Index, instance: &Any<'py>) -> Option<Self> {
-        let entry = Self::of(index, instance);
-        entry.inspect_err(|error| exit_if_out_of_memory(instance.py(), error)).ok()?
+    /// Returns none if a key is invalid.
+    fn valid(index: &Index, instance: &Any<'py>) -> Vec<Self> {
+        let entries = Self::all_of(index, instance);
+        entries.inspect_err(|error| exit_if_out_of_memory(instance.py(), error)).unwrap_or_default()
     }
 }
 
-fn is_listed(object: &Object, index: &Index, entry: Option<&Entry<'_>>) -> bool {
-    let sort_key = entry.map(|entry| &*entry.sort_key);
-    object.with_extra_records(|extra| extra.index_key(&index.name) == sort_key)
+/// The entries that an object has in an index, and those that it must have. Both are in order.
+struct Change<'a, 'py> {
+    object: &'a Object,
+    index: &'a Index,
+    old: Vec<Vec<u8>>,
+    new: Vec<Entry<'py>>,
+}
+
+impl<'a, 'py> Change<'a, 'py> {
+    /// Returns `None` if the object has just these entries.
+    fn to(object: &'a Object, index: &'a Index, new: Vec<Entry<'py>>) -> Option<Self> {
+        let joined = joined_keys(&new);
+        let name = &index.name;
+        let old = object.with_extra_records(|extra| {
+            let listed = extra.index_keys(name);
+            if listed == joined { None } else { Some(listed.to_vec()) }
+        })?;
+        let old = sort_key::chunks(&old, index.attribute_count).map(<[u8]>::to_vec).collect();
+        Some(Self { object, index, old, new })
+    }
+
+    fn added(&self) -> impl Iterator<Item = &Entry<'py>> {
+        self.new.iter().filter(|new| self.old.binary_search(&new.sort_key).is_err())
+    }
+
+    fn had_first_value(&self, entry: &Entry<'_>) -> bool {
+        let first = sort_key::chunks(&entry.sort_key, 1).next().unwrap_or_default();
+        let next = self.old.partition_point(|old| **old < *first);
+        self.old.get(next).is_some_and(|old| old.starts_with(first))
+    }
+
+    fn record_key(&self, sort_key: &[u8]) -> Bytes {
+        keys::index_entry(&self.index.name, sort_key, &self.object.key.name)
+    }
+
+    fn delete_old(&self, objects: &Objects) {
+        let mut kept = Vec::new();
+        for old in &self.old {
+            if self.new.binary_search_by(|new| new.sort_key.cmp(old)).is_ok() {
+                kept.extend_from_slice(old);
+            } else {
+                objects.delete_record(&self.object.key.class, self.record_key(old));
+            }
+        }
+        self.set_listed(kept);
+    }
+
+    fn add_new(&self, objects: &Objects) -> PyResult<()> {
+        let owner = &self.object.key;
+        // All that may fail comes first.
+        let mut records = Vec::new();
+        for Entry { values, sort_key } in self.added() {
+            let pair = (&*owner.name, values).into_bound_py_any(values.py())?;
+            records.push((self.record_key(sort_key), Pair::new(objects, &pair)?.dump(owner)?));
+        }
+        for (key, record) in records {
+            objects.add_record(&owner.class, key, 0, record);
+        }
+        self.set_listed(joined_keys(&self.new));
+        Ok(())
+    }
+
+    fn set_listed(&self, sort_keys: Vec<u8>) {
+        let index = &self.index.name;
+        self.object.with_extra_records(|extra| extra.set_index_keys(index, sort_keys));
+    }
+}
+
+fn joined_keys(entries: &[Entry<'_>]) -> Vec<u8> {
+    let mut joined = Vec::new();
+    for entry in entries {
+        joined.extend_from_slice(&entry.sort_key);
+    }
+    joined
 }
 
 /// Returns the common beginning of the entries, if a unique index has this key already.
@@ -202,33 +289,17 @@ fn warn_of_kind(objects: &Objects, class: &Class, index: &Index, new: &Entry<'_>
     }
 }
 
-/// Whether the stored entry has the same values as the new one. Then no method has changed them: the
+/// Whether a stored entry has the same values as the new one. Then no method has changed them: the
 /// host has new rules for the zone of a `datetime`.
-fn has_only_moved(objects: &Objects, object: &Object, index: &Index, new: &Entry<'_>) -> bool {
-    let key = &object.key;
-    let stored_values_now = || {
-        let old = object.with_extra_records(|it| it.index_key(&index.name).map(<[u8]>::to_vec))?;
-        sort_key_now(new.values.py(), objects, key, keys::index_entry(&index.name, &old, &key.name))
-    };
-    objects.rules().survives_zone_changes && stored_values_now().as_ref() == Some(&new.sort_key)
-}
-
-/// Deletes the entry of an object, and returns its sort key.
-fn unlist(objects: &Objects, object: &Object, index: &Index) -> Option<Vec<u8>> {
-    let Key { class, name } = &object.key;
-    let old = object.with_extra_records(|extra| extra.take_index_key(&index.name))?;
-    objects.delete_record(class, keys::index_entry(&index.name, &old, name));
-    Some(old)
-}
-
-fn list(objects: &Objects, object: &Object, index: &Index, new: Entry<'_>) -> PyResult<()> {
-    let Key { class, name } = &object.key;
-    let Entry { values, sort_key } = new;
-    let pair = (&**name, &values).into_bound_py_any(values.py())?;
-    let record = Pair::new(objects, &pair)?.dump(&object.key)?;
-    objects.add_record(class, keys::index_entry(&index.name, &sort_key, name), 0, record);
-    object.with_extra_records(|extra| extra.add_index_key(&index.name, sort_key));
-    Ok(())
+fn has_only_moved(objects: &Objects, change: &Change<'_, '_>, new: &Entry<'_>) -> bool {
+    if !objects.rules().survives_zone_changes || !sort_key::may_have_zone(&new.sort_key) {
+        return false;
+    }
+    change.old.iter().any(|old| {
+        let now =
+            sort_key_now(new.values.py(), objects, &change.object.key, change.record_key(old));
+        now.as_ref() == Some(&new.sort_key)
+    })
 }
 
 /// Returns the sort key for the values of an object. An error names the index.

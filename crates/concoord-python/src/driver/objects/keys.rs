@@ -8,7 +8,7 @@
 //! | `l` name | index: a session owns one of its locks |
 //! | `c` name | index: it has a pending call of `call_when_lost` |
 //! | `f` name | index: it has failed timers |
-//! | `i` index 0 sort keys name | an entry of an index that the class declares: the name and the key |
+//! | `i` index 0 sort keys name | an entry of an index that the class declares: the name and the key. An object may have several |
 //! | `m` name 255 id | the [head](concoord_protocol::item_key) of a `SortedDict`: its attribute |
 //! | head, sort key | an item: its key and its value |
 //! | `g` head | that mapping was dropped, and has items from this key on |
@@ -19,6 +19,9 @@
 //! Numbers have eight bytes and are big-endian, so that keys are in their order.
 
 use bytes::{Buf, Bytes};
+
+use crate::driver::classes::Index;
+use crate::sort_key;
 
 pub(crate) const OBJECT: &[u8] = concoord_protocol::message::OBJECT_KEY;
 pub(crate) const DUE: &[u8] = b"d";
@@ -46,6 +49,19 @@ pub(crate) fn object(name: &str) -> Bytes {
 
 pub(crate) fn index_entry(index: &str, sort_keys: &[u8], name: &str) -> Bytes {
     [INDEX_ENTRY, index.as_bytes(), &[0], sort_keys, name.as_bytes()].concat().into()
+}
+
+/// The parts of the key of an index entry.
+pub(crate) struct SplitEntry<'a> {
+    pub(crate) sort_key: &'a [u8],
+    pub(crate) name: &'a str,
+}
+
+pub(crate) fn split_entry<'a>(index: &Index, mut key: &'a [u8]) -> SplitEntry<'a> {
+    key.advance(INDEX_ENTRY.len() + index.name.len() + 1);
+    let (sort_key, name) =
+        sort_key::split(key, index.attribute_count).expect("it has a value for each attribute");
+    SplitEntry { sort_key, name: str::from_utf8(name).expect("a worker has written the name") }
 }
 
 /// What follows the first byte of a key.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concoord_os::PolledSocket;
 use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
-use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Source, Versioned};
+use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Skipped, Source, Versioned};
 use foldhash::HashMap;
 use postcard::ser_flavors::Size;
 
@@ -41,6 +41,13 @@ impl Source for Store {
         match &mut self.0 {
             Some(remote) => remote.keys(table, range, count),
             None => Ok(Vec::new()),
+        }
+    }
+
+    fn has(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<bool>> {
+        match &mut self.0 {
+            Some(remote) => remote.has(table, keys),
+            None => Ok(vec![false; keys.len()]),
         }
     }
 }
@@ -193,6 +200,16 @@ impl Records {
 
     pub(crate) fn keys_in(&self, table: &str, range: &KeyRange, count: usize) -> Vec<Bytes> {
         self.0.with(|state| or_exit(state.overlay.keys(table, range, count)))
+    }
+
+    /// See [`Overlay::skip`].
+    pub(crate) fn skip(&self, table: &str, range: &KeyRange, count: usize) -> Skipped {
+        self.0.with(|state| or_exit(state.overlay.skip(table, range, count)))
+    }
+
+    /// Returns for each of these keys whether it has a record, with at most one request.
+    pub(super) fn has_each(&self, table: &str, keys: &[Bytes]) -> Vec<bool> {
+        self.0.with(|state| or_exit(state.overlay.has(table, keys)))
     }
 
     /// Returns records as the store has them.

@@ -15,16 +15,14 @@ use super::table::Objects;
 use crate::driver::classes::{Index, Key};
 use crate::driver::extra_records::Mapping;
 use crate::driver::object::Object;
-use crate::sort_key;
 
 /// Gives the object the lists of its records, so that it can be removed like any other. Returns the calls
 /// that are parked there.
 pub(crate) fn prepare_removal(objects: &Objects, object: &Arc<Object>) -> Vec<CallId> {
     let key = &object.key;
     for index in &key.class.indexes {
-        if let Some(sort_key) = find_sort_key(objects, key, index) {
-            object.with_extra_records(|extra| extra.add_index_key(&index.name, sort_key));
-        }
+        let sort_keys = find_sort_keys(objects, key, index);
+        object.with_extra_records(|extra| extra.set_index_keys(&index.name, sort_keys));
     }
     for id in find_mappings(objects, key) {
         object.with_extra_records(|extra| extra.add_mapping(id, Mapping::of_head(id)));
@@ -51,16 +49,12 @@ fn find_keys<const N: usize>(objects: &Objects, key: &Key, kind: &[u8]) -> Vec<B
     objects.records().select_keys(&key.class.name, kind, is_own)
 }
 
-fn find_sort_key(objects: &Objects, key: &Key, index: &Index) -> Option<Vec<u8>> {
+/// Returns the sort keys of the object's entries, joined.
+fn find_sort_keys(objects: &Objects, key: &Key, index: &Index) -> Vec<u8> {
+    let is_own = |entry: &[u8]| keys::split_entry(index, entry).name == &*key.name;
     let prefix = keys::index_entry(&index.name, b"", "");
-    let name = key.name.as_bytes();
-    let is_own = |entry: &[u8]| {
-        let after_prefix = entry.get(prefix.len()..).unwrap_or_default();
-        (0..index.attribute_count).try_fold(after_prefix, |rest, _| sort_key::skip(rest))
-            == Some(name)
-    };
-    let entry = objects.records().select_keys(&key.class.name, &prefix, is_own).pop()?;
-    Some(entry.strip_prefix(&*prefix)?.strip_suffix(name)?.into())
+    let entries = objects.records().select_keys(&key.class.name, &prefix, is_own);
+    entries.iter().flat_map(|entry| keys::split_entry(index, entry).sort_key).copied().collect()
 }
 
 /// Returns the id of each mapping that has records.

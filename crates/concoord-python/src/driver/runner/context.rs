@@ -41,10 +41,10 @@ impl Context {
         self.0.with(|state| state.first_token = token);
     }
 
-    /// Counts an item that is loaded, assigned or deleted. Returns the count so far.
-    pub(crate) fn touch_item(&self) -> usize {
+    /// Counts items that are loaded, assigned or deleted. Returns the count so far.
+    pub(crate) fn touch_items(&self, count: usize) -> usize {
         self.0.with(|state| {
-            state.touched_items += 1;
+            state.touched_items += count;
             state.touched_items
         })
     }

@@ -26,6 +26,8 @@ pub(crate) enum Kind {
     Constructor,
     /// `__concoord_removing__`, for a client or the cluster.
     RemovingHook,
+    /// The same hook, for a child that goes with its parent.
+    CascadeHook,
     /// An object is shown, or is asked whether a fencing token is valid.
     Inspection,
     /// The driver works on an object itself, which may reach its locks or its hooks for pickle.
@@ -48,6 +50,13 @@ impl Kind {
             Self::InnerOperation => Duties { block: Block::Ignore, ..INNER_CALL },
             Self::Constructor | Self::Inspection | Self::Upkeep => NONE,
             Self::RemovingHook => Duties { passes_command: false, ..NONE },
+            Self::CascadeHook => Duties {
+                block: Block::Raise,
+                limit: Limit::Own(UnitKind::Hook),
+                nesting: Nesting::Outermost,
+                history: History::InnerRecord,
+                ..TIMER
+            },
             Self::Loading => Duties { limit: Limit::Own(UnitKind::Hook), ..NONE },
             Self::ArgumentCheck { of } => Duties { limit: Limit::OwnUnmeasured(of), ..NONE },
         }

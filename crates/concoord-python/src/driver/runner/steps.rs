@@ -25,6 +25,8 @@ pub(crate) enum Seed<'a> {
         key: &'a Key,
         session: u64,
     },
+    /// The hook of a child in a cascade. It keeps the warnings for the caller of the step.
+    Removal(&'a Key),
     /// A read continues the random numbers of its request.
     Read,
 }
@@ -46,6 +48,7 @@ pub(crate) fn reseed(py: Python<'_>, runner: &Runner, seed: &Seed<'_>) -> PyResu
         Seed::LostHook { key, session } => {
             host.seed_lost_hook(py, &key.class.name, &key.name, session)
         }
+        Seed::Removal(key) => host.seed_removal(py, &key.class.name, &key.name),
         Seed::Read => host.reset_budget(py),
     }
 }
@@ -57,7 +60,7 @@ pub(crate) fn add_warnings(
     codec: &dyn Codec,
     to: &mut Outcome,
 ) -> PyResult<()> {
-    if !runner.rules().warns_callers {
+    if runner.warning_signs.bind(py).is_empty() || !runner.rules().warns_callers {
         return Ok(());
     }
     codec.add_warnings(py, to, &runner.host().take_warnings(py)?)
@@ -130,17 +133,29 @@ impl<'a, 'py> Step<'a, 'py> {
         self.progress.push(StepProgress::Woken(self.call.number, id, outcome));
     }
 
-    /// Adds the rest of its progress: the calls that it has woken, its notes, its events, its end.
+    /// Ends what the step is for: removes the objects that have asked for it, and publishes its events.
+    pub(crate) fn end_own_work(&self, reply: &Reply) -> PyResult<()> {
+        self.runner.finish_removals(self.py)?;
+        let has_succeeded = matches!(reply, Reply::Parked | Reply::Ended(Outcome::Returned(_)));
+        self.runner.outbox.end(has_succeeded);
+        Ok(())
+    }
+
+    /// Adds the rest of its progress: the calls that it has woken, its notes, its events, the children
+    /// that it has erased, and its end.
     pub(crate) fn end(mut self, mut reply: Reply) -> PyResult<()> {
         let runner = self.runner;
         let number = self.call.number;
-        runner.finish_removals(self.py)?;
         self.add_woken()?;
         runner.notes.end_own(number, reply.outcome(), self.progress);
-        let has_succeeded = matches!(reply, Reply::Parked | Reply::Ended(Outcome::Returned(_)));
-        runner.outbox.end(has_succeeded);
         for event in runner.outbox.take_published() {
             self.progress.push(StepProgress::Emitted(number, Box::new(event)));
+        }
+        let mut erased = runner.new_cascades.take_erased();
+        erased.retain(|key| !runner.objects.exists(key));
+        if !erased.is_empty() {
+            let names = erased.iter().map(Key::object_name).collect();
+            self.progress.push(StepProgress::Erased(number, names));
         }
         if let Reply::Ended(outcome) = &mut reply
             && self.call.step.call().is_some()

@@ -375,6 +375,22 @@ async fn erasure_covers_written_and_held_records_and_only_a_missed_one_deletes_o
 }
 
 #[tokio::test]
+async fn late_report_of_a_cascade_leaves_a_later_erasure_in_force() {
+    let folder = tempfile::tempdir().unwrap();
+    let history = start(Some(folder.path()));
+    let named = |name: &str| Some(vec![ObjectName { class: "new.Name".into(), name: name.into() }]);
+    append(&history, 100..120);
+    history.erase(Erasure { number: 1, until: position(200), names: named("150") });
+    history.erase(Erasure { number: 2, until: position(120), names: named("150") });
+    history.erase(Erasure { number: 3, until: position(120), names: named("110") });
+    history.syncer()();
+    append(&history, 120..200);
+    let erased =
+        Query { class: Some("new.Name".into()), name: Some("(erased)".into()), ..after(0) };
+    assert_eq!(read(&history, erased).await.0, [110, 150]);
+}
+
+#[tokio::test]
 async fn reader_gets_the_records_that_another_replica_has_in_the_place_of_an_empty_entry() {
     let elected = start(None);
     append(&elected, 1..4);

@@ -25,7 +25,7 @@ use crate::storage::SharedStore;
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Maximum length of the reason why a migration has failed. It becomes part of a log entry.
-const REASON_CHARS_MAX: usize = 8 << 10;
+const REASON_CHARS_MAX: usize = 256 << 10;
 
 /// How often the task looks whether a checkpoint is stored, or the pause has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -78,7 +78,9 @@ impl Attempt {
                     // After a commit, this only wakes the replica.
                     return self.inbox.post(Event::Prepared(id, Ok(BTreeSet::new())));
                 }
-                Err(error) => format!("{:.REASON_CHARS_MAX$}", error.to_string()).into(),
+                Err(error) => {
+                    String::from_iter(error.to_string().chars().take(REASON_CHARS_MAX)).into()
+                }
             };
             self.inbox.post(if self.progress.committed.get().is_some() {
                 Event::MigrationFailedAfterCommit(reason)

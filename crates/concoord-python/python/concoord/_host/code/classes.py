@@ -16,9 +16,10 @@ from concoord._host.code import renames, signatures
 from concoord._host.code.facets import Facets
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
 from concoord._host.code.importer import Importer
-from concoord._host.code.index_keys import KeyReader
+from concoord._host.code.index_keys import readers_of
 from concoord._host.code.lazy_imports import LazyImports
 from concoord._host.code.load import LoadError, add_current_folder, load_class
+from concoord._host.code.references import resolve
 from concoord._host.runtime import determinism, sorted_dict
 from concoord._host.runtime.determinism import Code
 from concoord._host.runtime.functions import without_atomic
@@ -138,7 +139,7 @@ class HostedClass:
         if shared := [key for key, it in members.items() if type(it) is sorted_dict.SortedDict]:
             raise LoadError(f"{name}.{shared[0]} would not be stored: create it in __init__")
         self.is_explicit = is_explicit(cls)
-        self.key_readers = [KeyReader(*each) for each in indexes_of(cls).items()]
+        self.key_readers = [it for each in indexes_of(cls).items() for it in readers_of(*each)]
         self.migrations = migrations_of(cls)
         self.last_migration = max(self.migrations, default=0)
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
@@ -271,6 +272,7 @@ class Classes(dict[str, HostedClass]):
                 name = f"{module_name(cls)}.{cls.__qualname__}"
                 importer.check_needed(name)
                 self._add(name, load_class(name, is_local=False))
+        self.resolve_references()
         classes = list(self.values())
         lazy.load(importer.sources, {it.__name__ for it in self.modules()}, is_new=sources is None)
         modules = imported_since(before)
@@ -292,6 +294,11 @@ class Classes(dict[str, HostedClass]):
         interfaces = [hosted.interface for hosted in classes]
         return next(iter(objects), (None, [])), (interfaces, code, importer.sources)
 
+    def resolve_references(self) -> None:
+        """Raise `LoadError` unless the references of all indexes fit these classes."""
+        readers = {name: hosted.key_readers for name, hosted in self.items()}
+        resolve({name: hosted.cls for name, hosted in self.items()}, readers)
+
     def modules(self) -> set[ModuleType]:
         """Return the modules of the classes and their bases, unless they are Python's or ours."""
         names = {base.__module__ for hosted in self.values() for base in hosted.cls.__mro__}
@@ -304,11 +311,7 @@ class Classes(dict[str, HostedClass]):
         for name, hosted in self.items():
             if hosted.key_readers or hosted.is_explicit:
                 determinism.check_version_3(f"{name} has indexes or explicit creation, which")
-            is_implied = hosted.is_explicit and not hasattr(hosted.cls, EXPLICIT)
-            if (hosted.migrations or is_implied) and not rules.current.knows_newer_classes:
-                what = (
-                    "numbered migrations" if hosted.migrations else "a constructor with arguments"
-                )
+            if not rules.current.knows_newer_classes and (what := _newer_feature(hosted)):
                 raise RuntimeError(f"{name} has {what}: that needs cluster version 4")
 
     def can_wake(self) -> bool:
@@ -331,6 +334,18 @@ class Classes(dict[str, HostedClass]):
             hosted.check_sample(instance)
         self[name] = hosted
         return instance, created
+
+
+def _newer_feature(hosted: HostedClass) -> str | None:
+    """Name what a class declares, and version 3 lacks."""
+    if hosted.migrations:
+        return "numbered migrations"
+    if hosted.is_explicit and not hasattr(hosted.cls, EXPLICIT):
+        return "a constructor with arguments"
+    for index in (it.index for it in hosted.key_readers):
+        if index.each_position is not None or index.keep_none or index.references is not None:
+            return "an index with each, keep_none or references"
+    return None
 
 
 def lost_hook_replacement(cls: type) -> str | None:

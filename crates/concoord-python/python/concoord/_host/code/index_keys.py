@@ -11,9 +11,11 @@ import inspect
 import sys
 import types
 import typing
-from typing import TYPE_CHECKING, Any
+import uuid
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._concoord import sort_key
+from concoord._concoord import index_key, sort_key
+from concoord._forwarding import name_text
 from concoord._host import caller_warnings
 from concoord._host.code.load import LoadError
 from concoord._host.runtime import key_kinds, zoned_keys
@@ -31,13 +33,27 @@ NAME_CHARS_MAX = 100
 # A class is loaded before the cluster version is known.
 _annotations = functools.partial(annotations_of, at_any_version=True)
 
+ITEMS_MAX = 1000
+"""An attribute with `each` may have so many items."""
+
+
+class Reference(NamedTuple):
+    """What the first attribute of an index names."""
+
+    parent_class: str
+    cascades: bool
+
 
 class KeyReader:
     """An index of a hosted class."""
 
     def __init__(self, name: str, index: Index) -> None:
         """Raise `LoadError` if the source of the class shows that it lacks an attribute."""
-        self.name, self.is_unique, self._index = name, index.unique, index
+        self.name = self.declared_name = name
+        self.is_unique = index.unique
+        self.index = index
+        self.reference: Reference | None = None
+        """It is set once all classes are known."""
         self._paths = [it.split(".") for it in index.attributes]
         self.attribute_count = len(self._paths)
         with self._checking():
@@ -49,22 +65,52 @@ class KeyReader:
     def check(self, sample: Any) -> None:
         """Raise `LoadError` if a new object has an invalid key."""
         with self._checking():
-            for path in self._paths:
-                if (value := _follow(sample, path)) is not None:
-                    sort_key(value)
+            for position in range(self.attribute_count):
+                index_key(tuple(self._values(sample, position)))
 
-    def read(self, instance: Any) -> tuple[Any, ...] | None:
-        """Return the values of the attributes; `None` if one of them is `None`."""
+    def read(self, instance: Any) -> list[tuple[Any, ...]]:
+        """Return the values of the attributes, for each entry."""
+        try:
+            return self._entries(instance)
+        except (AttributeError, TypeError, ValueError) as error:
+            raise self.refusal(error) from None
+
+    def _entries(self, instance: Any) -> list[tuple[Any, ...]]:
+        index = self.index
         values = []
         for path in self._paths:
-            try:
-                value = _follow(instance, path)
-            except (AttributeError, TypeError) as error:
-                raise self.refusal(error) from None
-            if value is None:
-                return None
+            value = _follow(instance, path)
+            if value is None and not index.keep_none:
+                return []
             values.append(value)
-        return tuple(values)
+        if (at := index.each_position) is None:
+            return [tuple(values)]
+        return [(*values[:at], it, *values[at + 1 :]) for it in self._values(instance, at)]
+
+    def _values(self, instance: Any, position: int) -> list[Any]:
+        """Return what the entries have for one attribute."""
+        value = _follow(instance, self._paths[position])
+        has_items = position == self.index.each_position and value is not None
+        values = _items(value) if has_items else [value]
+        return values if self.index.keep_none else [it for it in values if it is not None]
+
+    def parent_name(self, values: tuple[Any, ...]) -> str | None:
+        """Return the name of the object that an entry refers to."""
+        name = name_text(values[0])
+        if name is not None and not isinstance(name, str):
+            message = f"the name of an object is a str, an int or a UUID, not {type(name).__name__}"
+            raise self.refusal(TypeError(message))
+        return name
+
+    @staticmethod
+    def keys_for_name(name: str) -> list[bytes]:
+        """Return the sort key of each value that names this object."""
+        keys = []
+        for convert in str, int, uuid.UUID:
+            with contextlib.suppress(ValueError):
+                if str(value := convert(name)) == name:
+                    keys.append(sort_key(value))
+        return keys
 
     def refusal(self, error: BaseException) -> BaseException:
         """Return the exception of a call that has left an invalid key."""
@@ -88,7 +134,7 @@ class KeyReader:
 
     def __str__(self) -> str:
         """Return the class and the name."""
-        return f"{self._index.owner.__name__}.{self.name}"
+        return f"{self.index.owner.__name__}.{self.declared_name}"
 
     @contextlib.contextmanager
     def _checking(self) -> Iterator[None]:
@@ -96,6 +142,40 @@ class KeyReader:
             yield
         except (AttributeError, TypeError, ValueError) as error:
             raise LoadError(f"the index {self} is invalid: {error}") from None
+
+
+class LeftOutChildren(KeyReader):
+    """Lists the parents of the objects that an index leaves out. Their references count, too."""
+
+    def __init__(self, name: str, index: Index) -> None:
+        """Take a name that no search can use."""
+        super().__init__(name, index)
+        self.name = f"{name}?"
+        self.is_unique = False
+        self.attribute_count = 1
+
+    def _entries(self, instance: Any) -> list[tuple[Any, ...]]:
+        if super()._entries(instance):
+            return []
+        return [(it,) for it in self._values(instance, 0) if it is not None]
+
+
+def readers_of(name: str, index: Index) -> list[KeyReader]:
+    """Return what the driver keeps for a declared index."""
+    if index.references is None or len(index.attributes) == 1:
+        return [KeyReader(name, index)]
+    return [KeyReader(name, index), LeftOutChildren(name, index)]
+
+
+def _items(collection: Any) -> list[Any]:
+    """Return the items for `each`, without running code of a class."""
+    kinds: tuple[Any, ...] = list, tuple, set, frozenset
+    base = next((it for it in kinds if issubclass(type(collection), it)), None)
+    if base is None:
+        raise TypeError(f"each needs a list, a tuple or a set, not {type(collection).__name__}")
+    if base.__len__(collection) > ITEMS_MAX:
+        raise ValueError(f"each takes at most {ITEMS_MAX:,} items")
+    return list(base.__iter__(collection))
 
 
 def _follow(value: Any, path: list[str]) -> Any:

@@ -93,8 +93,15 @@ def _facts(classes: Classes, name: str, lines: list[str]) -> set[tuple[str, str]
 
 def _of_hosted(hosted: HostedClass) -> Iterator[Fact]:
     cls: Any = hosted.cls
-    indexes = indexes_of(cls).items()
-    yield "its list of indexes", sorted((name, it.attributes, it.unique) for name, it in indexes)
+    indexes = {
+        it.name: (it.index.attributes, it.index.each_position, it.index.keep_none, it.is_unique)
+        for it in hosted.key_readers
+    }
+    yield "its list of indexes", sorted(indexes.items())
+    yield (
+        "its list of references",
+        sorted((it.name, it.reference) for it in hosted.key_readers if it.reference),
+    )
     yield "its hook for lost sessions", hosted.has_lost_hook
     yield "its class", layouts.name_of(cls)
     for base in filter(is_ready_made, cls.__mro__):

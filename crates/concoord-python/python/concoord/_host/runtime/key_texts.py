@@ -11,18 +11,21 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._concoord import sort_key
+from concoord._concoord import index_key, sort_key
 from concoord._host.runtime import text_forms
 from concoord._host.runtime.sorted_dict import END
+from concoord._search import RANGES_MAX
 from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from concoord._concoord import RecordRange
-    from concoord._index import Index, Search
+    from concoord._index import Index
+    from concoord._search import Search
 
 TEXT_CHARS_MAX = 16_384
 MEANINGS_MAX = 64
@@ -30,6 +33,8 @@ MEMBERS_MAX = 1000
 PARTS_MAX = 512
 """No key has more parts."""
 
+_NULL = "null"
+_AFTER_NONE = bytes([Kind.NONE + 1])
 _TUPLE = bytes([Kind.TUPLE])
 _TUPLE_END = b"\0"
 
@@ -55,9 +60,16 @@ def ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
     """Return the ranges of a search in order. Raise `ValueError` for a text that fits no key."""
     reader = _Reader(index, entries)
     prefixes = [b""]
-    for number, text in enumerate(search.values):
+    limit = MEANINGS_MAX
+    for number, given in enumerate(search.values):
+        if given == []:
+            return []
+        if type(given) is list:
+            limit = RANGES_MAX
+        texts = given if type(given) is list else [given]
         places = [_Place(it, (number,)) for it in prefixes]
-        prefixes = reader.narrowed(reader.values(text, places))
+        found = [it for text in texts for it in reader.values(text, places)]
+        prefixes = reader.narrowed(found, limit)
     places = [_Place(it, (len(search.values),)) for it in sorted(prefixes)]
     return [
         Range(
@@ -75,10 +87,15 @@ class _Reader:
     def __init__(self, index: Index, entries: RecordRange) -> None:
         self._index = index
         self._entries = entries
+        # Each text of `any_of` needs them.
+        self._examples = functools.cache(self._read_examples)
+        self._members = functools.cache(lambda place: list(self._read_members(place)))
 
     def values(self, text: str, places: list[_Place]) -> list[bytes]:
         """Return the prefix of each place, followed by each meaning of the text there."""
         found = [it.prefix + key for it in places for key in self._meanings(text, it)]
+        if text == _NULL and self._index.keep_none:
+            found += (it.prefix + index_key((None,)) for it in places)
         if not found:
             raise self._refusal(text, places[0])
         return found
@@ -99,10 +116,10 @@ class _Reader:
         # A `float` and a `Decimal` with these digits are then on the same side of the bound.
         return min(found) if found[0][0] == Kind.NUMBER else [*stored, *found][0]
 
-    def narrowed(self, prefixes: list[bytes]) -> list[bytes]:
+    def narrowed(self, prefixes: list[bytes], limit: int = MEANINGS_MAX) -> list[bytes]:
         """Return those that entries have. If there is none, any one finds nothing as well."""
         stored = [it for it in dict.fromkeys(prefixes) if self._has(it)]
-        if len(stored) > MEANINGS_MAX:
+        if len(stored) > limit:
             raise ValueError("the texts stand for too many keys: search in Python")
         return stored or prefixes[:1]
 
@@ -147,22 +164,23 @@ class _Reader:
                 return [key]
         return []
 
-    def _examples(self, place: _Place) -> list[Any]:
+    def _read_examples(self, place: _Place) -> list[Any]:
         """Return a stored value of each kind. Without one, any kind finds nothing."""
         keys = list(self._one_of_each_kind(place.prefix))
         if not keys and len(place.path) == 1:
             # If the earlier values find nothing, any entry still shows what is valid.
             keys = self._first(b"", END)
-        return [self._value(key, place) for key in keys] or [""]
+        values = (self._value(key, place) for key in keys)
+        return [it for it in values if it is not None] or [""]
 
     def _one_of_each_kind(self, prefix: bytes) -> Iterator[bytes]:
-        # This skips the tuples that end here.
-        start = prefix + b"\1"
+        # This also skips the tuples that end here.
+        start = prefix + _AFTER_NONE
         while found := self._first(start, prefix + END):
             yield found[0]
             start = prefix + bytes([found[0][len(prefix)] + 1])
 
-    def _members(self, place: _Place) -> Iterator[Any]:
+    def _read_members(self, place: _Place) -> Iterator[Any]:
         start = place.prefix + bytes([Kind.MEMBER])
         stop = place.prefix + bytes([Kind.MEMBER + 1])
         for _ in range(MEMBERS_MAX):

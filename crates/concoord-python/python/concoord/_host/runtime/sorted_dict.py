@@ -18,7 +18,8 @@ from concoord._host import rules
 from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
 from concoord._host.runtime.zoned_keys import AWARE, Keys, as_stored
-from concoord._index import check_limit
+from concoord._search import check_limit, check_version_4
+from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -185,6 +186,22 @@ class SortedDict(MutableMapping[K, V]):
         """
         return _Items(self, start, stop, reverse).limited(limit)
 
+    def count(self, *, start: Any = None, stop: Any = None) -> int:
+        """Return how many items have `start <= key < stop`. This loads none of them."""
+        check_version_4("SortedDict.count")
+        return len(_View(self, start, stop, reverse=False))
+
+    def delete_range(self, *, start: Any = None, stop: Any = None, limit: int | None = None) -> int:
+        """Delete the items with `start <= key < stop`, or the first `limit`. Return their number.
+
+        This loads none of them. If they are too many for one call, it deletes none.
+        """
+        check_version_4("SortedDict.delete_range")
+        check_limit(limit)
+        view = _View(self, start, stop, reverse=False)
+        count = len(self) if limit is None else min(limit, len(self))
+        return items_of(self).delete_range(view._start, view._stop, count)
+
     def popitem(self, *, last: bool = True) -> tuple[K, V]:
         """Remove and return the item with the greatest key, or with the least one."""
         for key, value in self.items(reverse=last, limit=1):
@@ -270,7 +287,10 @@ class _View:
     def __len__(self) -> int:
         if (self._start, self._stop) == (b"", END):
             return len(self._mapping)
-        return sum(map(len, pages(self._mapping, (self._start, self._stop, False))))
+        items = items_of(self._mapping)
+        # This may also move a stored bound of the mapping, as in release 2.2.
+        first = items.scan(self._start, self._stop, is_reverse=False, count=1)
+        return items.count(first[0], self._stop) if first else 0
 
     def __bool__(self) -> bool:
         return any(pages(self._mapping, (self._start, self._stop, self._is_reverse), 1))
@@ -344,8 +364,21 @@ class _Memory:
         self._pairs, self._order = {}, []
 
     def scan(self, start: bytes, stop: bytes, is_reverse: bool, count: int) -> list[bytes]:
-        places = range(*(bisect.bisect_left(self._order, it) for it in (start, stop)))
+        places = self._places(start, stop)
         return [self._order[at] for at in places[:: -1 if is_reverse else 1][:count]]
+
+    def count(self, start: bytes, stop: bytes) -> int:
+        return len(self._places(start, stop))
+
+    def delete_range(self, start: bytes, stop: bytes, limit: int) -> int:
+        places = self._places(start, stop)[:limit]
+        for at in places:
+            del self._pairs[self._order[at]]
+        del self._order[places.start : places.start + len(places)]
+        return len(places)
+
+    def _places(self, start: bytes, stop: bytes) -> range:
+        return range(*(bisect.bisect_left(self._order, it) for it in (start, stop)))
 
     def read_ahead(self, keys: list[bytes]) -> None:
         pass
@@ -384,7 +417,8 @@ def _checked(items: StoredItems | _Memory, key: object) -> bytes:
 
 
 def _zoned_keys(items: StoredItems) -> Keys:
-    return Keys(f"a SortedDict of {scope.current.class_name}", items, lambda pair: pair[:1])
+    subject = f"a SortedDict of {scope.current.class_name}"
+    return Keys(subject, items.uncounted(), lambda pair: pair[:1])
 
 
 def _migrated_lengths() -> Mapping[object, int]:
@@ -407,7 +441,8 @@ def check_bound(
     if not records.scan(
         prefix + bytes([kind]), prefix + bytes([kind + 1]), is_reverse=False, count=1
     ):
-        for other in records.scan(prefix, prefix + END, is_reverse=False, count=1):
+        start = prefix + bytes([Kind.NONE + 1])
+        for other in records.scan(start, prefix + END, is_reverse=False, count=1):
             example = key_of(records.peek(other))
             raise TypeError(f"{bound!r:.120} can't be compared with keys such as {example!r:.120}")
 

@@ -10,14 +10,14 @@ from __future__ import annotations
 import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._concoord import sort_key
+from concoord._concoord import index_key, sort_key
 from concoord._host import caller_warnings, rules
 from concoord._values.sort_kinds import MICROSECOND, Kind, local_microseconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from concoord._concoord import RecordRange, StoredItems
+    from concoord._concoord import RecordRange
 
 AWARE = int(Kind.AWARE_DATETIME)
 """A sort key without this byte has no time zone."""
@@ -28,6 +28,9 @@ _NO_TIME = datetime.timedelta()
 _HOUR = datetime.timedelta(hours=1)
 _EARLIER = tuple(datetime.timedelta(days=182 * it) for it in range(1, 7))
 """A zone's offsets at these distances are those that older rules have probably predicted."""
+
+_NEAR_KEYS_MAX = 16
+"""So many keys are checked from each end of the time around a bound."""
 
 _HEAD_BYTES = 4
 """The kind, the sign and the exponent of a number. `src/sort_key.rs` has the encoding."""
@@ -62,22 +65,23 @@ class Keys(NamedTuple):
     """The stored keys of a mapping or an index."""
 
     subject: str
-    records: RecordRange | StoredItems
+    records: RecordRange
     values_of: Callable[[Any], tuple[Any, ...]]
     """Returns the values of the key of a loaded record."""
 
     def check_lookup(self, values: tuple[Any, ...]) -> None:
         """Warn if new rules have moved a key that begins with these moments or local times."""
         if earlier := earlier_sort_keys(values):
-            found = (self._first(it, it + _END) for it in (_joined(values), *earlier))
+            found = (self._first(it, it + _END) for it in (joined(values), *earlier))
             # The neighbours matter only if the key itself is absent.
             self._check(next(found) or [key for keys in found for key in keys])
 
     def check_bound(self, values: tuple[Any, ...], bound: object) -> None:
         """Warn if new rules have moved a key near the bound of the value after these."""
-        stop = _joined(values) + _END
-        for start in earlier_sort_keys((*values, bound)):
-            self._check(self._first(start, stop))
+        if earlier := earlier_sort_keys((*values, bound)):
+            window = min(earlier), max(earlier) + _END
+            for is_reverse in False, True:
+                self._check(self.records.scan(*window, is_reverse, _NEAR_KEYS_MAX))
 
     def _first(self, start: bytes, stop: bytes) -> list[bytes]:
         return self.records.scan(start, stop, is_reverse=False, count=1)
@@ -92,7 +96,7 @@ class Keys(NamedTuple):
     def _has_moved(self, stored: bytes) -> bool:
         try:
             values = self.values_of(self.records.peek(stored))
-            return _has_zone(values) and not stored.startswith(_joined(values))
+            return _has_zone(values) and not stored.startswith(joined(values))
         except MemoryError:
             raise
         except Exception:  # the call itself may not need that record
@@ -104,7 +108,7 @@ def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
     if not rules.current.survives_zone_changes or not (zoned := _first_with_rules(values)):
         return []
     try:
-        return [_joined(_shifted(values, it)) for it in sorted(_likely_shifts(zoned)) if it]
+        return [joined(_shifted(values, it)) for it in sorted(_likely_shifts(zoned)) if it]
     except (ValueError, OverflowError):  # near the ends of the calendar
         return []
 
@@ -131,8 +135,9 @@ def _shifted(key: Any, shift: datetime.timedelta) -> Any:
     return key
 
 
-def _joined(values: tuple[Any, ...]) -> bytes:
-    return b"".join(map(sort_key, values))
+def joined(values: tuple[Any, ...]) -> bytes:
+    """Return the sort keys of these values, also if they are too large for one entry."""
+    return b"".join(index_key((it,)) for it in values)
 
 
 def _has_zone(key: Any) -> bool:
@@ -155,7 +160,7 @@ def _restored_parts(parts: tuple[Any, ...], stored: bytes) -> list[Any]:
     restored = []
     for part in parts:
         restored.append(_restored(part, stored))
-        stored = stored[len(sort_key(restored[-1])) :]
+        stored = stored[len(index_key((restored[-1],))) :]
     return restored
 
 

@@ -1,8 +1,8 @@
 """The record of a class's header. `src/driver/objects/headers.rs` describes the fields.
 
 The driver has a header as nested dicts. The record is the pickle of a tuple, whose order is fixed.
-Its last element has the fields that version 3 has added. Release 2.1 lacks that element, so it is
-left out while those fields are empty.
+Then follow one element with the fields that version 3 has added, and one with the cascades of
+version 4. Earlier releases lack these, so they are left out while they are empty.
 """
 
 from __future__ import annotations
@@ -41,6 +41,8 @@ def dump(header: Header) -> bytes:
         sweep["set_aside"] | {"cancelled": cancelled},
         header["frees_at_ms"],
     )
+    if header["cascades"]:
+        return pickle.dumps((*fields, added, header["cascades"]))
     return pickle.dumps(fields if added == NOTHING_ADDED else (*fields, added))
 
 
@@ -68,5 +70,6 @@ def load(pickled: bytes) -> Header:
         "blocks": [{"method": method, "name": name} for method, name in blocks],
         "frees_at_ms": frees_at_ms,
         "has_overdue": has_overdue,
+        "cascades": rest[1] if rest[1:] else {},
         "failures": {"timers": failures[0], "sweep": failures[1]},
     }

@@ -123,6 +123,7 @@ impl Hosted {
                 | StepProgress::Woken(..)
                 | StepProgress::Noted(..)
                 | StepProgress::SkippedUnit(_)
+                | StepProgress::Erased(..)
                 | StepProgress::Emitted(..) => {
                     panic!("nothing waits here")
                 }

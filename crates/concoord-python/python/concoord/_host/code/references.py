@@ -1,0 +1,34 @@
+"""Finds the hosted classes that indexes refer to, and checks that their cascades can end."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from concoord._host.code.index_keys import KeyReader, Reference
+from concoord._host.code.load import LoadError
+from concoord._index import parent_class
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+def resolve(classes: Mapping[str, type], readers: Mapping[str, list[KeyReader]]) -> None:
+    """Give each index its `reference`. Both mappings have the hosted classes by their names."""
+    refusing: dict[str, KeyReader] = {}
+    cascading: dict[str, KeyReader] = {}
+    for name, of_class in readers.items():
+        for reader in (it for it in of_class if it.index.references is not None):
+            try:
+                parent = parent_class(classes, reader.index)
+            except LookupError as error:
+                raise LoadError(str(error)) from None
+            reader.reference = Reference(parent, cascades=reader.index.on_remove == "cascade")
+            if reader.reference.cascades:
+                cascading[name] = reader
+            else:
+                refusing[parent] = reader
+    if name := min(cascading.keys() & refusing.keys(), default=""):
+        raise LoadError(
+            f"the index {cascading[name]} cascades, but {refusing[name]} could refuse to remove "
+            "its objects: give both the same on_remove"
+        )

@@ -1,0 +1,150 @@
+"""Turns a search into ranges of sort keys. `src/driver/objects/index_search.rs` reads them."""
+
+from __future__ import annotations
+
+import functools
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._concoord import index_key, sort_key
+from concoord._host.runtime import key_kinds, key_texts
+from concoord._host.runtime.functions import running_for
+from concoord._host.runtime.key_texts import Range
+from concoord._host.runtime.sorted_dict import END, check_bound
+from concoord._host.runtime.zoned_keys import AWARE, Keys, joined
+from concoord._index import Index, indexes_of
+from concoord._search import Search, check_none
+
+if TYPE_CHECKING:
+    from concoord._concoord import RecordRange
+
+
+class Filter(NamedTuple):
+    """A condition of `where`."""
+
+    index_name: str
+    prefixes: list[bytes]
+    positions: list[int] | None
+    """Where the searched index has each further attribute of this one; `None` if it lacks one."""
+
+
+class Plan(NamedTuple):
+    """All that selects and orders the rows of a search."""
+
+    index_name: str
+    ranges: list[Range]
+    filters: list[Filter]
+    given_count: int
+    """How many values each prefix has."""
+    may_repeat: bool
+    """Whether several ranges may have the same object."""
+    is_reverse: bool
+    is_distinct: bool
+    after: bytes | None
+    """The key in the cursor."""
+
+
+def entries_of(index: Index) -> RecordRange:
+    """Return the entries of an index, if the running method may search."""
+    return running_for("concoord.find").index_entries(index.owner, index.name)
+
+
+def index_named(cls: type, name: str) -> Index:
+    """Return the index that a client has named."""
+    indexes = _indexes_of(cls)
+    if name not in indexes:
+        known = ", ".join(indexes) or "none"
+        raise LookupError(f"{cls.__name__} has no index {name!r:.200}; it has {known}")
+    return indexes[name]
+
+
+_indexes_of = functools.lru_cache(maxsize=256)(indexes_of)
+
+
+def plan_of(index: Index, search: Search, entries: RecordRange) -> Plan:
+    """Return the plan from the first row on."""
+    ranges = _ranges(index, search, entries)
+    given_count = len(search.values)
+    has_given_each = index.each_position is not None and index.each_position < given_count
+    filters = [_filter(index, it, search.has_texts) for it in _conditions(search)]
+    return Plan(
+        index.name,
+        ranges if all(it.prefixes for it in filters) else [],
+        filters,
+        given_count,
+        may_repeat=has_given_each and len(ranges) > 1,
+        is_reverse=search.reverse,
+        is_distinct=search.is_distinct,
+        after=None,
+    )
+
+
+def _conditions(search: Search) -> list[Search]:
+    return [Search(name, tuple(values)) for name, values in search.where]
+
+
+def _ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
+    bounds = search.start, search.stop, search.prefix
+    has_bound = any(it is not None for it in bounds)
+    if len(search.values) + (has_bound or search.is_distinct) > len(index.attributes):
+        rest = "leave one for distinct" if search.is_distinct else "start or stop for the next one"
+        raise TypeError(
+            f"{index} has only the attributes {', '.join(index.attributes)}: give values for the "
+            f"first ones, and {rest}"
+        )
+    check_none(index, search.values)
+    if search.has_texts:
+        ranges = key_texts.ranges(index, search, entries)
+    else:
+        start = b"" if search.start is None else sort_key(search.start)
+        stop = END if search.stop is None else sort_key(search.stop)
+        ranges = [Range(it, start, stop) for it in _prefixes(search.values)]
+    if search.prefix is None:
+        return ranges
+    # The last byte ends the text.
+    begun = sort_key(search.prefix)[:-1]
+    return [Range(it.prefix, max(it.start, begun), min(it.stop, begun + END)) for it in ranges]
+
+
+def _prefixes(values: tuple[Any, ...]) -> list[bytes]:
+    prefixes = [b""]
+    for value in values:
+        keys = {index_key((it,)) for it in value} if type(value) is list else {index_key((value,))}
+        prefixes = [prefix + key for prefix in prefixes for key in keys]
+    return sorted(prefixes)
+
+
+def _filter(searched: Index, condition: Search, has_texts: bool) -> Filter:
+    index = index_named(searched.owner, condition.index_name)
+    ranges = _ranges(index, condition._replace(has_texts=has_texts), entries_of(index))
+    known = _whole_attributes(searched)
+    further = _whole_attributes(index)[len(condition.values) :]
+    can_look_up = all(it and it in known for it in further)
+    positions = [known.index(it) for it in further] if can_look_up else None
+    return Filter(index.name, [it.prefix for it in ranges], positions)
+
+
+def _whole_attributes(index: Index) -> list[str | None]:
+    """Return the attributes, with `None` for that of `each`: an entry has only one of its items."""
+    return [None if at == index.each_position else it for at, it in enumerate(index.attributes)]
+
+
+def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: bool) -> None:
+    """Warn of values that don't fit the stored keys, and refuse such bounds."""
+    if search.has_texts or any(it == [] for it in search.values if type(it) is list):
+        return
+    # One value of `any_of` shows their kind.
+    values = tuple(it[0] if type(it) is list else it for it in search.values)
+    prefix = joined(values)
+    bounds = [it for it in (search.start, search.stop, search.prefix) if it is not None]
+    for bound in bounds:
+        check_bound(entries, prefix, bound, lambda pair: pair[1][len(values)])
+    if prefix and is_empty and (clash := entries.clash(prefix)):
+        key_kinds.warn(f"a search in {index}", clash)
+    if AWARE in prefix + b"".join(map(sort_key, bounds)):
+        keys = Keys(f"the index {index}", entries, lambda pair: pair[1])
+        keys.check_lookup(values)
+        for bound in bounds:
+            keys.check_bound(values, bound)
+    for condition in _conditions(search):
+        other = index_named(index.owner, condition.index_name)
+        check_keys(other, condition, entries_of(other), is_empty=is_empty)

@@ -1,0 +1,116 @@
+//! Removes the children of removed objects.
+//!
+//! That happens after the work of a step, when nothing can be undone any more. A step removes a limited
+//! number, so other calls don't wait long. The header of the parent's class keeps each unfinished cascade,
+//! and the steps that fire timers continue it. Children go depth first, so few cascades are open at a time.
+
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use super::classes::{Key, REMOVING_HOOK};
+use super::objects::headers::Cascade;
+use super::objects::references::{self, OnRemove};
+use super::runner::Runner;
+use super::runner::duties::Kind;
+use super::runner::steps::{self, Seed};
+use super::runner::unit::{Access, Unit};
+use super::{methods, timer_calls};
+
+/// A step removes at most so many children, with their own children.
+const REMOVED_MAX: usize = 250;
+
+/// A child with a hook counts as so many.
+const HOOK_WEIGHT: usize = 10;
+
+/// The work of one step.
+pub(super) struct Cascades<'a, 'py> {
+    py: Python<'py>,
+    runner: &'a Runner,
+    left: usize,
+}
+
+impl<'a, 'py> Cascades<'a, 'py> {
+    pub(super) const fn new(py: Python<'py>, runner: &'a Runner) -> Self {
+        Self { py, runner, left: REMOVED_MAX }
+    }
+
+    /// Begins with the objects that were just removed.
+    pub(super) fn begin_new(&mut self) -> PyResult<()> {
+        for parent in self.runner.new_cascades().take_parents() {
+            self.remove_children(&parent)?;
+        }
+        Ok(())
+    }
+
+    /// Continues those that earlier steps have left.
+    pub(super) fn resume(&mut self) -> PyResult<()> {
+        let objects = self.runner.objects();
+        while self.left > 0
+            && let Some(parent) = objects.headers().first_cascade(objects.classes())
+        {
+            self.remove_children(&parent)?;
+        }
+        Ok(())
+    }
+
+    fn remove_children(&mut self, parent: &Key) -> PyResult<()> {
+        let objects = self.runner.objects();
+        while let Some(cascade) = objects.headers().cascade(parent) {
+            let count = self.left.max(1);
+            let children =
+                references::children(self.py, objects, parent, OnRemove::Cascade, count)?;
+            // An undo may have brought the parent back.
+            if children.is_empty() || objects.exists(parent) {
+                objects.headers().end_cascade(parent);
+                break;
+            }
+            if self.left == 0 {
+                break;
+            }
+            objects.fetch(&Vec::from_iter(children.iter().map(|child| child.key.clone())));
+            for child in children {
+                // The hook of another child may have moved or removed this one.
+                if self.left > 0 && child.is_listed(objects) {
+                    self.remove(&child.key, cascade)?;
+                    self.begin_new()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, child: &Key, cascade: Cascade) -> PyResult<()> {
+        let Self { py, runner, .. } = *self;
+        timer_calls::load_for_removal(py, runner, child);
+        let has_hook = child.class.has(py, REMOVING_HOOK);
+        if runner.objects().find(py, child).is_unloadable() {
+            // Its removal searches the whole table.
+            self.left = 0;
+        }
+        self.left = self.left.saturating_sub(if has_hook { HOOK_WEIGHT } else { 1 });
+        if has_hook {
+            runner.begin_cascade(child, cascade);
+            self.call_hook(child)?;
+        }
+        if runner.remove(py, child)? {
+            runner.notes().add_removal(child);
+        }
+        Ok(())
+    }
+
+    /// Whatever the hook raises is only reported.
+    fn call_hook(&self, child: &Key) -> PyResult<()> {
+        let Self { py, runner, .. } = *self;
+        steps::reseed(py, runner, &Seed::Removal(child))?;
+        let unit = Unit {
+            method: REMOVING_HOOK,
+            ..Unit::new(py, Kind::CascadeHook, child, Access::Change)
+        };
+        let called = runner.run(py, unit, |frame, _| {
+            methods::run_removing_hook(py, runner, frame).map(|()| py.None().into_bound(py))
+        });
+        let Err(error) = called.map_err(PyErr::from) else { return Ok(()) };
+        methods::report_failure(runner, child, &PyString::new(py, REMOVING_HOOK), &error)?;
+        runner.host().warn_of_removal(py, &child.class.name, error.value(py))
+    }
+}

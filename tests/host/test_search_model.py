@@ -1,0 +1,266 @@
+"""Searches and references equal plain lists, through undo, eviction, restarts and upgrades."""
+
+import contextlib
+import copy
+import itertools
+import os
+import random
+
+import pytest
+from lending import Book
+from support import frames
+from support.frames import CallInfo, Emitted, Raised, WorkerProcess
+
+from concoord import any_of
+from concoord._index import indexes_of
+from concoord._search import AnyOf, Search
+
+SEEDS = int(os.environ.get("WORKER_SEEDS", "100"))
+CLASSES = [f"lending.{it}" for it in ("Author", "Book", "Desk", "Publisher")]
+BOOKS = [f"b{it}" for it in range(24)]
+AUTHORS = [f"a{it}" for it in range(12)]
+VALUES = {
+    "author": AUTHORS,
+    "original": BOOKS,
+    "publisher": [1, 2],
+    "year": [-1, 0, 0.5, 7],
+    "room": ["hall", "hal", "den"],
+    "title": ["", "t", "te", "tea", "te\0", "tin"],
+    "tags": ["tea", "te", "gin", "rum"],
+    "codes": range(40),
+}
+PARENTS = {"author": "Author", "original": "Book", "publisher": "Publisher"}
+INDEXES = indexes_of(Book)
+
+
+class RefusedError(Exception):
+    pass
+
+
+class Model:
+    def __init__(self):
+        self.objects = {"Author": {}, "Book": {}, "Publisher": {}}
+
+    @property
+    def books(self):
+        return self.objects["Book"]
+
+    def run(self, steps):
+        """Return whether the call succeeds."""
+        before = copy.deepcopy(self.objects)
+        try:
+            for step in steps:
+                self.step(*step)
+        except RefusedError:
+            self.objects = before
+            return False
+        while orphans := [name for name, book in self.books.items() if self.is_orphan(book)]:
+            del self.books[orphans[0]]
+        return True
+
+    def is_orphan(self, book):
+        return not all(self.has_parent(book, it) for it in PARENTS)
+
+    def has_parent(self, book, field):
+        return book[field] is None or str(book[field]) in self.objects[PARENTS[field]]
+
+    def has_children(self, cls, name):
+        (field,) = (it for it in PARENTS if PARENTS[it] == cls)
+        return any(str(it[field]) == name for it in self.books.values())
+
+    def step(self, action, cls, name, fields=None):
+        existing = self.objects[cls]
+        if action == "fail":
+            raise RefusedError
+        if action == "remove":
+            if cls == "Publisher" and self.has_children(cls, name):
+                raise RefusedError
+            existing.pop(name, None)
+            return
+        if name not in existing and self.has_children(cls, name):
+            raise RefusedError
+        book = existing.setdefault(name, dict.fromkeys(VALUES) | {"tags": [], "codes": ()})
+        old = dict(book)
+        book.update(fields or {})
+        changed = {it for it in PARENTS if book[it] != old[it]}
+        if (book["year"] is None) != (old["year"] is None):
+            changed.add("author")
+        codes = [code for it in self.books.values() for code in set(it["codes"] or ()) - {None}]
+        if len(set(codes)) < len(codes) or not all(self.has_parent(book, it) for it in changed):
+            raise RefusedError
+
+    def entries(self, index, values):
+        for name, book in self.books.items():
+            columns = [
+                set(book[it]) if at == index.each_position and book[it] is not None else [book[it]]
+                for at, it in enumerate(index.attributes)
+            ]
+            for key in itertools.product(*columns):
+                if (index.keep_none or None not in key) and all(map(matches, key, values)):
+                    yield key[len(values) :], name
+
+    def rows(self, index, values, where, start=None, stop=None, prefix=None):
+        """Return the rest of each key, with its name."""
+        rows = set(self.entries(index, values))
+        for other, *wanted in where:
+            names = {name for _, name in self.entries(other, wanted)}
+            rows = {it for it in rows if it[1] in names}
+        if start is not None:
+            rows = {it for it in rows if order(it[0][0]) >= order(start)}
+        if stop is not None:
+            rows = {it for it in rows if order(it[0][0]) < order(stop)}
+        if prefix is not None:
+            rows = {it for it in rows if it[0][0] is not None and it[0][0].startswith(prefix)}
+        return sorted(rows, key=lambda it: ([*map(order, it[0])], it[1]))
+
+
+def order(value):
+    return (0, 0) if value is None else (1, value)
+
+
+def matches(value, wanted):
+    return value in wanted.values if isinstance(wanted, AnyOf) else value == wanted
+
+
+def random_step(rng):
+    def value(field):
+        choices = [None, *VALUES[field]]
+        if field in {"tags", "codes"} and rng.random() < 0.9:
+            return rng.choice([list, tuple, set])(rng.choices(choices, k=rng.randrange(4)))
+        is_unset = field in {"tags", "codes"} or (field == "original" and rng.random() < 0.7)
+        return None if is_unset else rng.choice(choices)
+
+    fields = {it: value(it) for it in rng.sample(list(VALUES), rng.randrange(1, 6))}
+    weighted = [
+        (40, ("set", "Book", rng.choice(BOOKS), fields)),
+        (14, ("touch", "Author", rng.choice(AUTHORS))),
+        (4, ("touch", "Publisher", rng.choice("12"))),
+        (2, ("remove", "Author", rng.choice(AUTHORS))),
+        (2, ("remove", "Book", rng.choice(BOOKS))),
+        (2, ("remove", "Publisher", rng.choice("12"))),
+        (2, ("fail", "Book", "")),
+    ]
+    return rng.choices([it for _, it in weighted], [it for it, _ in weighted])[0]
+
+
+def random_values(rng, index, least):
+    values = []
+    for attribute in index.attributes[: rng.randint(least, len(index.attributes))]:
+        choices = [*VALUES[attribute], *[None] * index.keep_none]
+        several = any_of(rng.choices(choices, k=rng.choice([0, 2, 3, 3, 30])))
+        # Only one has very many, since their combinations are limited.
+        is_several = rng.random() < 0.5 and not any(
+            len(getattr(it, "values", ())) > 3 for it in values
+        )
+        values.append(several if is_several else rng.choice(choices))
+    return tuple(values)
+
+
+class Replica:
+    """A worker, and the one that an upgrade prepares."""
+
+    def __init__(self, workers, rng):
+        (self.worker, self.successor), self.rng = workers, rng
+        for each in workers:
+            each.ask(frames.restore({}))
+
+    def run(self, steps, index):
+        outcomes = self.worker.apply(("run", [steps], CallInfo()), index=index, clock_ms=index)
+        (outcome,) = (it for it in outcomes if not isinstance(it, Emitted))
+        return not isinstance(outcome, Raised)
+
+    def pages(self, search):
+        """Read small pages, and return their parts."""
+        found = []
+        while True:
+            self.worker.number += 1
+            arguments = search._replace(limit=self.rng.choice([1, 2, 5, 1000])).arguments()
+            call = self.worker.number, ("__concoordfind__", (), arguments, CallInfo())
+            outcome = self.worker.ask(frames.read([call], of="lending.Book"))[1][0][1]
+            assert not isinstance(outcome, Raised), outcome
+            page, cursor = outcome
+            found += [page] if search.counts else page
+            if cursor is None:
+                return found
+            search = search._replace(after=cursor, offset=0)
+
+    def checkpoint(self):
+        """Return the keys and versions, which replicas compare."""
+        tables = self.worker.snapshot()
+        if self.rng.random() < 0.5:
+            self.worker.ask(frames.restore(tables))
+        return {(of, key): it[0] for of, table in tables.items() for key, it in table.items()}
+
+    def upgrade(self, upgrade):
+        for of, is_last in *((it, False) for it in CLASSES), (CLASSES[-1], True):
+            keys = [] if is_last else list(self.worker.store.tables.get(of, {}))
+            page = self.worker.snapshot(
+                lambda it, of=of, keys=keys, last=is_last: frames.export_page(
+                    it, of, keys, is_last=last
+                )
+            )
+            migrated = self.successor.ask(frames.migrate_page(page, upgrade=upgrade))
+            assert migrated == ("restored", None)
+            self.successor.snapshot()
+        self.worker, self.successor = self.successor, self.worker
+        self.successor.ask(frames.restore({}))
+
+
+def check_search(rng, replica, model):
+    """Return how many rows the search has."""
+    index = rng.choice(list(INDEXES.values()))
+    values = random_values(rng, index, 0)
+    others = rng.choices(list(INDEXES.values()), k=rng.choice([0, 0, 1, 1, 2]))
+    where = [(it, *random_values(rng, it, 1)) for it in others]
+    bounds = {}
+    for following in index.attributes[len(values) :][:1]:
+        names = ["start", "stop", *["prefix"] * isinstance(VALUES[following][0], str)]
+        bounds = {it: rng.choice(VALUES[following]) for it in names if rng.random() < 0.2}
+    reverse, offset = rng.random() < 0.5, rng.choice([0, 0, 1, 3])
+    rows = model.rows(index, values, where, **bounds)[:: -1 if reverse else 1]
+    search = Search.of(index, values, where, **bounds)
+    assert sum(replica.pages(search._replace(counts=True))) == len(rows), search
+    search = search._replace(reverse=reverse, offset=offset)
+    found = [(key[len(values) :], name) for name, key, *_ in replica.pages(search)]
+    assert found == rows[offset:], search
+    if len(values) < len(index.attributes):
+        expected = list(dict.fromkeys(rest[0] for rest, _ in rows))[offset:]
+        assert replica.pages(search._replace(is_distinct=True)) == expected, search
+    return len(rows) * bool(where)
+
+
+def run(seed, replicas):
+    rng, model, filtered_rows = random.Random(seed), Model(), 0
+    for index in range(1, 200):
+        steps = [random_step(rng) for _ in range(rng.randint(1, 3))]
+        succeeds = model.run(steps)
+        assert [it.run(steps, index) for it in replicas] == [succeeds] * 2, steps
+        if rng.random() < 0.1:
+            assert replicas[0].checkpoint() == replicas[1].checkpoint()
+            for each in replicas if rng.random() < 0.2 else ():
+                each.upgrade(index)
+        filtered_rows += check_search(rng, rng.choice(replicas), model)
+    assert filtered_rows > 0
+    everything = [("Book", it) for it in BOOKS] + [("Author", it) for it in AUTHORS]
+    assert replicas[0].run([("remove", *it) for it in everything], 200)
+    left = [key for of, key in replicas[0].checkpoint() if of == "lending.Book"]
+    assert set(left) <= {b"h"}, "nothing is left of removed objects"
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(
+    "seeds",
+    [range(3), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
+)
+def test_searches_and_references_equal_their_model(seeds):
+    with contextlib.ExitStack() as stack:
+        workers = [
+            [
+                stack.enter_context(WorkerProcess("lending.Desk", cached_objects=size))
+                for _ in range(2)
+            ]
+            for size in (1, 1000)
+        ]
+        for seed in seeds:
+            print("seed", seed)
+            run(seed, [Replica(it, random.Random(f"{seed} {n}")) for n, it in enumerate(workers)])
