@@ -14,6 +14,7 @@ pub(crate) enum Endpoint<'a> {
     Transaction,
     /// A class and its index.
     Find(&'a str, &'a str),
+    Distinct(&'a str, &'a str),
     Events(&'a str),
     Watch(&'a str),
     Metrics,
@@ -69,6 +70,7 @@ impl<'a> Endpoint<'a> {
             ("GET", ["call", class, method]) => Self::Read(class, method),
             ("POST", ["transaction"]) => Self::Transaction,
             ("GET", ["find", class, index]) => Self::Find(class, index),
+            ("GET", ["distinct", class, index]) => Self::Distinct(class, index),
             ("GET", ["count", class, index]) => Self::Json(Json::Count(class, index)),
             ("GET", ["events", class]) => Self::Events(class),
             ("GET", ["watch", class]) => Self::Watch(class),

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use concoord::{Find, Value};
+use concoord::{Filter, Find, Value};
+use concoord_json::search_texts::{self, Condition};
 use hyper::http::request::Parts;
 use serde_json::{Value as Json, json};
 
@@ -14,6 +15,12 @@ use crate::tokens::TokenClient;
 const ROWS_DEFAULT: usize = 100;
 const ROWS_MAX: usize = 1000;
 
+/// The parameters that select rows, and may be repeated.
+const REPEATED: [&str; 3] = ["value", "any_of", "where"];
+
+/// The parameters that select a range of the next attribute.
+const BOUNDS: [&str; 3] = ["start", "stop", "prefix"];
+
 /// Returns one page of rows.
 pub(crate) async fn find(
     head: &Parts,
@@ -21,21 +28,31 @@ pub(crate) async fn find(
     index: (&str, &str),
     timeout: Duration,
 ) -> Result<String, Problem> {
-    let names = ["start", "stop", "reverse", "limit", "after", "call", "plain"];
-    let (mut find, [start, stop, reverse, limit, after, call, plain]) =
-        parse(head, token_client, index, names).await?;
-    let Ok(limit @ 1..=ROWS_MAX) = limit.map_or(Ok(ROWS_DEFAULT), |it| it.parse()) else {
-        return Err(
-            ProblemKind::BadRequest.with(format!("limit must be a number from 1 to {ROWS_MAX}"))
-        );
-    };
-    let form = ResultForm::parse(plain.as_deref())?;
-    (find.start, find.stop) = (start.map(Value::Str), stop.map(Value::Str));
-    (find.reverse, find.limit) = (flag("reverse", reverse.as_deref())?, Some(limit));
-    (find.after, find.call, find.is_plain) = (after, call, form == ResultForm::Plain);
+    let names = ["reverse", "limit", "offset", "after", "plain", "call", "args"];
+    let (mut find, [page @ .., call, args]) = parse(head, token_client, index, names).await?;
+    let form = select_page(&mut find, page)?;
+    find.call = call;
+    if let Some(args) = args {
+        find.args = search_texts::arguments(&args).map_err(bad_request)?;
+    }
     let page = token_client.client.find_within(&find, timeout).await?;
     let rows = form.write(&Value::List(page.rows.into_iter().map(Value::from).collect()));
     Ok(format!("{{\"rows\":{rows},\"next\":{}}}\n", json!(page.next)))
+}
+
+/// Returns one page of the values of the next attribute.
+pub(crate) async fn distinct(
+    head: &Parts,
+    token_client: &TokenClient,
+    index: (&str, &str),
+    timeout: Duration,
+) -> Result<String, Problem> {
+    let names = ["reverse", "limit", "offset", "after", "plain"];
+    let (mut find, page) = parse(head, token_client, index, names).await?;
+    let form = select_page(&mut find, page)?;
+    let page = token_client.client.distinct_within(&find, timeout).await?;
+    let values = form.write(&Value::List(page.values));
+    Ok(format!("{{\"values\":{values},\"next\":{}}}\n", json!(page.next)))
 }
 
 pub(crate) async fn count(
@@ -44,12 +61,30 @@ pub(crate) async fn count(
     index: (&str, &str),
     timeout: Duration,
 ) -> Result<Json, Problem> {
-    let (mut find, [start, stop]) = parse(head, token_client, index, ["start", "stop"]).await?;
-    (find.start, find.stop) = (start.map(Value::Str), stop.map(Value::Str));
+    let (find, []) = parse(head, token_client, index, []).await?;
     Ok(json!({ "count": token_client.client.count_within(&find, timeout).await? }))
 }
 
-/// Returns the search for each `value` of the query, and the other parameters.
+fn select_page(
+    find: &mut Find,
+    [reverse, limit, offset, after, plain]: [Option<String>; 5],
+) -> Result<ResultForm, Problem> {
+    let Ok(limit @ 1..=ROWS_MAX) = limit.map_or(Ok(ROWS_DEFAULT), |it| it.parse()) else {
+        return Err(
+            ProblemKind::BadRequest.with(format!("limit must be a number from 1 to {ROWS_MAX}"))
+        );
+    };
+    let offset = offset.map_or(Ok(0), |it| it.parse());
+    let form = ResultForm::parse(plain.as_deref())?;
+    find.reverse = flag("reverse", reverse.as_deref())?;
+    find.limit = Some(limit);
+    find.offset = offset.map_err(|_| bad_request("offset must be a number from 0 on"))?;
+    find.after = after;
+    find.is_plain = form == ResultForm::Plain;
+    Ok(form)
+}
+
+/// Returns the search that selects the rows, and the other parameters.
 async fn parse<const N: usize>(
     head: &Parts,
     token_client: &TokenClient,
@@ -59,9 +94,33 @@ async fn parse<const N: usize>(
     let mut find =
         Find::new(&token_client.classes_with(class).await?.find(class)?.class, index, []);
     find.has_texts = true;
-    let others = parameters_and(head, names, &["value".into()], |name, text| {
-        find.values.extend((name == "value").then(|| text.into()));
-        name == "value"
+    let mut selecting: Vec<(String, String)> = Vec::new();
+    let accepted = Vec::from_iter(REPEATED.into_iter().chain(BOUNDS).map(String::from));
+    let others = parameters_and(head, names, &accepted, |name, text| {
+        let is_new_bound = BOUNDS.contains(&name) && selecting.iter().all(|(it, _)| it != name);
+        let is_taken = is_new_bound || REPEATED.contains(&name);
+        if is_taken {
+            selecting.push((name.into(), text.into()));
+        }
+        is_taken
     })?;
+    for (name, text) in selecting {
+        match &*name {
+            "any_of" => find.values.push(search_texts::any_of(&text).map_err(bad_request)?),
+            "where" => {
+                let Condition { index, values } =
+                    search_texts::condition(&text).map_err(bad_request)?;
+                find.filters.push(Filter { index, values });
+            }
+            "start" => find.start = Some(text.into()),
+            "stop" => find.stop = Some(text.into()),
+            "prefix" => find.prefix = Some(text),
+            _ => find.values.push(text.into()),
+        }
+    }
     Ok((find, others))
+}
+
+fn bad_request(text: &str) -> Problem {
+    ProblemKind::BadRequest.with(text)
 }

@@ -40,7 +40,7 @@ pub(crate) async fn document(head: &Parts, token_client: &TokenClient) -> Result
     for (name, schema) in hosted["components"].as_object().into_iter().flatten() {
         document["components"]["schemas"][name] = schema.clone();
     }
-    let searches = ["find", "count"].map(|kind| {
+    let searches = ["find", "count", "distinct"].map(|kind| {
         let paths = document["paths"].as_object_mut();
         let general =
             paths.and_then(|it| it.shift_remove(&format!("/v1/{kind}/{{class}}/{{index}}")));

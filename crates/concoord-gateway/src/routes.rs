@@ -111,6 +111,9 @@ impl Gateway {
             Endpoint::Find(class, index) => {
                 index_routes::find(head, token_client, (class, index), timeout).await?
             }
+            Endpoint::Distinct(class, index) => {
+                index_routes::distinct(head, token_client, (class, index), timeout).await?
+            }
             Endpoint::Json(endpoint) => {
                 format!("{}\n", self.route_json(head, endpoint, body, token_client, peer).await?)
             }

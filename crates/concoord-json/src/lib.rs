@@ -15,6 +15,7 @@ mod output;
 pub mod pickle;
 mod plain;
 mod quota_json;
+pub mod search_texts;
 
 use std::str::FromStr;
 use std::time::Duration;

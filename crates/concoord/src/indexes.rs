@@ -13,8 +13,12 @@ pub struct Find {
     pub class: String,
     /// The name of its index.
     pub index: String,
-    /// The values of the first attributes of the index.
+    /// The values of the first attributes of the index. A [`Value::List`] stands for any of its items.
     pub values: Vec<Value>,
+    /// Keeps the rows whose objects other indexes of the class find, too.
+    pub filters: Vec<Filter>,
+    /// The next attribute is a text that begins so.
+    pub prefix: Option<String>,
     /// The least value of the next attribute.
     pub start: Option<Value>,
     /// All values of that attribute are less than this.
@@ -25,12 +29,34 @@ pub struct Find {
     pub limit: Option<usize>,
     /// Only the rows after this cursor.
     pub after: Option<String>,
-    /// A read-only method without arguments, which runs on each object.
+    /// Skips so many rows. Set it to 0 when you continue after a cursor.
+    pub offset: usize,
+    /// A read-only method, which runs on each object.
     pub call: Option<String>,
+    /// The arguments of that method.
+    pub args: Vec<Value>,
     /// Whether the values and bounds are texts, which the cluster converts to the types of the keys.
+    /// The arguments are then JSON.
     pub has_texts: bool,
     /// Whether the instances in keys and results become dicts, as for plain JSON.
     pub is_plain: bool,
+}
+
+/// A further condition of a search, like `where` in Python.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Filter {
+    /// The name of an index.
+    pub index: String,
+    /// The values of its first attributes, as in [`Find::values`].
+    pub values: Vec<Value>,
+}
+
+/// What a request asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    Rows,
+    Count,
+    Distinct,
 }
 
 /// Rows that were read at one moment.
@@ -40,6 +66,16 @@ pub struct Page {
     /// In the order of their keys, and then of their names.
     pub rows: Vec<Row>,
     /// The cursor for [`Find::after`], if more rows follow.
+    pub next: Option<String>,
+}
+
+/// Distinct values that were read at one moment.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct ValuePage {
+    /// In their order.
+    pub values: Vec<Value>,
+    /// The cursor for [`Find::after`], if more values follow.
     pub next: Option<String>,
 }
 
@@ -68,8 +104,13 @@ impl Find {
         }
     }
 
-    /// Returns the call for a page, or for the number of its rows.
-    pub(crate) fn to_call(&self, counts: bool) -> (CallOptions, Arguments) {
+    /// Returns the call for a page. It omits the unused fields that release 2.2 lacks.
+    pub(crate) fn to_call(&self, wanted: Wanted) -> (CallOptions, Arguments) {
+        let counts = wanted == Wanted::Count;
+        let unless_empty = |items: Vec<Value>| (!items.is_empty()).then_some(Value::Tuple(items));
+        let filters = self.filters.iter().map(|Filter { index, values }| {
+            Value::Tuple(vec![index.as_str().into(), Value::Tuple(values.clone())])
+        });
         let fields = [
             ("index_name", Some(self.index.as_str().into())),
             ("values", Some(Value::Tuple(self.values.clone()))),
@@ -82,6 +123,11 @@ impl Find {
             ("counts", Some(counts.into())),
             ("has_texts", Some(self.has_texts.into())),
             ("is_plain", Some(self.is_plain.into())),
+            ("where", unless_empty(filters.collect())),
+            ("prefix", self.prefix.clone().map(Value::Str)),
+            ("offset", (self.offset > 0 && !counts).then(|| self.offset.into())),
+            ("args", unless_empty(self.args.clone())),
+            ("is_distinct", (wanted == Wanted::Distinct).then_some(Value::Bool(true))),
         ];
         let keyword =
             fields.into_iter().filter_map(|(name, value)| Some((name.into(), value?))).collect();
@@ -107,6 +153,13 @@ impl Page {
             Ok(Row { name, key: items(key)?, result, cursor })
         });
         Ok(Self { rows: rows.collect::<Result<_, _>>()?, next: next.to() })
+    }
+}
+
+impl ValuePage {
+    pub(crate) fn read(page: Value) -> Result<Self, Error> {
+        let [values, next] = fields(page)?;
+        Ok(Self { values: items(values)?, next: next.to() })
     }
 }
 
@@ -142,8 +195,15 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub fn find(&self, find: &Find) -> Result<Page, Error> {
-        let (options, arguments) = find.to_call(false);
-        Page::read(self.call_operation(&options, Operation::Find, &arguments)?)
+        Page::read(self.read_index(find, Wanted::Rows)?)
+    }
+
+    /// Returns one page of the values that the next attribute has among the rows of a search.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn distinct(&self, find: &Find) -> Result<ValuePage, Error> {
+        ValuePage::read(self.read_index(find, Wanted::Distinct)?)
     }
 
     /// Returns how many rows all pages of a search have. Beyond 100,000, it makes several requests.
@@ -153,12 +213,17 @@ impl Client {
     pub fn count(&self, find: &Find) -> Result<u64, Error> {
         let (mut rest, mut total) = (find.clone(), 0);
         loop {
-            let (options, arguments) = rest.to_call(true);
-            total += rest.advance(self.call_operation(&options, Operation::Find, &arguments)?)?;
+            let counted = self.read_index(&rest, Wanted::Count)?;
+            total += rest.advance(counted)?;
             if rest.after.is_none() {
                 return Ok(total);
             }
         }
+    }
+
+    fn read_index(&self, find: &Find, wanted: Wanted) -> Result<Value, Error> {
+        let (options, arguments) = find.to_call(wanted);
+        self.call_operation(&options, Operation::Find, &arguments)
     }
 }
 

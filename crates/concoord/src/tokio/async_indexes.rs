@@ -5,7 +5,8 @@ use std::time::Duration;
 use concoord_protocol::operation::Operation;
 
 use super::Client;
-use crate::{Error, Find, Page, Value};
+use crate::indexes::Wanted;
+use crate::{Error, Find, Page, Value, ValuePage};
 
 #[expect(clippy::missing_errors_doc, reason = "each method has those of a call")]
 impl Client {
@@ -19,16 +20,30 @@ impl Client {
         self.count_within(find, self.options.timeout).await
     }
 
+    /// Returns one page of values, as [`crate::Client::distinct`] does.
+    pub async fn distinct(&self, find: &Find) -> Result<ValuePage, Error> {
+        self.distinct_within(find, self.options.timeout).await
+    }
+
+    /// Like [`Client::distinct`], with another timeout.
+    pub async fn distinct_within(
+        &self,
+        find: &Find,
+        timeout: Duration,
+    ) -> Result<ValuePage, Error> {
+        ValuePage::read(self.read_index(find, Wanted::Distinct, timeout).await?)
+    }
+
     /// Like [`Client::find`], with another timeout.
     pub async fn find_within(&self, find: &Find, timeout: Duration) -> Result<Page, Error> {
-        Page::read(self.read_index(find, false, timeout).await?)
+        Page::read(self.read_index(find, Wanted::Rows, timeout).await?)
     }
 
     /// Like [`Client::count`], with another timeout for each request.
     pub async fn count_within(&self, find: &Find, timeout: Duration) -> Result<u64, Error> {
         let (mut rest, mut total) = (find.clone(), 0);
         loop {
-            let counted = self.read_index(&rest, true, timeout).await?;
+            let counted = self.read_index(&rest, Wanted::Count, timeout).await?;
             total += rest.advance(counted)?;
             if rest.after.is_none() {
                 return Ok(total);
@@ -39,10 +54,10 @@ impl Client {
     async fn read_index(
         &self,
         find: &Find,
-        counts: bool,
+        wanted: Wanted,
         timeout: Duration,
     ) -> Result<Value, Error> {
-        let (options, arguments) = find.to_call(counts);
+        let (options, arguments) = find.to_call(wanted);
         self.call_as(&options, Operation::Find.method(), &arguments, timeout).await
     }
 }
