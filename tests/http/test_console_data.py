@@ -212,13 +212,13 @@ def test_tree_opens_the_parts_that_were_left_out(api: Api, page: Page) -> None:
     state.get_by_role("button", name="'numbers'").press("Enter")
     state.get_by_role("button", name="Show more (150 left)").click()
     state.get_by_role("button", name="Show more (50 left)").click()
-    expect(node(page, "249")).to_contain_text("'n249'")
+    expect(node(page, "249")).to_contain_text("n249")
     state.get_by_role("button", name="Show more").click()
-    expect(node(page, "'text'")).to_contain_text("end'")
+    expect(node(page, "'text'")).to_contain_text("end")
 
     # What is open stays so when the object changes.
     call(api, "large", "note", "numbers", [f"m{number}" for number in range(250)])
-    expect(node(page, "249")).to_contain_text("'m249'")
+    expect(node(page, "249")).to_contain_text("m249")
 
 
 def test_key_right_after_a_click_reaches_the_new_page(page: Page) -> None:

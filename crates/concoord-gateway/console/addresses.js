@@ -2,8 +2,7 @@
 //
 // It is in the fragment, so it works under any path of a reverse proxy.
 
-import { element } from "./dom.js";
-import { link } from "./widgets.js";
+import { element, plain } from "./dom.js";
 
 /** Returns the address of a page. Parameters without a value are left out. */
 export function address(page, parameters = {}) {
@@ -27,8 +26,14 @@ export const nameOf = (name) => (name === "" ? element("em", {}, "no name") : el
 export const classLink = (className) =>
   element("a", { href: address("objects", { class: className }), title: className }, shortName(className));
 
-export const objectLink = (object) =>
-  link(address("object", { class: object.class, name: object.name }), nameOf(object.name));
+const UUID = /\b([0-9a-f]{8})(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}\b/gi;
+
+/** Returns a link to an object. Of a UUID in its name, it shows only the beginning. */
+export function objectLink({ class: className, name }) {
+  const shown = name.replace(UUID, "$1…");
+  const href = address("object", { class: className, name });
+  return element("a", shown === name ? { href } : { href, title: plain(name) }, nameOf(shown));
+}
 
 /** Returns the class and the name of an object, with a link to it. */
 export const fullObjectLink = (object) => [

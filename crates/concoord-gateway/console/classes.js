@@ -78,6 +78,18 @@ export const tagOf = (className) => api?.tags.find((it) => it["x-class"] === cla
 
 export const indexesOf = (className) => tagOf(className)?.["x-indexes"] ?? {};
 
+/** Returns the class of the objects that an attribute names, if an index says so. */
+export const parentClassOf = (className, attribute) =>
+  Object.values(indexesOf(className)).find((it) => it.references && it.attributes[0] === attribute)?.references;
+
+/** Returns the indexes that refer to objects of a class, each with its own class and its first attribute. */
+export const childIndexesOf = (className) =>
+  classes.flatMap((child) =>
+    Object.entries(indexesOf(child.class))
+      .filter(([, it]) => it.references && it.references === findClass(className)?.class)
+      .map(([index, it]) => ({ class: child.class, index, attribute: it.attributes[0] })),
+  );
+
 /** The operation that creates an object of a class with `__concoord_explicit__`. */
 export const CREATE = "__concoordcreate__";
 

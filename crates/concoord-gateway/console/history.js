@@ -125,7 +125,7 @@ export class History extends Panel {
     };
     const text = (...content) => element(isOpen ? "div" : "div.clamped", {}, content);
     const object = record.class && (this.#filter.class ? objectLink(record) : fullObjectLink(record));
-    const act = element("div.act", {}, text(actOf(record)), " ", element("div.outcome", {}, text(outcomeOf(record))));
+    const act = element("div.act", {}, text(actOf(record)), " ", element("div.outcome", {}, text(outcomeOf(record, !isOpen))));
     const row = element(
       "tr",
       { key: position },

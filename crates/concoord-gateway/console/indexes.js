@@ -5,17 +5,18 @@
 import { element, plain } from "./dom.js";
 import { read } from "./gateway.js";
 
-/** The worker reads each entry that it counts. So a count is kept so many times as long as it took. */
+/** A count may have to read each key. So it is kept so many times as long as it took. */
 const COUNT_LIFETIME_FACTOR = 50;
 
 /** The latest count, which all pages of its search share: its `key`, `promise` and `endsAt`. */
 let counted;
 
+export const pathOf = (...parts) => parts.map(encodeURIComponent).join("/");
+
 function requestFor(route, search) {
   const value = [];
   while (`value${value.length}` in search) value.push(search[`value${value.length}`]);
-  const path = [route, search.class, search.index].map(encodeURIComponent).join("/");
-  return [path, { value, start: search.start, stop: search.stop }];
+  return [pathOf(route, search.class, search.index), { value, start: search.start, stop: search.stop }];
 }
 
 export async function findRows(search, limit, signal) {

@@ -8,6 +8,7 @@ import { nullFor, poll, read } from "./gateway.js";
 import { History } from "./history.js";
 import { partyItems, timerItems } from "./parties.js";
 import { actOf, callerOf, causeOf, isChange, outcomeOf } from "./records.js";
+import { childrenPanel } from "./related.js";
 import { StateTree } from "./tree.js";
 import { muted, needs, pageHeading, Panel } from "./widgets.js";
 
@@ -38,7 +39,7 @@ export function objectPage({ class: className = "", name = "" }, signal) {
       callerOf(record),
       host,
     ];
-    const what = [actOf(record), " ", record.outcome.value !== null && outcomeOf(record), " ", causeOf(record.cause)];
+    const what = [actOf(record), " ", record.outcome.value !== null && outcomeOf(record, true), " ", causeOf(record.cause)];
     show(lastChange, element("span.line", {}, when), element("span.clamped", {}, what));
   }
 
@@ -71,7 +72,7 @@ export function objectPage({ class: className = "", name = "" }, signal) {
       "div.sides",
       {},
       element("div.stack", {}, tree.node, history.node),
-      element("div.stack", {}, parties.node, timers.node, methods),
+      element("div.stack", {}, childrenPanel(object, signal), parties.node, timers.node, methods),
     ),
   ];
 }

@@ -2,7 +2,8 @@
 
 import { address, fullObjectLink, shortName } from "./addresses.js";
 import { CREATE, parametersOf, returnsFencingToken } from "./classes.js";
-import { element } from "./dom.js";
+import { element, plain } from "./dom.js";
+import { count } from "./format.js";
 import { call, value } from "./values.js";
 import { badge, facts, link, muted } from "./widgets.js";
 
@@ -46,15 +47,19 @@ export function actOf({ kind, class: className, method, arguments: given, unreco
   return [label && [badge("muted", label), " "], isCall && element("code", {}, written || name)];
 }
 
-export const outcomeOf = (record) => [describe(record), record.undone && [" ", badge("warn", "undone")]];
+/** A longer result is folded. */
+const RESULT_CHARS_MAX = 60;
 
-function describe({ class: className, method, outcome }) {
+export const outcomeOf = (record, isFolded) => [describe(record, isFolded), record.undone && [" ", badge("warn", "undone")]];
+
+function describe({ class: className, method, outcome }, isFolded) {
   const { status, error } = outcome;
   switch (status) {
     case "returned": {
       const isToken = outcome.value && returnsFencingToken(className, method);
       const result = "value" in outcome ? value(outcome.value) : muted("unrecorded");
-      return element("code", {}, muted("→ ", isToken && "fencing token "), result);
+      const isLong = isFolded && plain(result).length > RESULT_CHARS_MAX;
+      return element("code", {}, muted("→ ", isToken && "fencing token "), isLong ? folded(outcome.value) : result);
     }
     case "raised":
       return [badge("bad", status), " ", element("code.bad", {}, value({ $exception: error }))];
@@ -65,6 +70,16 @@ function describe({ class: className, method, outcome }) {
     default:
       return badge(status === "closed" ? "muted" : "warn", status);
   }
+}
+
+/** Says what kind of value a result is. */
+function folded(json) {
+  if (typeof json === "string") return muted(`a text of ${count(json.length, "character")}`);
+  if (json.$instance) return muted(`${json.$instance.name}(…)`);
+  const items = Array.isArray(json) ? json : (json.$tuple ?? json.$set ?? json.$frozenset ?? json.$map);
+  if (items) return muted(count(items.length, "item"));
+  const names = Object.keys(json);
+  return muted(names[0]?.startsWith("$") ? "…" : count(names.length, "field"));
 }
 
 /** Names the record that encloses another one. */

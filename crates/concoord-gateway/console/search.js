@@ -1,11 +1,12 @@
-// The page with the objects of one class or of all, and a search by the start of the name or in an index.
+// The page with the objects of one class or of all, and a search by a name, by a unique value or in an index.
 
 import { address, here, shortName } from "./addresses.js";
 import { classEvents, findClass, indexesOf, loadApi } from "./classes.js";
-import { element, show } from "./dom.js";
+import { element, plain, show } from "./dom.js";
 import { count } from "./format.js";
 import { poll } from "./gateway.js";
 import { filterForm, indexChoice } from "./indexes.js";
+import { matchesOf, uniqueIndexesOf } from "./related.js";
 import { ObjectTable } from "./table.js";
 import { muted, needs, pageHeading, Panel } from "./widgets.js";
 
@@ -30,10 +31,22 @@ export function searchPage({ class: className, prefix = "" }, signal) {
   const [choice, filter] = [element("span", { hidden: true }), element("div", { hidden: true })];
   const form = element("form.tools", { role: "search" }, input, choice, toHistory);
 
-  let [table, typing] = [];
+  const matches = new Panel("Unique values");
+  matches.node.hidden = true;
+
+  let [table, typing, matched] = [];
+  const showMatches = async () => {
+    const text = input.value;
+    const items = className && text ? await loadApi().then(() => matchesOf(className, text, signal)) : [];
+    if (text !== input.value) return;
+    matches.node.hidden = items.length === 0;
+    matches.show(element("ul.matches", {}, items));
+  };
   const list = () => {
     table?.stop();
     table = new ObjectTable(panel, here().parameters, signal);
+    // The table reports an outage.
+    matched = showMatches().catch(() => {});
   };
   const search = () => {
     clearTimeout(typing);
@@ -62,6 +75,8 @@ export function searchPage({ class: className, prefix = "" }, signal) {
       find({ index });
       showFilter();
     };
+    const unique = [...new Set(uniqueIndexesOf(className).map((it) => it.attribute))];
+    input.placeholder = plain(["Start of the name", ...unique].join(" or "));
     choice.hidden = Object.keys(indexes).length === 0;
     choice.replaceChildren(indexChoice(indexes, here().parameters.index, onChoice));
     showFilter();
@@ -84,8 +99,9 @@ export function searchPage({ class: className, prefix = "" }, signal) {
   form.onsubmit = async (event) => {
     event.preventDefault();
     if (typing) search();
-    await table.listed;
-    panel.node.querySelector("td a, .empty a")?.focus();
+    await Promise.all([table.listed, matched]);
+    const first = panel.node.querySelector("td a") ?? matches.node.querySelector("li a");
+    (first ?? panel.node.querySelector(".empty a"))?.focus();
   };
   const showTotal = () => {
     const found = findClass(className);
@@ -98,6 +114,7 @@ export function searchPage({ class: className, prefix = "" }, signal) {
     element("div.title", {}, pageHeading([], className ? shortName(className) : "Find an object"), total),
     form,
     filter,
+    matches.node,
     panel.node,
   ];
 }

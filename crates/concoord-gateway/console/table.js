@@ -1,6 +1,7 @@
 // A table with one page of objects, which follows their changes.
 
 import { address, classLink, objectLink } from "./addresses.js";
+import { cellOf, keyCellOf } from "./cells.js";
 import { classesLoaded, findClass, indexesOf, isExplicit, loadApi } from "./classes.js";
 import { element } from "./dom.js";
 import { readPage } from "./feed.js";
@@ -9,14 +10,17 @@ import { nullFor, poll, read } from "./gateway.js";
 import { countRows, findRows } from "./indexes.js";
 import { describe } from "./object.js";
 import { actOf, callerOf, isChange } from "./records.js";
-import { statePath, textOf, TIMERS } from "./tree.js";
-import { value } from "./values.js";
+import { statePath, TIMERS } from "./tree.js";
 import { badge, empty, muted, table } from "./widgets.js";
 
 const PAGE_ROWS = 25;
 const ATTRIBUTES_MAX = 4;
 /** An attribute with a model has a column for each field. */
 const COLUMNS_MAX = 12;
+/** Attributes with such names come first. */
+const TITLE = /^(title|name|username|subject|label)$/;
+/** Those with such names get no column. The page of the object has them. */
+const SECRET = /pass(word|wd|phrase)|secret|token|hash|api_?key/i;
 /** The last change is looked for among so many records. */
 const RECORDS_MAX = 5;
 /** The history tells which rows have changed. A row without one is read again after this time. */
@@ -58,7 +62,7 @@ export class ObjectTable {
       const refresh = async () => {
         await this.#list();
         resolve();
-        await Promise.all([this.#markChanged(), classesLoaded]);
+        await Promise.all([this.#markChanged(), classesLoaded, this.#query.class && loadApi()]);
         // The first row tells whether the token may read attributes. The replicas log each denial.
         if (this.#objects.length > 0) await this.#load(this.#objects[0]);
         await Promise.all(this.#objects.map((object) => this.#load(object)));
@@ -162,13 +166,15 @@ export class ObjectTable {
   #row(object, indexed, attributes) {
     const { fields, description, change } = this.#rows.get(keyOf(object)) ?? {};
     const cell = (...content) => element("td", {}, content);
-    const attribute = (key) => fields?.has(key) && textOf(fields.get(key));
+    const attribute = (key) => fields?.has(key) && cellOf(object.class, key, fields.get(key));
+    // With `each`, an object has a row for each item.
+    const each = indexesOf(object.class)[this.#query.index]?.each;
     return element(
       "tr",
-      { key: keyOf(object) },
+      { key: each ? object.cursor : keyOf(object) },
       cell(objectLink(object)),
       !this.#query.class && cell(classLink(object.class)),
-      indexed.map((key, at) => cell(attribute(key) || element("code", {}, value(object.key[at] ?? null)))),
+      indexed.map((key, at) => cell((key !== each && attribute(key)) || keyCellOf(object.class, key, object.key[at] ?? null))),
       attributes ? attributes.map((key) => cell(attribute(key))) : cell(summarize(description ?? {})),
       this.#latest &&
         cell(change && [muted(relative(change.time)), " ", actOf({ ...change, arguments: null, unrecorded: false })]),
@@ -205,10 +211,11 @@ function fieldsOf(nodes, prefix = "") {
 
 /** Returns the dotted names of the columns. A model that is `None` in some rows needs no further one. */
 function columnsOf(rows) {
-  const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))];
+  const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))].filter((it) => !SECRET.test(it));
   const attributeOf = (name) => name.split(".")[0];
   const hasValue = (name) => rows.some(({ fields }) => fields.has(name) && fields.get(name).type !== "NoneType");
   return [...new Set(names.map(attributeOf))]
+    .sort((one, other) => TITLE.test(other) - TITLE.test(one))
     .slice(0, ATTRIBUTES_MAX)
     .flatMap((attribute) => names.filter((name) => attributeOf(name) === attribute))
     .filter((name) => hasValue(name) || !names.some((other) => other.startsWith(`${name}.`)))

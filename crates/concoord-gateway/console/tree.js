@@ -1,5 +1,7 @@
 // The state of an object as a tree. The gateway sends its top, and other parts on request.
 
+import { textOf } from "./cells.js";
+import { loadApi, parentClassOf } from "./classes.js";
 import { element } from "./dom.js";
 import { number } from "./format.js";
 import { nullFor, poll, read } from "./gateway.js";
@@ -12,20 +14,6 @@ const PAUSE_MS = 3000;
 /** A `SortedDict` may have millions of items, so the tree has only one page of it. */
 const PAGE_ITEMS = 20;
 
-const COLOURS = {
-  str: "string",
-  bytes: "string",
-  int: "number",
-  float: "number",
-  Decimal: "number",
-  bool: "constant",
-  NoneType: "constant",
-};
-
-/** Returns the text of a node. */
-export const textOf = (node) =>
-  element(`code.${Object.hasOwn(COLOURS, node.type) ? COLOURS[node.type] : ""}`, {}, node.text);
-
 /** The key of the timers of a hosted object, which follow its attributes. */
 export const TIMERS = "<timers>";
 
@@ -37,6 +25,7 @@ const isBranch = (node) => node.children?.length > 0 || node.next === 0;
 const isPaged = (node) => node.type === "SortedDict" && node.size > PAGE_ITEMS;
 
 export class StateTree extends Panel {
+  #className;
   #read;
   #root;
   /** By the JSON of a path: whether the user has opened it, and how many pages of it. */
@@ -49,12 +38,13 @@ export class StateTree extends Panel {
 
   constructor(object, signal) {
     super("State", { denial: needs("Showing the attributes", "--admin") });
+    this.#className = object.class;
     this.#read = (path, offset) =>
       read(statePath(object.class), { name: object.name, path: JSON.stringify(path), offset }, signal).catch(
         nullFor("not-found"),
       );
     const refresh = async () => {
-      const root = await this.#read([]);
+      const [root] = await Promise.all([this.#read([]), loadApi()]);
       if (root) await this.#complete(root, []);
       this.#root = root;
       this.#draw();
@@ -123,7 +113,9 @@ export class StateTree extends Panel {
     const key = isBranch(node)
       ? element("button.toggle.key", { onclick, ariaExpanded: isOpen }, node.key)
       : element("span.key", {}, node.key);
-    const text = isBranch(node) ? element("code.preview", {}, !isOpen && node.text) : textOf(node);
+    // A number is the position of an item.
+    const parent = parentClassOf(this.#className, path.filter((step) => typeof step === "string").join("."));
+    const text = isBranch(node) ? element("code.preview", {}, !isOpen && node.text) : textOf(node, parent);
     // Another key makes a new element, whose animation marks the change.
     const last = before.get(id) ?? { text: node.text, changes: 0 };
     const changes = last.changes + (last.text === node.text ? 0 : 1);

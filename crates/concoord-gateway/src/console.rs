@@ -11,6 +11,7 @@ macro_rules! files {
 /// The name and the content of each file.
 const FILES: &[(&str, &str)] = files![
     "addresses.js",
+    "cells.js",
     "classes.js",
     "console.css",
     "console.js",
@@ -32,6 +33,7 @@ const FILES: &[(&str, &str)] = files![
     "queues.js",
     "quotas.js",
     "records.js",
+    "related.js",
     "search.js",
     "table.js",
     "timeline.js",
