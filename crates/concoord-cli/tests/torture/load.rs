@@ -50,10 +50,12 @@ pub(crate) enum Kind {
     Events,
     /// Races for the values of a unique index: see [`crate::claims`].
     Claims,
+    /// Races to add children and to remove parents: see [`crate::families`].
+    Families,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Register,
         Self::Counter,
         Self::FetchAdd,
@@ -66,6 +68,7 @@ impl Kind {
         Self::Etcd,
         Self::Events,
         Self::Claims,
+        Self::Families,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -82,6 +85,7 @@ impl Kind {
             Self::Etcd => "etcd",
             Self::Events => "events",
             Self::Claims => "claims",
+            Self::Families => "families",
         }
     }
 
@@ -99,11 +103,12 @@ impl Kind {
             Self::Etcd => "concoord.object.keyspace.Keyspace",
             Self::Events => "objects.Feed",
             Self::Claims => "transactions.Member",
+            Self::Families => "transactions.Relative",
         }
     }
 
     pub(crate) const fn has_transactions(self) -> bool {
-        matches!(self, Self::Bank | Self::Lists | Self::Claims)
+        matches!(self, Self::Bank | Self::Lists | Self::Claims | Self::Families)
     }
 
     /// How many calls a key gets before the clients use the next one. Queues have short histories,
@@ -126,6 +131,7 @@ impl Kind {
             | Self::Bank
             | Self::Lists
             | Self::Claims
+            | Self::Families
             | Self::Etcd
             | Self::Events => Call::Read,
             Self::FetchAdd | Self::Gateway => Call::Add(0),
@@ -157,6 +163,7 @@ pub(crate) fn grow_log(kind: Kind, bootstrap: &str) {
         Kind::Etcd => "compact",
         Kind::Events => "post",
         Kind::Claims => "claim",
+        Kind::Families => "bear",
     };
     for _ in 0..CALLS {
         let result = client.call(method, &arguments);
@@ -359,7 +366,13 @@ impl<'a> Caller<'a> {
             (Kind::Lock, _) if self.holds == Some(key) => Call::Release(self.owner),
             (Kind::Lock, _) => Call::Acquire(self.owner),
             (
-                Kind::Holders | Kind::Bank | Kind::Lists | Kind::Claims | Kind::Etcd | Kind::Events,
+                Kind::Holders
+                | Kind::Bank
+                | Kind::Lists
+                | Kind::Claims
+                | Kind::Families
+                | Kind::Etcd
+                | Kind::Events,
                 _,
             ) => {
                 unreachable!("it has its own clients")

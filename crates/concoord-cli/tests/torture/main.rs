@@ -26,6 +26,7 @@ mod cluster;
 mod etcd_client;
 mod etcd_load;
 mod event_load;
+mod families;
 mod faults;
 mod faulty_disk;
 mod gateways;

@@ -15,6 +15,7 @@ use crate::claims::Claims;
 use crate::cluster::{Cluster, Setup};
 use crate::etcd_load::EtcdLoad;
 use crate::event_load::EventLoad;
+use crate::families::Families;
 use crate::faults::{Fault, between};
 use crate::faulty_disk::Disk;
 use crate::lists::Lists;
@@ -94,6 +95,7 @@ impl Run {
             Kind::Bank => self.transact::<Bank>(&mut cluster, &mut random),
             Kind::Lists => self.transact::<Lists>(&mut cluster, &mut random),
             Kind::Claims => self.transact::<Claims>(&mut cluster, &mut random),
+            Kind::Families => self.transact::<Families>(&mut cluster, &mut random),
             Kind::Etcd => self.use_etcd(&mut cluster, &mut random),
             Kind::Events => self.read_events(&mut cluster, &mut random),
             _ => self.call(&mut cluster, &mut random),

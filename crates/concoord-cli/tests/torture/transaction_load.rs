@@ -21,7 +21,7 @@ use crate::load::{CLIENTS, Kind, PAUSE_MS, TIMEOUTS};
 const TRANSACTIONS_MIN: usize = 200;
 
 /// The exceptions with which the classes or their indexes abort a transaction.
-const ABORTED: [&str; 2] = ["AbortedError", "DuplicateError"];
+const ABORTED: [&str; 3] = ["AbortedError", "BrokenReferenceError", "DuplicateError"];
 
 /// A kind of transactions.
 pub(crate) trait Workload: 'static {

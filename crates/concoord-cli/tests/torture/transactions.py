@@ -160,3 +160,62 @@ class Member(Hanging):
     def compare(self, count: int, at: int) -> list[list[int]]:
         """Return both."""
         return [self.scan(count, at), self.search(at)]
+
+
+class Relative(Hanging):
+    """A parent or a child. Each life of a parent has a generation, which its own children share."""
+
+    by_parent = concoord.Index("parent", references="Relative", on_remove="cascade")
+    by_family = concoord.Index("parent", "generation")
+
+    def __init__(self) -> None:
+        """Begin without relatives."""
+        self.parent: int | None = None
+        self.generation = 0
+        self.born = 0
+
+    @concoord.atomic
+    def bear(self, number: int, count: int) -> list[None]:
+        """Create children."""
+        self.generation = self.generation or number + 1
+        self.born += count
+        for nth in range(count):
+            child = concoord.get(Relative, f"child {number}.{nth}")
+            child.attach(int(concoord.object_name()), self.generation)
+        return []
+
+    def attach(self, parent: int, generation: int = 0) -> list[None]:
+        """Become a child. Only the index can undo this plain method."""
+        self.parent = parent
+        self.generation = generation
+        return []
+
+    def leave(self) -> list[None]:
+        """Be removed."""
+        concoord.remove_self()
+        return []
+
+    @concoord.readonly
+    def expected(self) -> list[int]:
+        """Return how many children its generation must have, and how many earlier ones."""
+        return [self.born, 0]
+
+    @concoord.readonly
+    def found(self) -> list[int]:
+        """Return the same from the index. A removed parent may still have children."""
+        if not self.generation:
+            return [0, 0]
+        name = int(concoord.object_name())
+        own = concoord.count(Relative.by_family, name, self.generation)
+        return [own, concoord.count(Relative.by_family, name, start=1) - own]
+
+    @concoord.readonly
+    def audit(self) -> list[list[int]]:
+        """Return both."""
+        return [self.expected(), self.found()]
+
+    @concoord.readonly
+    def missing_parents(self) -> list[int]:
+        """Return those that a child names."""
+        named = concoord.distinct(Relative.by_family)
+        return [it for it in named if not concoord.exists(concoord.get(Relative, it))]
