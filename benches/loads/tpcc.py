@@ -136,7 +136,7 @@ class Tally:
 
 
 class System:
-    """What both systems share. Each adds `load`, `call`, `drive` and `pids`."""
+    """What both systems share. Each adds `load`, `call`, `drive`, `pids` and `leader`."""
 
     def __init__(self, name: str, options: Namespace) -> None:
         """Start without transactions."""
@@ -185,6 +185,7 @@ class ConCoord(System):
         super().__init__("ConCoord", options)
         self._cluster, session = cluster, concoord.Session(cluster.bootstrap)
         self.close, self.pids = session.close, lambda: servers.pids(cluster)
+        self.leader = lambda: [cluster.replicas[cluster.leader()].pid]
         self._districts = {
             (w, d): concoord.aio.proxy_for(District)(name=f"{w}-{d}", session=session)
             for w, d in itertools.product(self.inputs().warehouses, DISTRICTS)
@@ -239,6 +240,7 @@ class PostgreSQL(System):
         """Load nothing yet."""
         super().__init__("PostgreSQL", options)
         self._folder, self._pool, self.pids = str(cluster.folder), pool, lambda: [pid]
+        self.leader = self.pids
         self.call = functools.partial(call_database, self._folder)
 
     def load(self) -> None:
@@ -292,10 +294,13 @@ def compare_rates(systems: list[System], options: Namespace) -> Rows:
     """Measure each number of clients. The ratio is that of the best rates."""
 
     def measure(system: System, clients: int) -> Figures:
+        leader = system.leader()
+        leader_before = cpu_seconds(leader)
         count, before, start = system.tally.count, cpu_seconds(system.pids()), time.monotonic()
         used = {"clients µs": system.drive(clients, start + options.seconds)}
         count, seconds = system.tally.count - count, time.monotonic() - start
         used["servers µs"] = cpu_seconds(system.pids()) - before
+        used["leader µs"] = cpu_seconds(leader) - leader_before
         return {RATE: count / seconds, **{name: it / count * 1e6 for name, it in used.items()}}
 
     results = alternate(measure, systems, options.clients, options.rounds, warm_ups=1, rotation=1)

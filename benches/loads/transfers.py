@@ -24,6 +24,7 @@ from runner.rounds import Figures, alternate, medians, spread
 from runner.servers import FOLDER
 from runner.tables import Rows
 from support.cluster import DURABLE, Cluster
+from support.processes import cpu_seconds
 
 CLIENTS = (1, 64)
 RATE = "transfers/s"
@@ -110,12 +111,12 @@ def run(options: Namespace) -> Rows:
     for accounts in options.accounts:
         with (
             servers.replicas(build, CLASS, DURABLE, count=0, disk=options.folder) as ours,
-            servers.postgresql(options.folder, *SETTINGS) as (theirs, _),
+            servers.postgresql(options.folder, *SETTINGS) as (theirs, pid),
         ):
             systems = [
                 ConCoord(ours, accounts, replicas=3),
-                PostgreSQL(theirs.folder, accounts, "serializable"),
-                PostgreSQL(theirs.folder, accounts, "read committed"),
+                PostgreSQL(theirs.folder, pid, accounts, "serializable"),
+                PostgreSQL(theirs.folder, pid, accounts, "read committed"),
             ]
             for clients in CLIENTS:
                 for row in compare(systems, clients, options):
@@ -135,6 +136,7 @@ class ConCoord:
         (cluster.folder / "accounts.py").write_text(SOURCE)
         cluster.start(CLASS, replicas)
         self._cluster = cluster
+        self.leader = lambda: cluster.replicas[cluster.leader()].pid
         self.bench = [*cluster.program, "bench", "-b", cluster.bootstrap, "-o", CLASS, "--json"]
         self.bench += ["--method", "transfer", "--args", '["{other}", 1]', "--names", accounts]
         self._pages = [(it, min(it + PAGE, accounts)) for it in range(0, accounts, PAGE)]
@@ -159,8 +161,9 @@ class ConCoord:
 class PostgreSQL:
     """Accounts as rows, in a database of their own with one isolation level."""
 
-    def __init__(self, folder: Path, accounts: int, isolation: str) -> None:
+    def __init__(self, folder: Path, pid: int, accounts: int, isolation: str) -> None:
         """Open the accounts."""
+        self.leader = lambda: pid
         self.name = f"PostgreSQL, {isolation}"
         self._folder, self._accounts = folder, accounts
         self._database = isolation.replace(" ", "_")
@@ -198,11 +201,14 @@ def compare(systems: list[System], clients: int, options: Namespace) -> Rows:
     """Let clients transfer 1 between two random accounts, again and again."""
 
     def measure(system: System, clients: int) -> Figures:
+        leader = [system.leader()]
+        leader_before = cpu_seconds(leader)
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
         rate, transfers, retries = system.transfer(clients, options.seconds)
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
         used = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
         costs = {"retries": retries, "generator µs": used * 1e6}
+        costs["leader µs"] = (cpu_seconds(leader) - leader_before) * 1e6
         return {RATE: rate, **{f"{name}/transfer": it / transfers for name, it in costs.items()}}
 
     results = alternate(measure, systems, [clients], options.rounds, warm_ups=1)[clients]

@@ -35,6 +35,7 @@ LOADS = {
     "migrations": ("--objects 100 --rounds 1", "| the data |"),
     "objects": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --objects 100", "| Order |"),
     "opening": ("--objects 10 --rounds 1", "| first call |"),
+    "pages": (f"{BRIEF} --articles 1000 --children 5000", "| 5,000 |"),
     "reads": (BRIEF, "| report | 2 followers and 2 learners |"),
     "revisions": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --least 0", "calls/s before"),
     "saving": ("--mib 10", "| many objects |"),

@@ -1,0 +1,298 @@
+"""Processor time for the list pages of a blog, beside PostgreSQL; 6 minutes.
+
+There are 1,000 authors and 20,000 articles with three tags each. A page has 20 summaries and its
+total count, for which one client makes two requests. One durable replica with its worker runs
+beside one PostgreSQL with prepared statements, a table of tags, and an index for each order. Both
+have their default caches, and must return equal pages. A figure is the median of alternating
+rounds.
+
+The part `growth` reads pages by their cursors and without counts, also among ten times as many
+articles. The part `cascade` removes an author with 100,000 articles from three durable replicas,
+while a client reads and writes without a pause.
+"""
+
+import contextlib
+import importlib.util
+import random
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from statistics import median
+from typing import Any, NamedTuple
+
+from runner import builds, servers
+from runner.builds import PYTHON, Build
+from runner.rounds import Figures, alternate, medians
+from runner.servers import FOLDER
+from runner.tables import Rows, cell
+from support.cluster import DURABLE
+from support.processes import cpu_seconds
+
+PAGE_ROWS = 20
+LOADED = 500
+"""One call creates so many articles."""
+
+VIEWER = "author3"
+VARIANTS = 10
+"""Each page is read for so many tags and authors in turn."""
+
+SCHEMA = """
+CREATE TABLE articles (id integer PRIMARY KEY, author text NOT NULL, created timestamptz NOT NULL,
+    tags text[] NOT NULL, title text NOT NULL, description text NOT NULL, body text NOT NULL)
+"""
+
+INDEXES = """
+CREATE TABLE tags AS SELECT unnest(tags) AS tag, created, id FROM articles;
+CREATE UNIQUE INDEX ON tags (tag, created, id);
+CREATE INDEX ON articles (created) INCLUDE (id);
+CREATE INDEX ON articles (author, created) INCLUDE (id)
+"""
+
+SUMMARIES = """
+SELECT title, description, author, articles.created, tags, author = %(viewer)s
+FROM (SELECT id, created FROM {rows} ORDER BY created DESC OFFSET {offset} LIMIT 20) page
+JOIN articles USING (id) ORDER BY page.created DESC
+"""
+"""Only the index is read for the rows that are skipped."""
+
+
+class Page(NamedTuple):
+    """What a reader asks for."""
+
+    authors: list[str] | None = None
+    tag: str | None = None
+    offset: int = 0
+
+
+def pages(name: str, articles: int) -> list[Page]:
+    """Return the variants of a page."""
+    from blogging import AUTHORS, TAGS
+
+    def followed(count: int, seed: int) -> list[str]:
+        rng = random.Random(seed)  # noqa: S311 - no secret
+        return [f"author{it}" for it in rng.sample(range(AUTHORS), count)]
+
+    variant = {
+        "the newest": lambda _: Page(),
+        "one tag": lambda it: Page(tag=TAGS[it]),
+        "a feed of 20 authors": lambda it: Page(followed(20, it)),
+        "offset 10,000": lambda _: Page(offset=articles // 2),
+        "tag and author": lambda it: Page([f"author{it}"], TAGS[0]),
+        "a feed of 400 authors": lambda it: Page(followed(400, it)),
+    }[name]
+    return [variant(it) for it in range(VARIANTS)]
+
+
+NAMES = (
+    "the newest", "one tag", "a feed of 20 authors",
+    "offset 10,000", "tag and author", "a feed of 400 authors",
+)  # fmt: skip
+
+
+class ConCoord:
+    """The replicas, and a session."""
+
+    def __init__(self, name: str, db: Any, pids: list[int]) -> None:
+        """Create the authors."""
+        from blogging import Author
+
+        self.name, self.db, self.pids = name, db, pids
+        db.get(Author, "author0").join_all()
+
+    def load(self, count: int, author: str | None = None) -> None:
+        """Create articles."""
+        from blogging import Loader
+
+        for start in range(0, count, LOADED):
+            self.db.get(Loader).load(start, min(start + LOADED, count), author)
+
+    def read(self, page: Page) -> tuple[list[Any], int]:
+        """Return the summaries and the total."""
+        search, where = self._search(page)
+        return [it.result for it in self.find(page)], self.db.count(*search, where=where)
+
+    def find(self, page: Page, after: str | None = None) -> list[Any]:
+        """Return the rows."""
+        search, where = self._search(page)
+        place = {"after": after} if after else {"offset": page.offset}
+        summaries = {"call": "summary", "args": (VIEWER,)}
+        rows = self.db.find(
+            *search, where=where, reverse=True, limit=PAGE_ROWS, **place, **summaries
+        )
+        return list(rows)
+
+    def _search(self, page: Page) -> tuple[tuple[Any, ...], list[Any]]:
+        from blogging import Article
+
+        from concoord import any_of
+
+        by_tag = [(Article.by_tag, page.tag)] if page.tag else []
+        if page.authors:
+            return (Article.by_author, any_of(page.authors)), by_tag
+        return by_tag[0] if by_tag else (Article.by_time,), []
+
+
+class PostgreSQL:
+    """The server, and a connection."""
+
+    name = "PostgreSQL"
+
+    def __init__(self, connection: Any, pid: int, count: int) -> None:
+        """Create the articles."""
+        from blogging import draft
+
+        self._connection, self.pids = connection, [pid]
+        connection.execute(SCHEMA)
+        with connection.cursor().copy("COPY articles FROM STDIN") as copy:
+            for number in range(count):
+                copy.write_row(draft(number))
+        for statement in INDEXES, "VACUUM ANALYZE", "CHECKPOINT":
+            connection.execute(statement)
+
+    def read(self, page: Page) -> tuple[list[Any], int]:
+        """Return the summaries and the total."""
+        if page.authors and page.tag:
+            rows = (
+                "articles JOIN tags USING (id, created) WHERE author = %(author)s AND tag = %(tag)s"
+            )
+        elif page.authors:
+            rows = "articles WHERE author = ANY(%(authors)s)"
+        else:
+            rows = "tags WHERE tag = %(tag)s" if page.tag else "articles"
+        values = page._asdict() | {"viewer": VIEWER, "author": page.authors and page.authors[0]}
+        counting = f"SELECT count(*) FROM {rows}"  # noqa: S608 - our own texts
+        summaries, [(total,)] = (
+            self._connection.execute(it, values, prepare=True).fetchall()
+            for it in (SUMMARIES.format(rows=rows, offset=page.offset), counting)
+        )
+        return summaries, total
+
+
+def options(add: Callable) -> None:
+    add("--python", **PYTHON)
+    add("--folder", **FOLDER)
+    add("--parts", nargs="+", choices=PARTS, default=PARTS)
+    add("--articles", type=int, default=20_000)
+    add("--children", type=int, default=100_000)
+    add("--rounds", type=int, default=5)
+    add("--seconds", type=float, default=1, help="how long each page is read")
+
+
+def run(options: Namespace) -> Rows:
+    build = builds.importable_package(options)
+    if not importlib.util.find_spec("psycopg"):
+        builds.install(build.python, "-m", "pip", "install", "--quiet", "psycopg[binary]>=3.2")
+    for part in options.parts:
+        yield from PARTS[part](build, options)
+
+
+@contextlib.contextmanager
+def running(name: str, build: Build, options: Namespace, replicas: int = 1) -> Iterator[ConCoord]:
+    """Start durable replicas."""
+    import concoord
+
+    with (
+        servers.replicas(
+            build, "blogging.Loader", DURABLE, count=replicas, disk=options.folder
+        ) as cluster,
+        concoord.Session(cluster.bootstrap, timeout=60) as db,
+    ):
+        yield ConCoord(name, db, servers.pids(cluster))
+
+
+def cost(pids: list[int], reads: list[Callable[[], object]], seconds: float) -> Figures:
+    """Make these reads again and again. Return the processor time of one."""
+    before, end, count = cpu_seconds(pids), time.monotonic() + seconds, 0
+    while time.monotonic() < end:
+        for read in reads:
+            read()
+        count += len(reads)
+    return {"ms": (cpu_seconds(pids) - before) / count * 1e3}
+
+
+def compared(name: str, results: dict[str, list[Figures]]) -> dict[str, Any]:
+    """Return a row with the figure of each system, and the ratio of the first to the second."""
+    ratios = [
+        one["ms"] / max(other["ms"], 1e-3) for one, other in zip(*results.values(), strict=True)
+    ]
+    figures = {f"{system}, ms": medians(rounds)["ms"] for system, rounds in results.items()}
+    spread = f"{cell(min(ratios))} to {cell(max(ratios))}"
+    return {"page": name, **figures, "ratio": median(ratios), "ratios of rounds": spread}
+
+
+def against_postgresql(build: Build, options: Namespace) -> Rows:
+    """Compare pages with their totals."""
+    import psycopg
+
+    with (
+        running("ConCoord", build, options) as ours,
+        servers.postgresql(options.folder, "--jit=off", "--random_page_cost=1.1") as (place, pid),
+        psycopg.connect(
+            host=place.folder, user="bench", dbname="postgres", autocommit=True
+        ) as connection,
+    ):
+        ours.load(options.articles)
+        theirs = PostgreSQL(connection, pid, options.articles)
+
+        def measure(system: ConCoord | PostgreSQL, name: str) -> Figures:
+            reads = [lambda it=it: system.read(it) for it in pages(name, options.articles)]
+            return cost(system.pids, reads, options.seconds)
+
+        for name in NAMES:
+            if any(ours.read(it) != theirs.read(it) for it in pages(name, options.articles)):
+                sys.exit(f"the systems differ in {name}")
+        results = alternate(measure, [ours, theirs], NAMES, options.rounds, warm_ups=1)
+        yield from (compared(name, results[name]) for name in NAMES)
+
+
+def growth(build: Build, options: Namespace) -> Rows:
+    """Compare the pages that continue after the first row of each of those."""
+    sizes = {f"{it:,} articles": it for it in (10 * options.articles, options.articles)}
+    with contextlib.ExitStack() as stack:
+        systems = [stack.enter_context(running(name, build, options)) for name in sizes]
+        for system in systems:
+            system.load(sizes[system.name])
+
+        def measure(system: ConCoord, name: str) -> Figures:
+            firsts = [(it, system.find(it)[:1]) for it in pages(name, options.articles)]
+            reads = [
+                lambda it=it, row=row: system.find(it, row.cursor)
+                for it, rows in firsts
+                for row in rows
+            ]
+            return cost(system.pids, reads, options.seconds)
+
+        results = alternate(measure, systems, NAMES, options.rounds, warm_ups=1)
+        yield from (compared(name, results[name]) for name in NAMES)
+
+
+def cascade(build: Build, options: Namespace) -> Rows:
+    """Measure how long other calls wait during a cascade."""
+    from blogging import Article, Author
+
+    import concoord
+
+    with running("ConCoord", build, options, replicas=3) as ours:
+        ours.load(options.children, "author1")
+        waits = []
+
+        def timed(call: Callable[[], object]) -> bool:
+            before = time.monotonic()
+            result = bool(call())
+            waits.append(time.monotonic() - before)
+            return result
+
+        start = time.monotonic()
+        concoord.remove(ours.db.get(Author, "author1"))
+        while timed(lambda: ours.db.find(Article.by_author, "author1", limit=1)):
+            timed(ours.db.get(Author, "author2").visit)
+        yield {
+            "children": options.children,
+            "cascade, s": time.monotonic() - start,
+            "other calls, median s": median(waits),
+            "longest, s": max(waits),
+        }
+
+
+PARTS = {"pages": against_postgresql, "growth": growth, "cascade": cascade}

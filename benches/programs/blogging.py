@@ -1,0 +1,94 @@
+"""The classes of the benchmark `pages`, and its data."""
+
+import random
+from datetime import datetime, timedelta, timezone
+from typing import NamedTuple
+
+import concoord
+
+AUTHORS = 1000
+PROLIFIC = 20
+"""So many authors write a fifth of the articles."""
+
+TAGS = [f"tag{it}" for it in range(100)]
+START = datetime(2020, 1, 1, tzinfo=timezone.utc)
+
+
+class Draft(NamedTuple):
+    """All that an article has."""
+
+    number: int
+    author: str
+    created: datetime
+    tags: list[str]
+    title: str
+    description: str
+    body: str
+
+
+def draft(number: int) -> Draft:
+    """Return the same article for both systems. The first tags are the most common ones."""
+    rng = random.Random(number)  # noqa: S311 - no secret
+    author = rng.randrange(PROLIFIC if rng.random() < 0.2 else AUTHORS)
+    tags: set[str] = set()
+    while len(tags) < 3:
+        tags.add(TAGS[int(len(TAGS) * rng.random() ** 2)])
+    created = START + timedelta(minutes=number)
+    texts = f"Article {number}", "A description. " * 5, "A sentence of the body. " * 40
+    return Draft(number, f"author{author}", created, sorted(tags), *texts)
+
+
+class Author:
+    """The parent of articles."""
+
+    def __init__(self) -> None:
+        """Start without visits."""
+        self.visits = 0
+
+    def visit(self) -> None:
+        """Change the state."""
+        self.visits += 1
+
+    @concoord.atomic
+    def join_all(self) -> None:
+        """Create all authors."""
+        for number in range(AUTHORS):
+            concoord.create(concoord.get(Author, f"author{number}"))
+
+
+class Article:
+    """An object for each row of PostgreSQL."""
+
+    by_time = concoord.Index("created")
+    by_author = concoord.Index("author", "created", references=Author, on_remove="cascade")
+    by_tag = concoord.Index(concoord.each("tags"), "created")
+
+    def __init__(self) -> None:
+        """Start as a draft that no index has."""
+        self.author = self.created = None
+        self.tags: list[str] = []
+        self.title = self.description = self.body = ""
+
+    def publish(self, number: int, author: str | None) -> None:
+        """Take the values of a draft, maybe with another author."""
+        values = draft(number)._asdict()
+        del values["number"]
+        vars(self).update(values, author=author or values["author"])
+
+    @concoord.readonly
+    def summary(self, viewer: str) -> tuple:
+        """Return what a list shows to a reader."""
+        is_own = viewer == self.author
+        return self.title, self.description, self.author, self.created, self.tags, is_own
+
+
+class Loader:
+    """Creates articles."""
+
+    __concoord_needs__ = (Article,)
+
+    @concoord.atomic
+    def load(self, start: int, stop: int, author: str | None = None) -> None:
+        """Create those with these numbers."""
+        for number in range(start, stop):
+            concoord.get(Article, number).publish(number, author)
