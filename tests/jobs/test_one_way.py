@@ -509,6 +509,24 @@ def test_thread_of_a_running_step_completes_inner_steps_while_the_worker_stops(i
     assert done == ["inner"]
 
 
+def test_wait_in_the_pool_of_a_step_does_not_repeat_that_step():
+    jobs, charges = Jobs("127.0.0.1:1", strict_steps=True), []
+
+    def charge(job):
+        charges.append(None)
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(job.sleep, "nap", 60).result()
+
+    jobs.task(lambda job: job.step("charge", charge, job), name="main")
+    with LocalJobs(jobs) as local:
+        handle = jobs.start("main")
+        local.run()
+        local.objects.advance(100)
+        local.run()
+        assert "waits inside the step" in jobs.show(handle.id)["error"]
+    assert len(charges) == 1
+
+
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])

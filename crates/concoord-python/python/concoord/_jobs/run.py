@@ -120,7 +120,13 @@ class Run:
     @property
     def is_in_step(self) -> bool:
         """Whether the caller is the function of a step, or a thread for which that may wait."""
-        return _running.get() is not None or self.strands.enclosing_step in self._working
+        return self._running_step() is not None
+
+    def _running_step(self) -> Try | None:
+        if step := _running.get():
+            return step
+        enclosing = self.strands.enclosing_step
+        return enclosing if enclosing in self._working else None
 
     def step_key(self) -> str:
         """Return the idempotency key of the running step. A new name does not change it."""
@@ -444,7 +450,7 @@ class Run:
     async def _wait(
         self, step: Try, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        if outer := _running.get():
+        if outer := self._running_step():
             self.object_to(
                 f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
             )
@@ -551,7 +557,7 @@ class Run:
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""
         if self.is_strict:
-            step = _running.get()
+            step = self._running_step()
             self._decline(Objection(text, step is not None and step.kind == STEP))
         self.warn(text)
 
