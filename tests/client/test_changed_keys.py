@@ -97,7 +97,7 @@ def test_map_warns_of_a_renamed_class_and_of_a_new_field_with_a_factory(shared):
     for stored in Seat(1), older(Chair, row=1, floor=0):
         with Map(shared.bootstrap, name=type(stored).__name__) as seats:
             seats.put(stored, "first")
-            with pytest.warns(ConcoordWarning, match="stored before the class"):
+            with pytest.warns(ConcoordWarning, match="store them again"):
                 assert seats.get(Chair(1)) is None
 
 

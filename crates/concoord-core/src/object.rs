@@ -217,6 +217,12 @@ pub enum Warning {
          writers, read items(), call clear(), and store them again"
     )]
     ChangedKeyClass(String),
+    /// A key is missing. No key has the class with this name, but one has its fields.
+    #[error(
+        "this Map has no key of the class {0:.200}, but one with the same fields. If you have renamed \
+         the class, read items(), call clear(), and store them again"
+    )]
+    UnknownKeyClass(String),
     /// A key is stored without the name of its time zone.
     #[error(
         "a datetime in the key of a Map keeps its moment, but gets a fixed offset in place of its \

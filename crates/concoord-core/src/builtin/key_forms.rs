@@ -146,9 +146,13 @@ impl KeyForms {
         let changed = present.iter().find(|(new, defaulted)| {
             // A key may have classes of the same name from two modules.
             let mut others = stored.of_class(&new.class).filter(|it| !present.contains_key(it));
-            others.any(|old| has_changed(old, new, defaulted)) || stored.suggest_renaming(new)
+            others.any(|old| has_changed(old, new, defaulted))
         });
-        changed.map(|(new, _)| Warning::ChangedKeyClass(new.class.clone()))
+        if let Some((new, _)) = changed {
+            return Some(Warning::ChangedKeyClass(new.class.clone()));
+        }
+        let renamed = present.keys().find(|new| stored.suggest_renaming(new))?;
+        Some(Warning::UnknownKeyClass(renamed.class.clone()))
     }
 
     fn without(&self, omitted: &[&Field]) -> Key {

@@ -36,6 +36,9 @@ _CONTENTS = "items()"
 _COMPARED = int, float, str, bytes, decimal.Decimal
 """Private attributes of these types are state. Others may be caches, which a read changes."""
 
+_NOT_COMPUTED = -1, ""
+"""What a cache may have before its first read."""
+
 
 class _Watched(NamedTuple):
     cls: type
@@ -199,7 +202,7 @@ def _state(cls: type, attributes: dict[str, Any]) -> dict[str, Any]:
     return {
         name: it
         for name, it in attributes.items()
-        if type(it) in _COMPARED or _is_public(cls, name)
+        if _is_public(cls, name) or (type(it) in _COMPARED and it not in _NOT_COMPUTED)
     }
 
 

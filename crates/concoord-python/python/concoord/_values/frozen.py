@@ -157,6 +157,10 @@ def _freeze_attributes(value: Any, seen: _Seen) -> None:
         object.__setattr__(value, name, _frozen(getattr(value, name), seen))
     if _is_ordinary(cls):
         _freeze_ordinary(value, seen)
+    if issubclass(cls, dict):
+        dict.update(value, {key: _frozen(it, seen) for key, it in dict.items(value)})
+    elif issubclass(cls, list):
+        list.__setitem__(value, slice(None), [_frozen(it, seen) for it in list.__iter__(value)])
     if not isinstance(value, _SHARED):
         changed_copies.watch(value)
 
