@@ -9,7 +9,7 @@ from support.cluster import Cluster
 
 pytestmark = pytest.mark.long
 
-SHORT_NAME = re.compile(r"^[0-9a-f]{8}…$")
+SHORT_NAME = re.compile(r"^…[0-9a-f]{8}$")
 
 
 @pytest.fixture(scope="module")

@@ -26,11 +26,11 @@ export const nameOf = (name) => (name === "" ? element("em", {}, "no name") : el
 export const classLink = (className) =>
   element("a", { href: address("objects", { class: className }), title: className }, shortName(className));
 
-const UUID = /\b([0-9a-f]{8})(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}\b/gi;
+const UUID = /\b[0-9a-f]{8}(?:-?[0-9a-f]{4}){4}([0-9a-f]{8})\b/gi;
 
-/** Returns a link to an object. Of a UUID in its name, it shows only the beginning. */
+/** Returns a link to an object. Of a UUID in its name, it shows only the end: the beginning may be a time. */
 export function objectLink({ class: className, name }) {
-  const shown = name.replace(UUID, "$1…");
+  const shown = name.replace(UUID, "…$1");
   const href = address("object", { class: className, name });
   return element("a", shown === name ? { href } : { href, title: plain(name) }, nameOf(shown));
 }

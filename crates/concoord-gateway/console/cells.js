@@ -18,6 +18,8 @@ const QUOTED = /'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)"/g;
 /** Removes the quotes. Escapes of characters without a shape stay. */
 const unquoted = (text) => text.replace(QUOTED, (_, one, other) => (one ?? other).replace(/\\(['\\])/g, "$1"));
 
+const toMinutes = (time) => time.replace(/T(\d\d:\d\d)[:.\d]*/, " $1").replace("+00:00", " UTC");
+
 /** Returns the value of a node of the state. `parent` is the class of the objects that it names, if any. */
 export function textOf(node, parent) {
   if (node.type === "NoneType") return element("span.muted", { title: "None" }, "–");
@@ -32,7 +34,7 @@ export function textOf(node, parent) {
 /** Returns the cell of a table for an attribute with a dotted name. */
 export function cellOf(className, attribute, node) {
   const parent = parentClassOf(className, attribute);
-  if (node.type === "datetime") return element("span", { title: node.text }, node.text.slice(0, 16).replace("T", " "));
+  if (node.type === "datetime") return element("span", { title: node.text }, toMinutes(node.text));
   if (node.type === "SortedDict" || (node.size === 0 && node.children)) return muted(count(node.size, "item"));
   const isFlat = SEQUENCES.includes(node.type) && node.children?.every((it) => !it.children);
   if (!isFlat) return textOf(node, parent);

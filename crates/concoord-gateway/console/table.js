@@ -20,7 +20,7 @@ const COLUMNS_MAX = 12;
 /** Attributes with such names come first. */
 const TITLE = /^(title|name|username|subject|label)$/;
 /** Those with such names get no column. The page of the object has them. */
-const SECRET = /pass(word|wd|phrase)|secret|token|hash|api_?key/i;
+const SECRET = /(^|[._])(pass(word|wd|phrase)|secret|token|hash|api_?key)($|[._])/i;
 /** The last change is looked for among so many records. */
 const RECORDS_MAX = 5;
 /** The history tells which rows have changed. A row without one is read again after this time. */
