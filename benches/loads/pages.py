@@ -3,8 +3,8 @@
 There are 1,000 authors and 20,000 articles with three tags each. A page has 20 summaries and its
 total count, for which one client makes two requests. One durable replica with its worker runs
 beside one PostgreSQL with prepared statements, a table of tags, and an index for each order. Both
-have their default caches, and must return equal pages. A figure is the median of alternating
-rounds.
+have their default caches, and must return equal pages. Nothing is written meanwhile. A figure
+is the median of alternating rounds.
 
 The part `growth` reads pages by their cursors and without counts, also among ten times as many
 articles. The part `cascade` removes an author with 100,000 articles from three durable replicas,
@@ -36,6 +36,8 @@ LOADED = 500
 VIEWER = "author3"
 VARIANTS = 10
 """Each page is read for so many tags and authors in turn."""
+
+SETTINGS = "--jit=off", "--random_page_cost=1.1"
 
 SCHEMA = """
 CREATE TABLE articles (id integer PRIMARY KEY, author text NOT NULL, created timestamptz NOT NULL,
@@ -175,6 +177,7 @@ def options(add: Callable) -> None:
     add("--parts", nargs="+", choices=PARTS, default=PARTS)
     add("--articles", type=int, default=20_000)
     add("--children", type=int, default=100_000)
+    add("--plans", default="force_generic_plan", help="PostgreSQL's plan_cache_mode")
     add("--rounds", type=int, default=5)
     add("--seconds", type=float, default=1, help="how long each page is read")
 
@@ -227,7 +230,10 @@ def against_postgresql(build: Build, options: Namespace) -> Rows:
 
     with (
         running("ConCoord", build, options) as ours,
-        servers.postgresql(options.folder, "--jit=off", "--random_page_cost=1.1") as (place, pid),
+        servers.postgresql(options.folder, *SETTINGS, f"--plan_cache_mode={options.plans}") as (
+            place,
+            pid,
+        ),
         psycopg.connect(
             host=place.folder, user="bench", dbname="postgres", autocommit=True
         ) as connection,

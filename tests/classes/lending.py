@@ -60,6 +60,8 @@ class Loan:
                 raise concoord.exception.RefusedError("no")
             case "move", other, book:
                 concoord.get(Loan, other).set(book)
+            case "touch", author:
+                concoord.get(Author, author).touch()
             case "remove", other:
                 concoord.remove(concoord.get(Book, other))
 

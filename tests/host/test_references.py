@@ -128,6 +128,39 @@ def test_erasure_reaches_children_whoever_removes_them(db):
     assert (db.emitted(Book, "tea"), db.emitted(Book, "kept")) == ([], ["set"])
 
 
+def test_erasure_reaches_a_grandchild_that_a_client_removes(db):
+    db.get(Desk).write("ann", 2, 400)
+    db.get(Book, "copy").set(original="ann 399")
+    concoord.remove(db.get(Author, "ann"), erase=True)
+    assert db.remove(Book, "copy")
+    assert db.emitted(Book, "copy") == []
+
+
+@pytest.mark.filterwarnings("ignore::concoord.exception.ConcoordWarning")
+@pytest.mark.parametrize("copies", [0, 600])
+def test_hook_of_a_descendant_does_not_bring_the_parent_back(db, copies):
+    db.get(Desk).run([("set", "Book", f"c{it:03}", {"original": "tea"}) for it in range(copies)])
+    db.get(Loan, "1").set("tea", ("touch", "ann"))
+
+    def remove():
+        db.remove(Author, "ann")
+        db.advance(1)
+
+    with pytest.raises(BrokenReferenceError, match="still being"):
+        remove()
+    assert db.names(Author) == db.names(Book) == db.names(Loan) == []
+    db.get(Author, "ann").touch()
+
+
+def test_long_chain_of_children_goes(db):
+    for start in range(0, 3000, 1000):
+        chain = [{"original": str(it - 1) if it else "tea"} for it in range(start, start + 1000)]
+        db.get(Desk).run([("set", "Book", str(at), it) for at, it in enumerate(chain, start)])
+    db.remove(Author, "ann")
+    db.advance(1)
+    assert db.names(Book) == []
+
+
 class Note:
     by_book = Index("book", references=Book)
     book = None

@@ -221,8 +221,11 @@ def check_search(rng, replica, model):
     search = Search.of(index, values, where, **bounds)
     assert sum(replica.pages(search._replace(counts=True))) == len(rows), search
     search = search._replace(reverse=reverse, offset=offset)
-    found = [(key[len(values) :], name) for name, key, *_ in replica.pages(search)]
-    assert found == rows[offset:], search
+    found = replica.pages(search._replace(call="shown", args=(offset,)))
+    expected = [(*it, (model.books[it[1]]["title"], offset)) for it in rows[offset:]]
+    assert [(key[len(values) :], name, result) for name, key, result, _ in found] == expected, (
+        search
+    )
     if len(values) < len(index.attributes):
         expected = list(dict.fromkeys(rest[0] for rest, _ in rows))[offset:]
         assert replica.pages(search._replace(is_distinct=True)) == expected, search

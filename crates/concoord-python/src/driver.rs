@@ -79,7 +79,6 @@ use self::client_call::ClientCall;
 use self::codec::{Codec, DONE, Failure};
 use self::functions::Running;
 use self::maintenance::Maintenance;
-use self::objects::headers::Cascade;
 use self::objects::records::Records;
 use self::objects::saver::{Saver, Unsaved};
 use self::objects::table::Objects;
@@ -175,7 +174,7 @@ impl Driver {
             if call_of(work).method == Operation::Erase.method()
                 && matches!(work, HostedStep::Delete(_))
             {
-                self.runner.begin_cascade(key, Cascade { is_erasure: true });
+                self.runner.begin_cascade(key, true);
             }
         }
         step.begin_own_work()?;
@@ -284,7 +283,7 @@ impl Driver {
     /// Returns the log time at which the next entry is needed.
     pub(crate) fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
         let objects = self.objects();
-        if objects.headers().first_cascade(objects.classes()).is_some() {
+        if objects.headers().find_cascade(objects.classes(), |_| true).is_some() {
             return Ok(Some(self.clock_ms() + 1));
         }
         let frees_at = objects.headers().next_free_at_ms();

@@ -8,7 +8,6 @@ use pyo3::prelude::*;
 use pyo3::types::PyString;
 
 use super::classes::{Key, REMOVING_HOOK};
-use super::objects::headers::Cascade;
 use super::objects::references::{self, OnRemove};
 use super::runner::Runner;
 use super::runner::duties::Kind;
@@ -46,40 +45,63 @@ impl<'a, 'py> Cascades<'a, 'py> {
     pub(super) fn resume(&mut self) -> PyResult<()> {
         let objects = self.runner.objects();
         while self.left > 0
-            && let Some(parent) = objects.headers().first_cascade(objects.classes())
+            && let Some(parent) = objects.headers().find_cascade(objects.classes(), |_| true)
         {
             self.remove_children(&parent)?;
         }
         Ok(())
     }
 
+    /// Ends the cascade of a parent, or uses up the share of this step.
     fn remove_children(&mut self, parent: &Key) -> PyResult<()> {
         let objects = self.runner.objects();
-        while let Some(cascade) = objects.headers().cascade(parent) {
+        let headers = objects.headers();
+        let Some(cascade) = headers.cascade(parent) else { return Ok(()) };
+        // An undo may have brought the parent back.
+        if objects.exists(parent) {
+            headers.end_cascade(parent);
+            return Ok(());
+        }
+        let own_name = format!("{} {}", parent.class.name, parent.name);
+        let root = cascade.root.as_ref().unwrap_or(&own_name);
+        let is_root = cascade.root.is_none();
+        // Its name stays taken until the cascades of its descendants have ended, too.
+        while is_root
+            && cascade.has_begun
+            && self.left > 0
+            && let Some(descendant) =
+                headers.find_cascade(objects.classes(), |it| it.root.as_ref() == Some(root))
+        {
+            self.remove_children(&descendant)?;
+        }
+        let mut has_begun = cascade.has_begun;
+        loop {
             let count = self.left.max(1);
             let children =
                 references::children(self.py, objects, parent, OnRemove::Cascade, count)?;
-            // An undo may have brought the parent back.
-            if children.is_empty() || objects.exists(parent) {
-                objects.headers().end_cascade(parent);
-                break;
+            let may_have_descendants = is_root && has_begun && self.left == 0;
+            if children.is_empty() && !may_have_descendants {
+                headers.end_cascade(parent);
+                return Ok(());
             }
             if self.left == 0 {
-                break;
+                return Ok(());
             }
+            has_begun = true;
+            headers.change_cascade(parent, |it| it.has_begun = true);
             objects.fetch(&Vec::from_iter(children.iter().map(|child| child.key.clone())));
             for child in children {
                 // The hook of another child may have moved or removed this one.
                 if self.left > 0 && child.is_listed(objects) {
-                    self.remove(&child.key, cascade)?;
+                    self.remove(&child.key, cascade.is_erasure)?;
+                    headers.change_cascade(&child.key, |it| it.root = Some(root.clone()));
                     self.begin_new()?;
                 }
             }
         }
-        Ok(())
     }
 
-    fn remove(&mut self, child: &Key, cascade: Cascade) -> PyResult<()> {
+    fn remove(&mut self, child: &Key, is_erasure: bool) -> PyResult<()> {
         let Self { py, runner, .. } = *self;
         timer_calls::load_for_removal(py, runner, child);
         let has_hook = child.class.has(py, REMOVING_HOOK);
@@ -89,7 +111,7 @@ impl<'a, 'py> Cascades<'a, 'py> {
         }
         self.left = self.left.saturating_sub(if has_hook { HOOK_WEIGHT } else { 1 });
         if has_hook {
-            runner.begin_cascade(child, cascade);
+            runner.begin_cascade(child, is_erasure);
             self.call_hook(child)?;
         }
         if runner.remove(py, child)? {

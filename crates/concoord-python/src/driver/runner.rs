@@ -45,7 +45,6 @@ use super::codec::Failure;
 use super::errors::{blocked, exception, over_quota, removed, skipped};
 use super::frames::{Entrance, Frame, Frames, Mode};
 use super::object::Object;
-use super::objects::headers::Cascade;
 use super::objects::records::Records;
 use super::objects::references::{self, OnRemove};
 use super::objects::table::Objects;
@@ -367,14 +366,14 @@ impl Runner {
         self.objects.replace(&object, None);
         unused_items::take_all_out(py, self, key, b"")?;
         self.frames().replace_open_items(key, None);
-        let is_erasure = references::has_erased_parent(py, &self.objects, &object)?;
+        let is_erasure = references::has_erased_ancestor(py, &self.objects, &object)?;
         index_entries::delete(&self.objects, &object);
         mappings::drop_all(&self.objects, &object);
         if is_erasure {
             self.new_cascades.add_erased(key);
         }
         if !references::children(py, &self.objects, key, OnRemove::Cascade, 1)?.is_empty() {
-            self.begin_cascade(key, Cascade { is_erasure });
+            self.begin_cascade(key, is_erasure);
         }
         if object.has_waits() {
             let error = exception(py, &removed(py, &key.name));
@@ -395,8 +394,10 @@ impl Runner {
 
     /// Lets the step remove the children of an object, if that is gone by then. An erasure begins before
     /// the hook of the object, which may remove children itself.
-    pub(crate) fn begin_cascade(&self, parent: &Key, cascade: Cascade) {
-        self.objects.headers().begin_cascade(parent, cascade);
+    pub(crate) fn begin_cascade(&self, parent: &Key, is_erasure: bool) {
+        let headers = self.objects.headers();
+        headers.begin_cascade(parent);
+        headers.change_cascade(parent, |cascade| cascade.is_erasure |= is_erasure);
         self.new_cascades.add_parent(parent);
     }
 

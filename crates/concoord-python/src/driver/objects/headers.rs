@@ -38,10 +38,14 @@ pub(crate) struct Header {
 }
 
 /// The removal of the children of an object.
-#[derive(Clone, Copy, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
+#[derive(Clone, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Cascade {
     pub(crate) is_erasure: bool,
+    /// Whether a child has gone.
+    pub(crate) has_begun: bool,
+    /// The class and the name of the ancestor whose cascade has caused this one.
+    pub(crate) root: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, FromPyObject, IntoPyObject)]
@@ -217,27 +221,33 @@ impl Headers {
     }
 
     pub(crate) fn cascade(&self, parent: &Key) -> Option<Cascade> {
-        self.of(&parent.class, |header| header.cascades.get(&*parent.name).copied())
+        self.of(&parent.class, |header| header.cascades.get(&*parent.name).cloned())
     }
 
-    /// Returns the first parent with a cascade.
-    pub(crate) fn first_cascade(&self, classes: &Classes) -> Option<Key> {
+    /// Returns the first parent whose cascade is wanted.
+    pub(crate) fn find_cascade(
+        &self,
+        classes: &Classes,
+        is_wanted: impl Fn(&Cascade) -> bool + Sync,
+    ) -> Option<Key> {
         self.all.with(|all| {
             classes.by_name.iter().find_map(|class| {
-                Some(Key::new(class, all.get(class.number)?.current.cascades.keys().next()?))
+                let mut cascades = all.get(class.number)?.current.cascades.iter();
+                cascades.find(|(_, it)| is_wanted(it)).map(|(name, _)| Key::new(class, name))
             })
         })
     }
 
-    /// No savepoint undoes this. So a cascade does nothing if its parent exists. An erasure stays one.
-    pub(crate) fn begin_cascade(&self, parent: &Key, Cascade { is_erasure }: Cascade) {
+    /// No savepoint undoes this. So a cascade does nothing if its parent exists.
+    pub(crate) fn begin_cascade(&self, parent: &Key) {
         self.of(&parent.class, |header| {
-            header.cascades.entry(parent.name.to_string()).or_default().is_erasure |= is_erasure;
+            header.cascades.entry(parent.name.to_string()).or_default();
         });
     }
 
-    pub(crate) fn has_cascades(&self, class: &Class) -> bool {
-        self.of(class, |header| !header.cascades.is_empty())
+    /// Changes the cascade of a parent, if there is one.
+    pub(crate) fn change_cascade(&self, parent: &Key, change: impl FnOnce(&mut Cascade) + Send) {
+        self.of(&parent.class, |header| header.cascades.get_mut(&*parent.name).map(change));
     }
 
     pub(crate) fn end_cascade(&self, parent: &Key) {

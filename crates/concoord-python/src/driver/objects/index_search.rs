@@ -31,7 +31,7 @@ const BATCH_MAX: usize = 1024;
 /// A batch looks up at most so many keys for a filter.
 const LOOKUPS_MAX: usize = 16_384;
 
-/// A filter with more values lists its objects, unless they are more than the lookups of a batch.
+/// A filter with more values lists its objects, unless that would cost more than the lookups.
 const FEW_VALUES: usize = 8;
 
 /// No sort key and no name begins with this byte.
@@ -165,7 +165,7 @@ impl<'a> Search<'a> {
     /// Passes the keys of the first rows to `take`.
     fn merge(&mut self, mut wanted: usize, mut take: impl FnMut(Bytes)) -> PyResult<End> {
         let plan = self.plan;
-        let tests = plan.filters.iter().map(|filter| self.prepare(filter));
+        let tests = plan.filters.iter().map(|filter| self.prepare(filter, wanted));
         let tests = tests.collect::<PyResult<Vec<_>>>()?;
         let lookups = tests.iter().map(Test::lookups).max().unwrap_or(1);
         let size_max = BATCH_MAX.min(LOOKUPS_MAX / lookups.max(1)).max(1);
@@ -206,12 +206,13 @@ impl<'a> Search<'a> {
         Ok(End::Complete)
     }
 
-    fn prepare(&mut self, filter: &'a Filter) -> PyResult<Test<'a>> {
+    fn prepare(&mut self, filter: &'a Filter, wanted: usize) -> PyResult<Test<'a>> {
         let index = self.class.index(&filter.index_name)?;
         let range_of =
             |prefix: &[u8]| KeyRange::with_prefix(&keys::index_entry(&index.name, prefix, ""), b"");
         let is_large = || {
-            let mut left = LOOKUPS_MAX;
+            let lookups = wanted * filter.prefixes.len();
+            let mut left = lookups.clamp(LOOKUPS_MAX, VISITED_MAX / 2);
             for prefix in &filter.prefixes {
                 left -= self.records.skip(&self.class.name, &range_of(prefix), left).count;
             }

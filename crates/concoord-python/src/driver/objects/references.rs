@@ -1,7 +1,8 @@
 //! Follows the references that indexes declare: from a *child* to its *parent*, and back.
 //!
-//! Each child has an entry that begins with the name of its parent. So no object is loaded here.
+//! Each child has an entry that begins with the name of its parent. So the way down loads no object.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,6 +19,9 @@ use crate::sort_key;
 
 /// The search for missing parents reads so many entries at a time.
 const PAGE_KEYS: usize = 1024;
+
+/// The search for an erased ancestor loads at most so many. References may form a cycle.
+const ANCESTORS_MAX: usize = 100;
 
 /// An entry that names a parent.
 pub(crate) struct Child<'a> {
@@ -47,29 +51,39 @@ pub(super) fn parent(objects: &Objects, index: &Index, values: &Any<'_>) -> PyRe
     Ok(index.python.parent_name(values.py(), values)?.map(|name| Key::new(class, &name)))
 }
 
-/// Whether the cascade of an erasure would reach this object through one of its parents.
-pub(crate) fn has_erased_parent(
+/// Whether the cascade of an erasure would reach this object.
+pub(crate) fn has_erased_ancestor(
     py: Python<'_>,
     objects: &Objects,
     object: &Object,
 ) -> PyResult<bool> {
-    let child = &object.key;
-    for index in &child.class.indexes {
-        let Some(Reference { parent_class, cascades: true }) = &index.reference else { continue };
-        if !objects.headers().has_cascades(objects.classes().named(parent_class)?) {
-            continue;
+    let headers = objects.headers();
+    if headers.find_cascade(objects.classes(), |it| it.is_erasure).is_none() {
+        return Ok(false);
+    }
+    let mut ancestors = VecDeque::from(cascading_parents(py, objects, object)?);
+    for _ in 0..ANCESTORS_MAX {
+        if ancestors.iter().any(|key| headers.cascade(key).is_some_and(|it| it.is_erasure)) {
+            return Ok(true);
         }
+        let Some(nearest) = ancestors.pop_front() else { break };
+        ancestors.extend(cascading_parents(py, objects, &objects.find(py, &nearest))?);
+    }
+    Ok(false)
+}
+
+fn cascading_parents(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Vec<Key>> {
+    let child = &object.key;
+    let mut parents = Vec::new();
+    for index in &child.class.indexes {
+        let Some(Reference { cascades: true, .. }) = &index.reference else { continue };
         let listed = object.with_extra_records(|extra| extra.index_keys(&index.name).to_vec());
         for sort_key in sort_key::chunks(&listed, index.attribute_count) {
             let entry = keys::index_entry(&index.name, sort_key, &child.name);
-            if let Some(parent) = stored_parent(py, objects, child, index, entry)?
-                && objects.headers().cascade(&parent).is_some_and(|it| it.is_erasure)
-            {
-                return Ok(true);
-            }
+            parents.extend(stored_parent(py, objects, child, index, entry)?);
         }
     }
-    Ok(false)
+    Ok(parents)
 }
 
 fn stored_parent(
@@ -119,8 +133,10 @@ pub(crate) fn check_removal(py: Python<'_>, objects: &Objects, key: &Key) -> PyR
     loop {
         let found = children(py, objects, key, OnRemove::Refuse, count)?;
         if let Some(Child { index, .. }) = found.iter().find(|child| child.key != *key) {
+            let is_left_out = index.name.ends_with('?');
+            let place = if is_left_out { ", in objects that it leaves out" } else { "" };
             let text = format!(
-                "{} can't be removed while {} refers to it: change or remove those objects first",
+                "{} can't be removed while {} refers to it{place}: change or remove those objects first",
                 key.described(py),
                 index.python.0
             );
@@ -136,18 +152,18 @@ pub(crate) fn check_removal(py: Python<'_>, objects: &Objects, key: &Key) -> PyR
 
 /// Fails if a new object would get the children of a removed one.
 pub(crate) fn check_creation(py: Python<'_>, objects: &Objects, key: &Key) -> PyResult<()> {
-    if objects.headers().cascade(key).is_none() || objects.exists(key) {
+    let Some(cascade) = objects.headers().cascade(key) else { return Ok(()) };
+    if objects.exists(key) {
         return Ok(());
     }
-    let Some(Child { index, .. }) = children(py, objects, key, OnRemove::Cascade, 1)?.pop() else {
-        return Ok(());
-    };
-    let text = format!(
-        "{} was removed, and its children in {} are still being removed: create it in a later call",
-        key.described(py),
-        index.python.0
-    );
-    Err(broken(py, index, text))
+    // Otherwise an undo has taken back the object, its children and its removal.
+    if cascade.has_begun || !children(py, objects, key, OnRemove::Cascade, 1)?.is_empty() {
+        return Err(BrokenReferenceError::new_err(format!(
+            "{} was removed, and its children are still being removed: create it in a later call",
+            key.described(py)
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the error for a child that names this missing parent.
