@@ -1,6 +1,7 @@
 """The searches for list pages, in `LocalObjects`, in a cluster, over HTTP and in the shell."""
 
 import asyncio
+import datetime as dt
 import json
 from urllib.parse import urlencode
 
@@ -187,6 +188,42 @@ def test_request_visits_a_limited_number_of_keys():
     assert db.find(Wide.by_item, offset=129_999)[0][:2] == ("99", (999,))
     # This condition has too many entries to list them.
     assert len(db.find(Wide.by_mark, where=[(Wide.by_item, any_of(range(1000)))], limit=2)) == 2
+
+
+SCRATCH = []
+
+
+class Echo:
+    by_value = Index("value")
+
+    def __init__(self, value):
+        self.value = value
+
+    @concoord.readonly
+    def shown(self, shape):
+        SCRATCH[:] = [self.value]
+        cycle = [SCRATCH]
+        cycle.append(cycle)
+        return {"plain": ({"list": SCRATCH},), "set": (SCRATCH, {1}), "cycle": cycle}[shape]
+
+
+@pytest.mark.filterwarnings("ignore:.*would fail in a cluster")
+@pytest.mark.parametrize("shape", ["plain", "set", "cycle"])
+def test_result_of_a_row_is_not_changed_by_later_rows(shape):
+    db = LocalObjects(Echo)
+    for value in "ab":
+        db.get(Echo, value, value=value)
+    firsts = [it.result[0] for it in db.find(Echo.by_value, call="shown", args=(shape,))]
+    assert [it["list"] if shape == "plain" else it for it in firsts] == [["a"], ["b"]]
+
+
+@pytest.mark.parametrize("zone", [None, dt.timezone.utc])
+@pytest.mark.parametrize(
+    "time", [dt.datetime.min, dt.datetime.max, dt.datetime(987, 6, 5, 4, 3, 2, 10, fold=1)]
+)
+def test_time_in_a_row_is_encoded_as_isoformat_writes_it(time, zone):
+    time = time.replace(tzinfo=zone)
+    assert concoord.encode(time).endswith(time.isoformat().encode())
 
 
 def test_asyncio_has_the_same_searches(cluster):

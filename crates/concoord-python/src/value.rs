@@ -10,6 +10,7 @@ mod decoder;
 mod encoder;
 mod exception;
 mod instance;
+mod iso_text;
 mod keys;
 mod raised;
 mod sketch;

@@ -120,6 +120,16 @@ impl Running {
         Target::new(&self.runner, cls, name)?.call(method, Arguments { args, kwargs: Some(kwargs) })
     }
 
+    fn call_for_row<'py>(
+        &self,
+        cls: &Any<'py>,
+        name: &Any<'py>,
+        method: &str,
+        args: Bound<'py, PyTuple>,
+    ) -> PyResult<Any<'py>> {
+        Target::new(&self.runner, cls, name)?.call_for_row(method, Arguments { args, kwargs: None })
+    }
+
     fn exists<'py>(&self, cls: &Any<'py>, name: &Any<'py>) -> PyResult<bool> {
         Ok(self.runner.objects().exists(Target::new(&self.runner, cls, name)?.key()))
     }

@@ -77,7 +77,7 @@ impl<'a, 'py> Target<'a, 'py> {
             )));
         };
         if method.is_read_only {
-            return self.read(&method, arguments);
+            return self.read(Kind::InnerCall, &method, arguments);
         }
         if self.outer.changed().is_none() {
             let name = name_in_python(name);
@@ -86,6 +86,14 @@ impl<'a, 'py> Target<'a, 'py> {
             ));
         }
         self.change(Callee::Method(&method), arguments)
+    }
+
+    /// Calls a read-only method for a row of a client's search.
+    pub(super) fn call_for_row(&self, name: &str, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
+        match self.key.class.method(arguments.py(), name) {
+            Some(method) if method.is_read_only => self.read(Kind::RowCall, &method, arguments),
+            Some(_) | None => self.call(name, arguments),
+        }
     }
 
     /// Returns whether the object is new.
@@ -131,10 +139,11 @@ impl<'a, 'py> Target<'a, 'py> {
         runner.remove(py, key)
     }
 
-    fn read(&self, method: &Method, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
+    fn read(&self, kind: Kind, method: &Method, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
         let py = self.name.py();
         let runner = self.runner;
-        let unit = self.unit(Callee::Method(method), Access::Only(Mode::Read), arguments);
+        let unit =
+            Unit { kind, ..self.unit(Callee::Method(method), Access::Only(Mode::Read), arguments) };
         Ok(runner.run(py, unit, |frame, given| {
             let instance = methods::instance_to_read(py, runner, frame, method)?;
             methods::call(runner, frame, &instance, method, given)

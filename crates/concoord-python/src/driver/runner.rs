@@ -86,10 +86,13 @@ impl Runner {
         let mut result = self.prepare(py, duties, &unit).and_then(|mode| {
             self.entrance.enter(unit.frame(mode, duties.passes_command), |frame| {
                 let mut output = code(frame, arguments).map_err(Into::into)?;
-                if duties.nesting == Nesting::Inner
-                    && let Some(value) = output.value()
-                {
-                    *value = nesting::copy(self.objects.plain(), value)?;
+                if let Some(value) = output.value() {
+                    let plain = self.objects.plain();
+                    match duties.nesting {
+                        Nesting::Inner => *value = nesting::copy(plain, value)?,
+                        Nesting::Row => *value = nesting::copy_for_client(plain, value)?,
+                        Nesting::None | Nesting::Outermost => {}
+                    }
                 }
                 Ok(output)
             })
@@ -122,10 +125,12 @@ impl Runner {
         if duties.nesting == Nesting::Outermost && self.savepoints.depth() == 0 {
             self.used.clear();
         }
-        if duties.nesting == Nesting::Inner
-            && let Cause::Get { outer, .. } = unit.cause
-        {
-            self.count_use(py, unit.key)?;
+        if let Cause::Get { outer, .. } = unit.cause {
+            if duties.nesting == Nesting::Row {
+                self.used.add(unit.key)?;
+            } else {
+                self.count_use(py, unit.key)?;
+            }
             nesting::check_depth(outer)?;
             unit.arguments = nesting::copy_arguments(self.objects.plain(), &unit.arguments)?;
         }
@@ -248,7 +253,7 @@ impl Runner {
         unit: &mut Unit<'_, '_, T>,
         error: PyErr,
     ) -> PyResult<T> {
-        if duties.nesting == Nesting::Inner {
+        if matches!(duties.nesting, Nesting::Inner | Nesting::Row) {
             return Err(nesting::copy_error(py, self.host(), &error));
         }
         match &mut unit.recover {

@@ -274,7 +274,10 @@ impl<'py> Encoder<'py> {
         let text = |method: &str| -> PyResult<String> { object.call_method0(method)?.extract() };
         let int = |name: &str| -> PyResult<i64> { object.getattr(name)?.extract() };
         let value = if class.is(&library.datetime) {
-            Value::DateTime(text("isoformat")? + &self.zone_of(object)?)
+            Value::DateTime(match super::iso_text::of_datetime(object)? {
+                Some(usual) => usual,
+                None => text("isoformat")? + &self.zone_of(object)?,
+            })
         } else if class.is(&library.date) {
             Value::Date(text("isoformat")?)
         } else if class.is(&library.time) {

@@ -320,7 +320,8 @@ class Host:
             else:
                 args = self.fit_arguments(class_name, search.call, args, None).args
             search = search._replace(args=args)
-        page = searches.read_page(search_plans.index_named(hosted.cls, search.index_name), search)
+        index = search_plans.index_named(hosted.cls, search.index_name)
+        page = searches.read_page(index, search, is_for_client=True)
         return plain(page) if search.is_plain else page
 
     def fit_arguments(

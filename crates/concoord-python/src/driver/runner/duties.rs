@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     SessionHook,
     /// The call of a method through `concoord.get`.
     InnerCall,
+    /// The same, for a row of a client's search. No code of a user gets its result.
+    RowCall,
     /// The creation or removal of an object through `concoord.get`.
     InnerOperation,
     /// `__init__`, for a call or an inner call.
@@ -47,6 +49,7 @@ impl Kind {
             Self::Timer => TIMER,
             Self::SessionHook => Duties { limit: Limit::Own(UnitKind::Hook), ..TIMER },
             Self::InnerCall => INNER_CALL,
+            Self::RowCall => Duties { nesting: Nesting::Row, ..INNER_CALL },
             Self::InnerOperation => Duties { block: Block::Ignore, ..INNER_CALL },
             Self::Constructor | Self::Inspection | Self::Upkeep => NONE,
             Self::RemovingHook => Duties { passes_command: false, ..NONE },
@@ -187,6 +190,8 @@ pub(super) enum Nesting {
     /// The limits for inner calls apply. The arguments and the result or exception are copied, so
     /// that objects share nothing.
     Inner,
+    /// As `Inner`, but the copy of the result may share immutable values, and the stack is shallow.
+    Row,
 }
 
 /// How the unit gets into the history.

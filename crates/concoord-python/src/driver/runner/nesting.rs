@@ -4,7 +4,8 @@ use foldhash::HashSet;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRecursionError;
 use pyo3::prelude::*;
-use pyo3::types::PyTuple;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyDict, PyList, PyTuple};
 
 use crate::driver::cells::Exclusive;
 use crate::driver::classes::Key;
@@ -19,6 +20,9 @@ const DEPTH_MAX: usize = 32;
 
 /// How many other objects one call may use. Those that it changes stay in memory.
 const OBJECTS_MAX: usize = 10_000;
+
+/// A result with more lists, tuples and dicts is copied as a pickle. It may have a cycle.
+const CONTAINERS_MAX: usize = 64;
 
 /// The capacity that the set of used objects keeps between calls.
 const USUAL_OBJECTS: usize = 16;
@@ -85,6 +89,58 @@ pub(super) fn copy<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>
         Some(copy) => Ok(copy),
         None => plain.host.copy(value.py(), value),
     }
+}
+
+/// As [`copy`], for a value that is only encoded. So no `is` can notice that it shares immutable parts.
+pub(super) fn copy_for_client<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
+    let mut containers_left = CONTAINERS_MAX;
+    match copy_containers(value, &mut containers_left)? {
+        Some(copied) => Ok(copied),
+        None => copy(plain, value),
+    }
+}
+
+/// Returns `None` unless a value has only a few lists, tuples and dicts, and immutable values in those.
+fn copy_containers<'py>(value: &Any<'py>, left: &mut usize) -> PyResult<Option<Any<'py>>> {
+    let py = value.py();
+    if is_scalar(value) || is_immutable_of_library(value)? {
+        return Ok(Some(value.clone()));
+    }
+    let Some(fewer) = left.checked_sub(1) else { return Ok(None) };
+    *left = fewer;
+    if value.is_exact_instance_of::<PyDict>() {
+        let copied = PyDict::new(py);
+        for (key, item) in value.cast::<PyDict>()?.iter() {
+            if !is_scalar(&key) {
+                return Ok(None);
+            }
+            let Some(item) = copy_containers(&item, left)? else { return Ok(None) };
+            copied.set_item(key, item)?;
+        }
+        return Ok(Some(copied.into_any()));
+    }
+    let is_list = value.is_exact_instance_of::<PyList>();
+    if !is_list && !value.is_exact_instance_of::<PyTuple>() {
+        return Ok(None);
+    }
+    let mut items = Vec::new();
+    for item in value.try_iter()? {
+        let Some(item) = copy_containers(&item?, left)? else { return Ok(None) };
+        items.push(item);
+    }
+    Ok(Some(if is_list {
+        PyList::new(py, items)?.into_any()
+    } else {
+        PyTuple::new(py, items)?.into_any()
+    }))
+}
+
+fn is_immutable_of_library(value: &Any<'_>) -> PyResult<bool> {
+    static CLASSES: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
+    let classes =
+        CLASSES.import(value.py(), "concoord._host.runtime.copies", "IMMUTABLE_CLASSES")?;
+    let class = value.get_type();
+    Ok(classes.iter().any(|it| it.is(&class)))
 }
 
 /// Returns the exception that the calling method gets.

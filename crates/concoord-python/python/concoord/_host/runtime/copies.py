@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import datetime
+import decimal
 import pickle
+import uuid
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
@@ -16,6 +19,9 @@ from concoord._values import changed_copies, errors, iterators
 T = TypeVar("T")
 
 IMMUTABLE: frozenset[type] = frozenset({str, int, float, bytes, bool, type(None)})
+
+IMMUTABLE_CLASSES = datetime.datetime, datetime.date, decimal.Decimal, uuid.UUID
+"""The rows of a client's search may share such values with their objects."""
 
 NOT_SENT = "a SortedDict stays in its object. Send dict(it), or a list such as it.items(limit=100)"
 

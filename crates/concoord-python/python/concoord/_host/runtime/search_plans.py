@@ -108,7 +108,7 @@ def _ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
 def _prefixes(values: tuple[Any, ...]) -> list[bytes]:
     prefixes = [b""]
     for value in values:
-        keys = {index_key((it,)) for it in value} if type(value) is list else {index_key((value,))}
+        keys = set(map(index_key, zip(value if type(value) is list else [value])))
         prefixes = [prefix + key for prefix in prefixes for key in keys]
     return sorted(prefixes)
 

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_URL_SAFE = bytes.maketrans(b"+/", b"-_")
+
 
 def find(
     index: Index,
@@ -108,7 +110,9 @@ def _whole_page(index: Index, search: Search, advice: str) -> list[Any]:
     return list(page)
 
 
-def read_page(index: Index, search: Search) -> tuple[Any, str | None]:
+def read_page(
+    index: Index, search: Search, *, is_for_client: bool = False
+) -> tuple[Any, str | None]:
     """Return the rows' fields, their number or the values, and the last cursor if more follow."""
     entries = entries_of(index)
     plan = plan_of(index, search, entries)
@@ -125,33 +129,41 @@ def read_page(index: Index, search: Search) -> tuple[Any, str | None]:
     page = found[:size]
     cursor = _cursor(index, page[-1]) if page and len(found) > size else None
     entries.read_ahead(page)
-    pairs = [_as_stored(entries.peek(it), it) if AWARE in it else entries.peek(it) for it in page]
+    pairs = [entries.peek(it) for it in page]
+    names = [name for name, _ in pairs]
+    keys = [
+        values_as_stored(values, it) if AWARE in it else values
+        for (_, values), it in zip(pairs, page, strict=True)
+    ]
     if search.is_distinct:
-        return [values[plan.given_count] for _, values in pairs], cursor
-    results = _call(index.owner, [name for name, _ in pairs], search.call, tuple(search.args))
-    rows = zip(pairs, results, page, strict=True)
-    return [(*pair, result, _cursor(index, key)) for pair, result, key in rows], cursor
+        return [it[plan.given_count] for it in keys], cursor
+    results = _call(index.owner, names, search, is_for_client)
+    return list(zip(names, keys, results, _cursors(index, page), strict=True)), cursor
 
 
-def _as_stored(pair: Any, key: bytes) -> Any:
-    name, values = pair
-    return name, values_as_stored(values, key)
-
-
-def _call(cls: type, names: list[str], method: str | None, args: tuple[Any, ...]) -> list[Any]:
+def _call(cls: type, names: list[str], search: Search, is_for_client: bool) -> list[Any]:
+    method = search.call
+    args = tuple(search.args)
     if method is None:
         return [None] * len(names)
     if not hasattr(getattr(cls, method, None), READ_ONLY):
         raise TypeError(f"{cls.__name__} has no read-only method {method!r:.200}")
     running = running_for("concoord.find")
     running.read_ahead(cls, names)
+    if is_for_client:
+        return [running.call_for_row(cls, name, method, args) for name in names]
     return [running.call(cls, name, method, args, {}) for name in names]
 
 
 def _cursor(index: Index, key: bytes) -> str:
+    return _cursors(index, [key])[0]
+
+
+def _cursors(index: Index, keys: list[bytes]) -> list[str]:
     # The checksum reveals a cursor that was cut, one of another index, or a name in its place.
-    checked = key + binascii.crc_hqx(index.name.encode() + key, 1).to_bytes(2, "big")
-    return base64.urlsafe_b64encode(checked).rstrip(b"=").decode()
+    of_index = binascii.crc_hqx(index.name.encode(), 1)
+    checked = [it + binascii.crc_hqx(it, of_index).to_bytes(2, "big") for it in keys]
+    return [binascii.b2a_base64(it).translate(_URL_SAFE, b"=\n").decode() for it in checked]
 
 
 def _key_of(index: Index, search: Search, plan: Plan) -> bytes:

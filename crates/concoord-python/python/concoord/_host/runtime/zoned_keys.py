@@ -53,7 +53,7 @@ def as_stored(key: Any, stored: bytes) -> Any:
 
 def values_as_stored(values: tuple[Any, ...], stored: bytes) -> tuple[Any, ...]:
     """As `as_stored`, for the values of an entry of an index. Its name follows their sort keys."""
-    if AWARE not in stored or not rules.current.survives_zone_changes or not _has_zone(values):
+    if all(map(_is_fixed, values)) or not rules.current.survives_zone_changes:
         return values
     try:
         return tuple(_restored_parts(values, stored))
@@ -138,6 +138,13 @@ def _shifted(key: Any, shift: datetime.timedelta) -> Any:
 def joined(values: tuple[Any, ...]) -> bytes:
     """Return the sort keys of these values, also if they are too large for one entry."""
     return b"".join(index_key((it,)) for it in values)
+
+
+def _is_fixed(key: Any) -> bool:
+    """Return whether no rules of a zone can move a value. This is quick for the usual ones."""
+    if type(key) is datetime.datetime:
+        return key.tzinfo is None or type(key.tzinfo) is datetime.timezone
+    return type(key) is str or not _has_zone(key)
 
 
 def _has_zone(key: Any) -> bool:
