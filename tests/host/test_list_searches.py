@@ -66,6 +66,18 @@ def test_feed_has_filters_pages_and_arguments(db):
     )
 
 
+def test_none_is_in_no_range(db):
+    assert names(db.find(Book.by_room, stop="hall")) == "b1 b1"
+    assert db.count(Book.by_title, "Tin", stop="hall") == 0
+    assert db.count(Book.by_title, "Tin") == 1
+
+
+@pytest.mark.cluster
+def test_proxy_as_a_parent_gets_advice(cluster):
+    with pytest.raises(TypeError, match="Pass the name of its object"):
+        cluster.db.get(Book, "b9").set(author=cluster.db.get(Author, "ann"))
+
+
 def test_object_appears_once_for_given_items_and_otherwise_for_each(db):
     assert names(db.find(Book.by_tag, any_of(["tea", "gin"]))) == "b1 b2 b3 b4"
     assert names(db.find(Book.by_tag)) == "b1 b3 b1 b2 b4"

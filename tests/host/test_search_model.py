@@ -108,7 +108,7 @@ class Model:
         if start is not None:
             rows = {it for it in rows if order(it[0][0]) >= order(start)}
         if stop is not None:
-            rows = {it for it in rows if order(it[0][0]) < order(stop)}
+            rows = {it for it in rows if order(None) < order(it[0][0]) < order(stop)}
         if prefix is not None:
             rows = {it for it in rows if it[0][0] is not None and it[0][0].startswith(prefix)}
         return sorted(rows, key=lambda it: ([*map(order, it[0])], it[1]))

@@ -151,6 +151,8 @@ def advice(value: object) -> str | None:
     if type(value) is sorted_dict.SortedDict or type(value).__module__ == sorted_dict.__name__:
         return copies.NOT_SENT
     bases = {it.__name__.lower() for it in type(value).__mro__}
+    if any(it.__module__ == "concoord._forwarding" for it in type(value).__mro__):
+        return "a proxy stays in its program. Pass the name of its object"
     if "sentinel" in bases or sentinels.names_of(value):
         return "a sentinel exists only in its own process. Use None or a member of an enum"
     return "convert it with dict(...)" if bases & {"frozendict", "mappingproxy"} else None

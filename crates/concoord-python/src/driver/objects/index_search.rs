@@ -206,13 +206,25 @@ impl<'a> Search<'a> {
         Ok(End::Complete)
     }
 
+    /// Counts the keys of all ranges, but no more than `most`.
+    fn keys_up_to(&self, most: usize) -> usize {
+        let mut total = 0;
+        for Source { range, .. } in &self.sources {
+            if total < most {
+                total += self.records.skip(&self.class.name, range, most - total).count;
+            }
+        }
+        total
+    }
+
     fn prepare(&mut self, filter: &'a Filter, wanted: usize) -> PyResult<Test<'a>> {
         let index = self.class.index(&filter.index_name)?;
         let range_of =
             |prefix: &[u8]| KeyRange::with_prefix(&keys::index_entry(&index.name, prefix, ""), b"");
         let is_large = || {
-            let lookups = wanted * filter.prefixes.len();
-            let mut left = lookups.clamp(LOOKUPS_MAX, VISITED_MAX / 2);
+            let lookups = self.keys_up_to(wanted) * filter.prefixes.len();
+            let share = VISITED_MAX / 2 / self.plan.filters.len();
+            let mut left = lookups.max(LOOKUPS_MAX).min(share);
             for prefix in &filter.prefixes {
                 left -= self.records.skip(&self.class.name, &range_of(prefix), left).count;
             }

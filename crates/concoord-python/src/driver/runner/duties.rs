@@ -190,7 +190,8 @@ pub(super) enum Nesting {
     /// The limits for inner calls apply. The arguments and the result or exception are copied, so
     /// that objects share nothing.
     Inner,
-    /// As `Inner`, but the copy of the result may share immutable values, and the stack is shallow.
+    /// As `Inner`, but the copy of the result may share immutable values. No code of a user is on the stack,
+    /// so its size needs no check.
     Row,
 }
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import index_key, sort_key
 from concoord._host.runtime import text_forms
-from concoord._host.runtime.sorted_dict import END
+from concoord._host.runtime.sorted_dict import AFTER_NONE, END
 from concoord._search import RANGES_MAX
 from concoord._values.sort_kinds import Kind
 
@@ -34,7 +34,6 @@ PARTS_MAX = 512
 """No key has more parts."""
 
 _NULL = "null"
-_AFTER_NONE = bytes([Kind.NONE + 1])
 _TUPLE = bytes([Kind.TUPLE])
 _TUPLE_END = b"\0"
 
@@ -175,7 +174,7 @@ class _Reader:
 
     def _one_of_each_kind(self, prefix: bytes) -> Iterator[bytes]:
         # This also skips the tuples that end here.
-        start = prefix + _AFTER_NONE
+        start = prefix + AFTER_NONE
         while found := self._first(start, prefix + END):
             yield found[0]
             start = prefix + bytes([found[0][len(prefix)] + 1])

@@ -9,7 +9,7 @@ from concoord._concoord import index_key, sort_key
 from concoord._host.runtime import key_kinds, key_texts
 from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.key_texts import Range
-from concoord._host.runtime.sorted_dict import END, check_bound
+from concoord._host.runtime.sorted_dict import AFTER_NONE, END, check_bound
 from concoord._host.runtime.zoned_keys import AWARE, Keys, joined
 from concoord._index import Index, indexes_of
 from concoord._search import Search, check_none
@@ -98,6 +98,9 @@ def _ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
         start = b"" if search.start is None else sort_key(search.start)
         stop = END if search.stop is None else sort_key(search.stop)
         ranges = [Range(it, start, stop) for it in _prefixes(search.values)]
+    if search.stop is not None:
+        # Otherwise a search for what was deleted before a date would find all that never was.
+        ranges = [it._replace(start=max(it.start, AFTER_NONE)) for it in ranges]
     if search.prefix is None:
         return ranges
     # The last byte ends the text.

@@ -35,6 +35,9 @@ Span = tuple[bytes, bytes, bool]
 END = b"\xff"
 """No sort key and no name begins with this byte."""
 
+AFTER_NONE = bytes([Kind.NONE + 1])
+"""The sort keys of all values but `None` come after this."""
+
 PAGE_MIN, PAGE_MAX = 16, 1024
 """A loop reads ever larger pages, since it may end early."""
 
@@ -441,7 +444,7 @@ def check_bound(
     if not records.scan(
         prefix + bytes([kind]), prefix + bytes([kind + 1]), is_reverse=False, count=1
     ):
-        start = prefix + bytes([Kind.NONE + 1])
+        start = prefix + AFTER_NONE
         for other in records.scan(start, prefix + END, is_reverse=False, count=1):
             example = key_of(records.peek(other))
             raise TypeError(f"{bound!r:.120} can't be compared with keys such as {example!r:.120}")
