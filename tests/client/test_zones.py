@@ -62,6 +62,12 @@ def test_repeated_or_skipped_hour_arrives_with_its_offset(post, day, fold):
     assert post.shown() == repr(dt.datetime.fromisoformat(time.isoformat())) == repr(post.kept())
 
 
+def test_time_of_day_warns_that_it_loses_its_zone(post):
+    with pytest.warns(ConcoordWarning, match="time without a date loses its time zone"):
+        post.keep(dt.time(9, tzinfo=BERLIN))
+    assert post.kept().tzinfo is None
+
+
 def test_result_in_a_repeated_hour_warns_its_caller(post):
     with pytest.warns(ConcoordWarning, match="repeated or skipped hour"):
         time = post.next_day(dt.datetime(2026, 10, 24, 2, 30, tzinfo=BERLIN))

@@ -268,6 +268,18 @@ impl<'py> Encoder<'py> {
         }
     }
 
+    /// Warns if a `time` loses its zone.
+    fn check_zone_of_time(&self, time: &Bound<'py, PyAny>) -> PyResult<()> {
+        static CHECK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        match self.zones {
+            Zones::Offset => Ok(()),
+            Zones::Named | Zones::OffsetWithWarning => CHECK
+                .import(time.py(), "concoord._values.zones", "check_time_of_day")?
+                .call1((time,))
+                .map(drop),
+        }
+    }
+
     fn of_library(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let class = object.get_type();
         let library = Library::of(object.py())?;
@@ -281,6 +293,7 @@ impl<'py> Encoder<'py> {
         } else if class.is(&library.date) {
             Value::Date(text("isoformat")?)
         } else if class.is(&library.time) {
+            self.check_zone_of_time(object)?;
             Value::Time(text("isoformat")?)
         } else if class.is(&library.timedelta) {
             Value::TimeDelta {

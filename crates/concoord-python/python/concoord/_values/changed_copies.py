@@ -36,9 +36,6 @@ _CONTENTS = "items()"
 _COMPARED = int, float, str, bytes, decimal.Decimal
 """Private attributes of these types are state. Others may be caches, which a read changes."""
 
-_NOT_COMPUTED = -1, ""
-"""What a cache may have before its first read."""
-
 
 class _Watched(NamedTuple):
     cls: type
@@ -202,8 +199,12 @@ def _state(cls: type, attributes: dict[str, Any]) -> dict[str, Any]:
     return {
         name: it
         for name, it in attributes.items()
-        if _is_public(cls, name) or (type(it) in _COMPARED and it not in _NOT_COMPUTED)
+        if _is_public(cls, name) or (type(it) in _COMPARED and not _may_be_empty_cache(it))
     }
+
+
+def _may_be_empty_cache(value: object) -> bool:
+    return type(value) in (int, str) and value in (-1, "")
 
 
 def _is_public(cls: type, name: str) -> bool:

@@ -39,6 +39,12 @@ def warn_of_loss(time: datetime.datetime) -> None:
         _warn("a datetime in a job, an event or concoord.encode")
 
 
+def check_time_of_day(time: datetime.time) -> None:
+    """Warn of a zone that has no offset without a date. Only an offset is sent."""
+    if time.tzinfo is not None and time.utcoffset() is None:
+        _show("a time without a date loses its time zone: pass the name of the zone beside it")
+
+
 def _name_of(time: datetime.datetime) -> str | None:
     zone_class = getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None)
     if zone_class is None or not isinstance(time.tzinfo, zone_class):
@@ -48,10 +54,13 @@ def _name_of(time: datetime.datetime) -> str | None:
 
 
 def _warn(subject: str) -> None:
-    text = (
+    _show(
         f"{subject} keeps its moment, but gets a fixed offset in place of its time zone. Use "
         "astimezone before you compute with it. A time in timezone.utc gives no such warning"
     )
+
+
+def _show(text: str) -> None:
     if rules.is_worker:
         caller_warnings.add(text)
     else:
