@@ -128,6 +128,15 @@ def test_erasure_reaches_children_whoever_removes_them(db):
     assert (db.emitted(Book, "tea"), db.emitted(Book, "kept")) == ([], ["set"])
 
 
+def test_erasure_takes_over_the_running_cascade_of_a_removal(db):
+    db.get(Desk).run([("set", "Book", f"c{it:03}", {"original": "tea"}) for it in range(900)])
+    db.remove(Author, "ann")
+    concoord.remove(db.get(Author, "ann"), erase=True)
+    assert db.emitted(Book, "c899") == ["set"]
+    db.advance(1)
+    assert db.emitted(Book, "c899") == []
+
+
 def test_erasure_reaches_a_grandchild_that_a_client_removes(db):
     db.get(Desk).write("ann", 2, 400)
     db.get(Book, "copy").set(original="ann 399")

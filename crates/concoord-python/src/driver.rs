@@ -175,6 +175,7 @@ impl Driver {
                 && matches!(work, HostedStep::Delete(_))
             {
                 self.runner.begin_cascade(key, true);
+                self.runner.objects().headers().erase_below(key);
             }
         }
         step.begin_own_work()?;

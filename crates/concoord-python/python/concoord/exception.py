@@ -258,7 +258,8 @@ class BrokenReferenceError(ConcoordError, ValueError):
     """The call would leave an object that refers to a missing one. It was undone."""
 
     index = ""
-    """The name of the index with that reference, such as `by_author`."""
+    """The name of the index with that reference, such as `by_author`. It is empty if the name of a
+    new object is still taken by a cascade."""
 
 
 class NoSuchObjectError(ConcoordError, LookupError):

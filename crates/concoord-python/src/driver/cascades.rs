@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyString;
 
 use super::classes::{Key, REMOVING_HOOK};
+use super::objects::headers::Cascade;
 use super::objects::references::{self, OnRemove};
 use super::runner::Runner;
 use super::runner::duties::Kind;
@@ -62,7 +63,7 @@ impl<'a, 'py> Cascades<'a, 'py> {
             headers.end_cascade(parent);
             return Ok(());
         }
-        let own_name = format!("{} {}", parent.class.name, parent.name);
+        let own_name = Cascade::root_for(parent);
         let root = cascade.root.as_ref().unwrap_or(&own_name);
         let is_root = cascade.root.is_none();
         // Its name stays taken until the cascades of its descendants have ended, too.

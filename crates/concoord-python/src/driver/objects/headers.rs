@@ -48,6 +48,13 @@ pub(crate) struct Cascade {
     pub(crate) root: Option<String>,
 }
 
+impl Cascade {
+    /// Returns the `root` of the cascades that the removal of this object causes.
+    pub(crate) fn root_for(ancestor: &Key) -> String {
+        format!("{} {}", ancestor.class.name, ancestor.name)
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 struct BlockedMethod {
@@ -248,6 +255,16 @@ impl Headers {
     /// Changes the cascade of a parent, if there is one.
     pub(crate) fn change_cascade(&self, parent: &Key, change: impl FnOnce(&mut Cascade) + Send) {
         self.of(&parent.class, |header| header.cascades.get_mut(&*parent.name).map(change));
+    }
+
+    /// Makes erasures of the cascades that an earlier removal of this object has caused.
+    pub(crate) fn erase_below(&self, ancestor: &Key) {
+        let root = Some(Cascade::root_for(ancestor));
+        self.all.with(|all| {
+            for cascade in all.iter_mut().flat_map(|it| it.current.cascades.values_mut()) {
+                cascade.is_erasure |= cascade.root == root;
+            }
+        });
     }
 
     pub(crate) fn end_cascade(&self, parent: &Key) {

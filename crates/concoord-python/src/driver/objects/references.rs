@@ -2,11 +2,11 @@
 //!
 //! Each child has an entry that begins with the name of its parent. So the way down loads no object.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_store::KeyRange;
+use indexmap::IndexSet;
 use pyo3::prelude::*;
 
 use super::table::Objects;
@@ -20,7 +20,7 @@ use crate::sort_key;
 /// The search for missing parents reads so many entries at a time.
 const PAGE_KEYS: usize = 1024;
 
-/// The search for an erased ancestor loads at most so many. References may form a cycle.
+/// The search for an erased ancestor loads at most so many.
 const ANCESTORS_MAX: usize = 100;
 
 /// An entry that names a parent.
@@ -61,13 +61,14 @@ pub(crate) fn has_erased_ancestor(
     if headers.find_cascade(objects.classes(), |it| it.is_erasure).is_none() {
         return Ok(false);
     }
-    let mut ancestors = VecDeque::from(cascading_parents(py, objects, object)?);
-    for _ in 0..ANCESTORS_MAX {
+    let mut ancestors = IndexSet::<Key>::from_iter(cascading_parents(py, objects, object)?);
+    for position in 0..ANCESTORS_MAX {
         if ancestors.iter().any(|key| headers.cascade(key).is_some_and(|it| it.is_erasure)) {
             return Ok(true);
         }
-        let Some(nearest) = ancestors.pop_front() else { break };
-        ancestors.extend(cascading_parents(py, objects, &objects.find(py, &nearest))?);
+        let Some(nearest) = ancestors.get_index(position) else { break };
+        let further = cascading_parents(py, objects, &objects.find(py, nearest))?;
+        ancestors.extend(further);
     }
     Ok(false)
 }
@@ -134,7 +135,7 @@ pub(crate) fn check_removal(py: Python<'_>, objects: &Objects, key: &Key) -> PyR
         let found = children(py, objects, key, OnRemove::Refuse, count)?;
         if let Some(Child { index, .. }) = found.iter().find(|child| child.key != *key) {
             let is_left_out = index.name.ends_with('?');
-            let place = if is_left_out { ", in objects that it leaves out" } else { "" };
+            let place = if is_left_out { ", in objects that this index leaves out" } else { "" };
             let text = format!(
                 "{} can't be removed while {} refers to it{place}: change or remove those objects first",
                 key.described(py),
