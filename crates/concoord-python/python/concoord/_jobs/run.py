@@ -451,9 +451,12 @@ class Run:
         self, step: Try, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
         if outer := self._running_step():
-            self.object_to(
-                f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
-            )
+            text = f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
+            # Release 2.2 has noticed that only in the step's own thread.
+            if _running.get() or self.ledger.strictness is Strictness.STRICT_QUEUE:
+                self.object_to(text)
+            else:
+                self.warn(text)
         self._waiting[step] = wait
         try:
             await self._prepare(step)
