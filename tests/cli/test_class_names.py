@@ -48,6 +48,7 @@ def run(*words, **variables):
             )
         ],
         ("shop.py", "write it as module.Class, here shop.Class"),
+        ("Jobs", "here concoord.object.jobs.Jobs"),
         ("app/till.py:Shop", "here app.till.Shop"),
         ("app\\till.Shop", "here app.till.Shop"),
         ("lib/cart.py:Shop", "here cart.Shop, and run the command in {}/lib"),

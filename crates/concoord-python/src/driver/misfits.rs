@@ -97,12 +97,13 @@ impl Misfits {
         let mut lines = Vec::new();
         self.duplicates.retain(|DuplicateKey { class, common }, index| {
             let class = objects.classes().named(class).expect("its objects were migrated");
-            let names = index_entries::names(objects, class, common, NAMES_MAX);
+            let names = index_entries::names(objects, class, common, NAMES_MAX + 1);
             if names.len() < 2 {
                 return false;
             }
-            let names: Vec<_> = names.iter().map(|it| format!("{:.80}", quoted(py, it))).collect();
-            lines.push(format!("{index}: {}", names.join(", ")));
+            let rest = if names.len() > NAMES_MAX { " and more" } else { "" };
+            let shown = names.iter().take(NAMES_MAX).map(|it| format!("{:.80}", quoted(py, it)));
+            lines.push(format!("{index}: {}{rest}", Vec::from_iter(shown).join(", ")));
             true
         });
         lines

@@ -11,6 +11,8 @@ import os
 import re
 from pathlib import Path
 
+from concoord._client.class_modules import READY_MADE
+
 
 def is_class_name(text: str) -> bool:
     """Return whether a text has the form `module.Class`, as an import statement needs it."""
@@ -34,7 +36,9 @@ def class_name_error(text: str) -> str:
         return f"{start}: programs can't import {wrong!r}. Rename that file or folder{example}"
     if not name and not is_class_name(f"{module}.Class"):
         return f"{start}: write it as module.Class"
-    if text.isidentifier():
+    if text in READY_MADE:
+        meant = [*classes_named(text), f"concoord.object.{text.lower()}.{text}"]
+    elif text.isidentifier():
         meant = classes_named(text)
     else:
         meant = list(filter(is_class_name, [f"{module}.{name or 'Class'}"]))
