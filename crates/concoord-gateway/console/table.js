@@ -20,7 +20,7 @@ const COLUMNS_MAX = 12;
 /** Attributes with such names come first. */
 const TITLE = /^(title|name|username|subject|label)$/;
 /** Those with such names get no column. The page of the object has them. */
-const SECRET = /(^|[._])(pass(word|wd|phrase)|secret|token|hash|api_?key)($|[._])/i;
+const SECRET = /(^|[._])(pass(word|wd|phrase)|secret|token|hash|api_?key)s?\d*($|[._])/i;
 /** The last change is looked for among so many records. */
 const RECORDS_MAX = 5;
 /** The history tells which rows have changed. A row without one is read again after this time. */
@@ -209,9 +209,13 @@ function fieldsOf(nodes, prefix = "") {
   });
 }
 
+function isSecret(name) {
+  return SECRET.test(name.replace(/([a-z])([A-Z])/g, "$1_$2"));
+}
+
 /** Returns the dotted names of the columns. A model that is `None` in some rows needs no further one. */
 function columnsOf(rows) {
-  const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))].filter((it) => !SECRET.test(it));
+  const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))].filter((it) => !isSecret(it));
   const attributeOf = (name) => name.split(".")[0];
   const hasValue = (name) => rows.some(({ fields }) => fields.has(name) && fields.get(name).type !== "NoneType");
   return [...new Set(names.map(attributeOf))]
