@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support import tutorial
+from support.pages import blocks
 
 
 def own_network() -> list[str]:
@@ -24,6 +25,12 @@ def own_network() -> list[str]:
 def is_free(port: int) -> bool:
     with socket.socket() as taker:
         return taker.connect_ex(("127.0.0.1", port)) != 0
+
+
+def test_page_of_the_original_has_the_commands_that_the_tests_run() -> None:
+    replicas, name_servers, _ = blocks(tutorial.PAGE, "console")
+    assert replicas.splitlines() == [f"$ {it}" for it in tutorial.REPLICAS]
+    assert name_servers.splitlines()[:2] == [f"$ {it}" for it in tutorial.NAME_SERVERS]
 
 
 @pytest.mark.cluster

@@ -19,6 +19,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 PORTS = (14000, 14001)
+PAGE = Path(__file__).parents[2] / "docs/guide/original.md"
 
 _REPLICA = "concoord replica -o concoord.object.counter.Counter"
 REPLICAS = (
@@ -81,9 +82,18 @@ def run(code: str) -> None:
     test.globs["c"].close()
 
 
+def run_page() -> None:
+    """Run the page of the manual that has these commands."""
+    with ExitStack() as stack:
+        for command in REPLICAS:
+            start(stack, command)
+        run(PAGE.read_text().partition("```pycon")[2].partition("```")[0])
+
+
 def main() -> None:
     """Run the tutorial, and check that any one of its replicas suffices."""
     set_loopback_up()
+    run_page()
     with ExitStack() as stack:
         replicas = [start(stack, command) for command in REPLICAS]
         run(COUNT + RESET)
