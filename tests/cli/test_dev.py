@@ -54,13 +54,14 @@ def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
 @pytest.mark.timeout(120)
 @pytest.mark.default_ports
 @pytest.mark.pages
-def test_tutorial_works_as_written(tmp_path: Path) -> None:
+def test_tutorial_works_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
     source, new_method = blocks(TUTORIAL, "python")
     *before, failover, changed = blocks(TUTORIAL, "pycon")
     file = tmp_path / "invoices.py"
     file.write_text(source)
     variables = {}
-    with Dev(tmp_path, "invoices.Invoices", ports=()) as dev:
+    with Dev(tmp_path, "invoices", ports=()) as dev:
         run_examples(before, dev, variables)
         assert dev.ask("GET", "objects/Invoices")["state"] == "2 issued, 0 unsent"
 
@@ -73,11 +74,13 @@ def test_tutorial_works_as_written(tmp_path: Path) -> None:
         until(lambda: "still run the old version" in dev.log())
         file.write_text(f"{source}\n{new_method}".replace("del self", "print(7); del self"))
         until(lambda: "now run the new version" in dev.log())
+        variables["db"].close()
+        del sys.modules["invoices"]
         run_examples([changed], dev, variables)
         variables["invoices"].mark_sent(3)
         until(lambda: re.search(r"\[\d+].* 7\n", dev.log()))
-        concoord.close(variables["invoices"])
-        concoord.close(variables["lock"])
+        variables["db"].close()
+        del sys.modules["invoices"]
 
 
 @pytest.mark.timeout(120)

@@ -65,8 +65,13 @@ def edit(file: str, old: str, new: str) -> None:
     Path(file).write_text(source.replace(old, new))
 
 
+def test_script_of_the_readme_keeps_its_data() -> None:
+    for balance in "100", "200":
+        assert shell("python savings.py").strip() == balance
+
+
 def test_readme_prints_what_it_shows() -> None:
-    with Cluster(1, ["savings.Account", "concoord.object.jobs.Jobs"]) as cluster:
+    with Cluster(1, ["savings", "concoord.object.jobs.Jobs"]) as cluster:
         assert_comments_show_output(cluster, *blocks("README.md", "python")[1:])
 
 
@@ -90,7 +95,8 @@ def test_csv_loader_loads_each_row_or_reports_it(capsys: pytest.CaptureFixture[s
         Path("customers.csv").write_bytes(content)
         created: dict[str, str] = {}
         create = types.SimpleNamespace(create=created.setdefault)
-        exec(loader, {"concoord": create, "customer": str, "DuplicateError": KeyError})
+        db = types.SimpleNamespace(get=lambda _, name: name)
+        exec(loader, {"concoord": create, "db": db, "Customer": None, "DuplicateError": KeyError})
         return created
 
     saved = "\ufeffID, Email\r\n zoë , z@x \r\nzoë,again@x\r\nc2,\r\nc3,a@x,more\r\n\r\n,\r\n"

@@ -78,6 +78,7 @@ def test_examples_of_a_readme_print_what_it_shows(
         ("docs/guide/test.md", COUNTER, slice(2)),
         ("docs/guide/test.md", COUNTER, slice(3, None)),
         ("docs/guide/transactions.md", "bank.Account", slice(1, None)),
+        ("docs/guide/types.md", COUNTER, slice(None)),
         ("docs/recipes/job-once-a-night.md", COUNTER, slice(2, None)),
         ("docs/reference/objects/data.md", COUNTER, slice(None)),
         ("docs/reference/open.md", COUNTER, slice(None)),
@@ -177,11 +178,16 @@ def test_transfer_between_clusters_arrives_after_an_outage(folder: Path) -> None
                 assert [name for name in session.objects("accounts.Account") if name] == [customer]
 
 
-def test_guide_to_types_uses_the_proxy_that_it_generates(folder: Path) -> None:
-    (command,) = blocks("docs/guide/types.md", "console")
+def test_example_uses_the_proxy_that_its_page_generates(folder: Path) -> None:
+    page = "docs/reference/proxies.md"
+    (command,) = blocks(page, "console")
     subprocess.run([*CONCOORD, *command.split()[2:]], check=True)
-    examples = blocks("docs/guide/types.md", "python")
-    assert run(examples, "bank.Account", folder / "example.py") == "4\n"
+    examples = [
+        *blocks(page, "python"),
+        'print(concoord.open("127.0.0.1:14000").get(Account, "alice").balance)',
+    ]
+    examples.insert(0, "import concoord\nfrom bank import Account")
+    assert run(examples, "bank.Account", folder / "example.py") == "100\n"
 
 
 def test_tests_of_the_guide_pass(folder: Path) -> None:
