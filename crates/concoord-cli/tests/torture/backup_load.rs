@@ -12,9 +12,9 @@ use concoord_test::until;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Requests a backup from one of these replicas. Returns whether it has arrived.
-pub(crate) fn take_backup(bootstrap: &str) -> bool {
+pub(crate) fn take_backup(bootstrap: &str, timeout: &str) -> bool {
     let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
-    command.args(["snapshot", "save", "-", "--timeout", "2", "-b", bootstrap]);
+    command.args(["snapshot", "save", "-", "--timeout", timeout, "-b", bootstrap]);
     let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
     status.expect("the program runs").success()
 }
@@ -28,11 +28,11 @@ pub(crate) struct Backups {
 impl Backups {
     /// Returns after the first backup.
     pub(crate) fn start(bootstrap: String) -> Self {
-        until("a backup succeeds", || take_backup(&bootstrap));
+        until("a backup succeeds", || take_backup(&bootstrap, "2s"));
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || {
             while stopped.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
-                take_backup(&bootstrap);
+                take_backup(&bootstrap, "2s");
             }
         });
         Self { stop, thread }

@@ -282,7 +282,8 @@ impl Replica {
     }
 
     pub(crate) fn gives_backup(&self) -> bool {
-        take_backup(&format!("{}:{PORT}", address(self.host)))
+        // The load goes on, so a worker with a small cache may be many seconds behind.
+        take_backup(&format!("{}:{PORT}", address(self.host)), "25s")
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
