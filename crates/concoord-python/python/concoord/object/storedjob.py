@@ -89,7 +89,8 @@ ATTEMPTS_KEPT = 50
 class StoredJob:
     """A job of a queue. Only `Jobs` uses it."""
 
-    by_state = concoord.Index("queue_name", "state", "order")
+    # A job that has not been started is rightly left out.
+    by_state = concoord.Index("queue_name", "state", "order")  # concoord: ignore
 
     origin: str | None = None
     """What has started the job, if that would start it again after a restore."""
