@@ -49,14 +49,14 @@ from concoord._host.runtime.functions import (
     object_name,
     remove_self,
 )
-from concoord._host.runtime.searches import count, distinct, find, one
+from concoord._host.runtime.searches import any_of, count, distinct, find, one
 from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._index import Index, each
 from concoord._jobs.start import start_job
 from concoord._mark import internal, readonly
 from concoord._numbered import migration
 from concoord._open import open as open  # noqa: A004 - in `__all__`, it would hide the built-in
-from concoord._search import Row, any_of
+from concoord._search import Row
 from concoord._unrecorded import unrecorded
 from concoord._waits import call_at, call_later, cancel_later, log_time, wake
 

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._argument_types import check_type
 from concoord._concoord import sort_key
-from concoord._host import rules
 from concoord._index import AN_INDEX, Index
 from concoord.exception import TooLargeError
 
@@ -27,9 +25,11 @@ _VALUES_MAX = 512
 
 _CURSOR_CHARS_MAX = 8192
 
-_SINCE_2_3 = "where", "prefix", "offset", "args", "is_distinct"
+SINCE_2_3 = "where", "prefix", "offset", "args", "is_distinct"
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
     Where = Iterable[Sequence[object]]
     """Each condition is an index, followed by the values of its first attributes."""
 
@@ -46,17 +46,6 @@ class AnyOf:
     def __repr__(self) -> str:
         """Return the expression for it."""
         return f"any_of({self.values!r})"
-
-
-def any_of(values: Iterable[object], /) -> AnyOf:
-    """Stand for any of these values in a search. The rows keep the order of the next attributes.
-
-    >>> feed = db.find(Article.by_author, concoord.any_of(followed), reverse=True, limit=20)
-    """
-    check_version_4("concoord.any_of")
-    if isinstance(values, str | bytes) or not isinstance(values, Iterable):
-        raise TypeError(f"any_of takes a list or a set of values, not {values!r:.80}")
-    return AnyOf(list(values))
 
 
 class Row(NamedTuple):
@@ -103,21 +92,25 @@ class Search(NamedTuple):
 
     @classmethod
     def of(
-        cls, index: Index | str, values: tuple[object, ...], where: Where | None, **options: Any
+        cls,
+        index: Index | str,
+        values: tuple[object, ...],
+        where: Where | None,
+        *,
+        advises: bool = True,
+        **options: Any,
     ) -> Search:
-        """Take the arguments of `find`, and check them."""
+        """Take the arguments of `find`, and check them. An error may advise an option of 2.3."""
         conditions = tuple(_condition(index, it) for it in where or ())
         name = index.rpartition(".")[2] if isinstance(index, str) else index.name
-        search = cls(name, _with_lists(index, values), where=conditions, **options)
-        if not rules.current.has_list_searches and search.arguments().keys() & _SINCE_2_3:
-            raise TypeError("where, prefix, offset and args need cluster version 4")
+        search = cls(name, _with_lists(index, values, advises), where=conditions, **options)
         search.check()
         return search
 
     def arguments(self) -> dict[str, Any]:
         """Return the fields, without the unused ones that release 2.2 lacks."""
         fields = self._asdict()
-        for name in _SINCE_2_3:
+        for name in SINCE_2_3:
             if fields[name] == self._field_defaults[name]:
                 del fields[name]
         return fields
@@ -162,36 +155,27 @@ def _condition(searched: Index | str, given: Any) -> tuple[str, tuple[Any, ...]]
     return index.name, _with_lists(index, values)
 
 
-def _with_lists(index: Index | str, values: Sequence[object]) -> tuple[Any, ...]:
+def _with_lists(
+    index: Index | str, values: Sequence[object], advises: bool = True
+) -> tuple[Any, ...]:
     for value in (it for it in values if type(it) is list):
         try:
             sort_key(value)
         except TypeError as error:
-            raise TypeError(f"{error}{_advice('for any of its items, use any_of')}") from None
+            advice = ": for any of its items, use any_of" if advises else ""
+            raise TypeError(f"{error}{advice}") from None
     converted = tuple(it.values if type(it) is AnyOf else it for it in values)
     if isinstance(index, Index):
-        check_none(index, converted)
+        check_none(index, converted, advises)
     return converted
 
 
-def check_none(index: Index, values: tuple[Any, ...]) -> None:
+def check_none(index: Index, values: tuple[Any, ...], advises: bool) -> None:
     """Refuse a search for `None` that could find nothing."""
     items = (item for it in values for item in (it if type(it) is list else (it,)))
     if not index.keep_none and any(it is None for it in items):
-        raise TypeError(
-            "an index leaves out the objects with None, so it can't find them"
-            + _advice("give it keep_none=True")
-        )
-
-
-def _advice(text: str) -> str:
-    return f": {text}" if rules.current.has_list_searches else ""
-
-
-def check_version_4(feature: str) -> None:
-    """Raise what a replica of release 2.2 raises, which lacks that name."""
-    if not rules.current.has_list_searches:
-        raise AttributeError(f"{feature} needs cluster version 4")
+        advice = ": give it keep_none=True" if advises else ""
+        raise TypeError(f"an index leaves out the objects with None, so it can't find them{advice}")
 
 
 def only_name(index: Index, rows: list[Row]) -> str | None:

@@ -16,9 +16,6 @@ from concoord._concoord import BUILTIN_CLASSES
 if TYPE_CHECKING:
     from types import ModuleType
 
-READY_MADE = ("Jobs", "RateLimiter", "Schedule")
-"""The hosted classes that come with ConCoord, and have proxies for threads and for asyncio."""
-
 
 def ready_made_proxy(package: str, name: str) -> Any:
     """Import one of `READY_MADE` from its module in `concoord.proxy` or `concoord.aio`."""

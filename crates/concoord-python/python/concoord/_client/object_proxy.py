@@ -10,11 +10,11 @@ from concoord import _forwarding
 from concoord._argument_types import check_type
 from concoord._client import class_identity, tracing
 from concoord._client.batch import refuse_in_batch
-from concoord._client.class_modules import READY_MADE
 from concoord._concoord import BUILTIN_CLASSES, Client
 from concoord._facets import Facet
 from concoord._forwarding import Forwarding
 from concoord._interface import CREATE, is_declared_explicit
+from concoord._ready_made import READY_MADE
 from concoord._values.iterators import as_argument
 from concoord.exception import NoSuchMethodError
 

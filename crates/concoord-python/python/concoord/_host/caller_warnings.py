@@ -10,14 +10,12 @@ import functools
 import sys
 
 from concoord._host import rules
+from concoord._values.warning_signs import signs
 
 WARNINGS_MAX = 8
 CHARS_MAX = 600
 
 _pending: list[str] = []
-
-signs = {"the first call"}
-"""What may cause a warning in the running call. Without any, a worker skips all work on them."""
 
 
 def add(text: str) -> None:

@@ -53,6 +53,7 @@ from concoord._values import (
     zones,  # noqa: F401 - the same
 )
 from concoord._values.effort import call_budget
+from concoord._values.warning_signs import signs
 
 if TYPE_CHECKING:
     from collections import deque
@@ -193,7 +194,7 @@ class Host:
         """Begin the random numbers and the budget of a step. Only a call has a class and a name."""
         # As `_forget_last_call` does. Calling that would slow each step.
         call_budget.steps = call_budget.unsent_bytes = 0
-        if caller_warnings.signs:
+        if signs:
             _forget_warnings()
         called = None if class_name is None else (class_name, name)
         draws.step = session, sequence, thread, method, called
@@ -268,7 +269,7 @@ class Host:
 
     def warning_signs(self) -> set[str]:
         """Return a set that is empty whenever `take_warnings` would return nothing."""
-        return caller_warnings.signs
+        return signs
 
     def take_warnings(self) -> list[str]:
         """Return the warnings for the caller of the call that has just ended."""
@@ -376,7 +377,7 @@ class Host:
 
 def _forget_last_call() -> None:
     call_budget.steps = call_budget.unsent_bytes = 0
-    if caller_warnings.signs:
+    if signs:
         _forget_warnings()
 
 

@@ -158,3 +158,9 @@ def follow(version: int) -> Rules:
     global current
     current = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}.get(version, LATEST)
     return current
+
+
+def check_list_searches(feature: str) -> None:
+    """Raise what a replica of release 2.2 raises, which lacks that name."""
+    if not current.has_list_searches:
+        raise AttributeError(f"{feature} needs cluster version 4")

@@ -21,8 +21,8 @@ import uuid
 from typing import TYPE_CHECKING, Any
 
 from concoord import _program_warnings
-from concoord._host import caller_warnings
 from concoord._values import changed_copies
+from concoord._values.warning_signs import signs
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -96,7 +96,7 @@ class _Seen(dict[int, tuple[Any, Any]]):
 
 def frozen(value: Any) -> Any:
     """Return a value whose containers refuse changes. It takes over the parts of this one."""
-    caller_warnings.signs.add("the copy of an attribute")
+    signs.add("the copy of an attribute")
     changed_copies.release_unused()
     seen = _Seen()
     result = _frozen(value, seen)

@@ -19,7 +19,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, cast
 
 from concoord._block import Placeholder
-from concoord._host import caller_warnings, rules
+from concoord._host import rules
 from concoord._host.runtime import copies, sorted_dict
 from concoord._host.state import sentinels
 from concoord._interface import main_module, module_name
@@ -48,6 +48,7 @@ from concoord._values.adapter import (
 from concoord._values.annotated_classes import Fitter
 from concoord._values.effort import call_budget
 from concoord._values.kinds import adapter_of, fields_of, is_model
+from concoord._values.warning_signs import signs
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
 
 if TYPE_CHECKING:
@@ -213,7 +214,7 @@ def _instance_or_stand_in(
         _misfits.get([]).append(stand_in)
     if is_argument and rules.current.warns_callers:
         _has_stand_ins = True
-        caller_warnings.signs.add("a stand-in")
+        signs.add("a stand-in")
     return stand_in
 
 

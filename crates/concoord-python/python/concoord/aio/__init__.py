@@ -20,11 +20,12 @@ from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
 from concoord._client.aio_classes import awaited_class, proxy_for
 from concoord._client.awaited_proxy import AwaitedProxy, call
 from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
-from concoord._client.class_modules import READY_MADE, ready_made_proxy
+from concoord._client.class_modules import ready_made_proxy
 from concoord._client.example_proxies import EXAMPLES, example, with_awaited_operators
 from concoord._client.pages import with_pages
 from concoord._client.session import AsyncSession as Session
 from concoord._open import open_for_asyncio
+from concoord._ready_made import READY_MADE
 
 __all__ = ["AwaitedProxy", "Holder", "Proxy", "Session", "Watch", "call", "proxy_for"]
 

@@ -8,8 +8,9 @@ import sys
 from typing import Any
 
 from concoord._client.builtin_objects import local_class
-from concoord._client.class_modules import READY_MADE, ClassModules
+from concoord._client.class_modules import ClassModules
 from concoord._host import rules as _rules
+from concoord._ready_made import READY_MADE
 
 # Last, so that the files of this package come first.
 sys.meta_path.append(ClassModules(__name__))

@@ -8,7 +8,8 @@ import sys
 from typing import Any
 
 from concoord._client.builtin_objects import proxy_class
-from concoord._client.class_modules import READY_MADE, ClassModules, ready_made_proxy
+from concoord._client.class_modules import ClassModules, ready_made_proxy
+from concoord._ready_made import READY_MADE
 
 # Last, so that the files of this package come first.
 sys.meta_path.append(ClassModules(__name__))

@@ -6,6 +6,7 @@ import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import index_key, sort_key
+from concoord._host import rules
 from concoord._host.runtime import key_kinds, key_texts
 from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.key_texts import Range
@@ -91,7 +92,7 @@ def _ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
             f"{index} has only the attributes {', '.join(index.attributes)}: give values for the "
             f"first ones, and {rest}"
         )
-    check_none(index, search.values)
+    check_none(index, search.values, advises=rules.current.has_list_searches)
     if search.has_texts:
         ranges = key_texts.ranges(index, search, entries)
     else:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import base64
 import binascii
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from concoord._argument_types import check_type
+from concoord._host import rules
 from concoord._host.runtime.functions import get, running_for
 from concoord._host.runtime.search_plans import Plan, check_keys, entries_of, plan_of
 from concoord._host.runtime.zoned_keys import AWARE, values_as_stored
 from concoord._index import AN_INDEX, Index
 from concoord._interface import READ_ONLY
-from concoord._search import COUNTED_MAX, PAGE_ROWS_MAX, Row, Search, check_version_4, only_name
+from concoord._search import COUNTED_MAX, PAGE_ROWS_MAX, SINCE_2_3, AnyOf, Row, Search, only_name
 from concoord.exception import TooLargeError
 
 if TYPE_CHECKING:
@@ -24,6 +26,17 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _URL_SAFE = bytes.maketrans(b"+/", b"-_")
+
+
+def any_of(values: Iterable[object], /) -> AnyOf:
+    """Stand for any of these values in a search. The rows keep the order of the next attributes.
+
+    >>> feed = db.find(Article.by_author, concoord.any_of(followed), reverse=True, limit=20)
+    """
+    rules.check_list_searches("concoord.any_of")
+    if isinstance(values, str | bytes) or not isinstance(values, Iterable):
+        raise TypeError(f"any_of takes a list or a set of values, not {values!r:.80}")
+    return AnyOf(list(values))
 
 
 def find(
@@ -47,7 +60,7 @@ def find(
     method is running still has the key from before that method.
     """
     check_type("index", index, Index, AN_INDEX)
-    search = Search.of(
+    search = _search_of(
         index, values, where, start=start, stop=stop, prefix=prefix,
         reverse=reverse, offset=offset, limit=limit, after=after, call=call, args=args,
     )  # fmt: skip
@@ -71,7 +84,7 @@ def count(
 ) -> int:
     """Return how many objects `find` would find. Raise `TooLargeError` above 100,000."""
     check_type("index", index, Index, AN_INDEX)
-    search = Search.of(index, values, where, start=start, stop=stop, prefix=prefix, counts=True)
+    search = _search_of(index, values, where, start=start, stop=stop, prefix=prefix, counts=True)
     number, cursor = read_page(index, search)
     if cursor and number < COUNTED_MAX:
         raise TooLargeError("this count visits too many keys for a method: let a client make it")
@@ -94,13 +107,24 @@ def distinct(
     limit: int | None = None,
 ) -> list[Any]:
     """Return up to 1,000 values of the next attribute, as `Session.distinct` does for a client."""
-    check_version_4("concoord.distinct")
+    rules.check_list_searches("concoord.distinct")
     check_type("index", index, Index, AN_INDEX)
-    search = Search.of(
+    search = _search_of(
         index, values, where, start=start, stop=stop, prefix=prefix,
         reverse=reverse, offset=offset, limit=limit, is_distinct=True,
     )  # fmt: skip
     return _whole_page(index, search, "values at a time: use limit= and start=")
+
+
+def _search_of(
+    index: Index, values: tuple[object, ...], where: Where | None, **options: Any
+) -> Search:
+    """Take the arguments of a method's search, by the rules of the cluster's version."""
+    has_all_options = rules.current.has_list_searches
+    search = Search.of(index, values, where, advises=has_all_options, **options)
+    if not has_all_options and search.arguments().keys() & SINCE_2_3:
+        raise TypeError("where, prefix, offset and args need cluster version 4")
+    return search
 
 
 def _whole_page(index: Index, search: Search, advice: str) -> list[Any]:

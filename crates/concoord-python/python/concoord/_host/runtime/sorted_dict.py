@@ -18,7 +18,7 @@ from concoord._host import rules
 from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
 from concoord._host.runtime.zoned_keys import AWARE, Keys, as_stored
-from concoord._search import check_limit, check_version_4
+from concoord._search import check_limit
 from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:
@@ -191,7 +191,7 @@ class SortedDict(MutableMapping[K, V]):
 
     def count(self, *, start: Any = None, stop: Any = None) -> int:
         """Return how many items have `start <= key < stop`. This loads none of them."""
-        check_version_4("SortedDict.count")
+        rules.check_list_searches("SortedDict.count")
         return len(_View(self, start, stop, reverse=False))
 
     def delete_range(self, *, start: Any = None, stop: Any = None, limit: int | None = None) -> int:
@@ -199,7 +199,7 @@ class SortedDict(MutableMapping[K, V]):
 
         This loads none of them. If they are too many for one call, it deletes none.
         """
-        check_version_4("SortedDict.delete_range")
+        rules.check_list_searches("SortedDict.delete_range")
         check_limit(limit)
         view = _View(self, start, stop, reverse=False)
         count = len(self) if limit is None else min(limit, len(self))
