@@ -18,6 +18,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 
+import concoord
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Run, Schedule
 
@@ -37,10 +38,10 @@ class StaleTokenError(Exception):
 class Provider:
     """The HTTP API of a payment provider, which allows 50 requests a second."""
 
-    def __init__(self, url: str, schedule: Schedule) -> None:
+    def __init__(self, url: str, db: concoord.Session) -> None:
         """Use the API at `url`. Other programs of the company share its rate limit."""
         self.url = url
-        self.limiter = RateLimiter(session=schedule.session, name="payment provider", rate=45)
+        self.limiter = db.get(RateLimiter, "payment provider", rate=45)
 
     def charge(self, name: str, cents: int, idempotency_key: str) -> str | None:
         """Charge a customer, and return the receipt. Return None if the card is declined."""
@@ -106,8 +107,9 @@ def main() -> None:
     arguments = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
 
-    schedule = Schedule(arguments.cluster, name="billing", cron=arguments.cron)
-    billing = Billing(sqlite3.connect(arguments.database), Provider(arguments.provider, schedule))
+    db = concoord.open(arguments.cluster)
+    schedule = db.get(Schedule, "billing", cron=arguments.cron)
+    billing = Billing(sqlite3.connect(arguments.database), Provider(arguments.provider, db))
     log.info("next run: %s", schedule.next_due())
     # A night must not be skipped, so try for a whole day if the provider is down.
     schedule.run_forever(billing.charge_all, max_failures=24 * 60, retry_delay=60)

@@ -15,7 +15,8 @@ STATUS_CODES = {ValueError: 400, NoHoldError: 404, SoldOutError: 409, ConcoordEr
 def create_app(cluster=None):
     """Create the application, for the replicas at `cluster` or in the variable `CLUSTER`."""
     app = Flask(__name__)
-    office = concoord.proxy_for(BoxOffice)(cluster or os.environ.get("CLUSTER", "127.0.0.1:14000"))
+    db = concoord.open(cluster or os.environ.get("CLUSTER", "127.0.0.1:14000"))
+    office = db.get(BoxOffice)
 
     @app.get("/")
     def summary():

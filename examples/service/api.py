@@ -31,7 +31,7 @@ PAGE_SIZE = 20
 
 @contextlib.asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    with aio.Session(CLUSTER, timeout=5, lazy=True) as app.state.session:
+    with aio.open(CLUSTER, timeout=5) as app.state.session:
         yield
 
 

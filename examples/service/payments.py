@@ -2,12 +2,12 @@
 
 import os
 
-from tickets import Ticket
-from ticketsproxy import Order
+from tickets import Order, Ticket
 
-from concoord.proxy.jobs import Job, Jobs
+import concoord
+from concoord.proxy.jobs import Job
 
-jobs = Jobs(os.environ.get("CLUSTER", "127.0.0.1:14000"), name="payments")
+jobs = concoord.open(os.environ.get("CLUSTER", "127.0.0.1:14000")).jobs("payments")
 
 
 def charge(ticket: Ticket, idempotency_key: str) -> None:
@@ -15,8 +15,8 @@ def charge(ticket: Ticket, idempotency_key: str) -> None:
     print("charging", ticket.user, ticket.cents, idempotency_key)
 
 
-@jobs.task(max_attempts=10, backoff="10s", strict_steps=True)
+@jobs.task(max_attempts=10, backoff="10s")
 def pay(job: Job, name: str) -> None:
-    order = Order(session=jobs.session, name=name)
+    order = jobs.session.get(Order, name)
     job.step("charge", lambda: charge(order.read(), job.step_key))
     order.mark_paid()

@@ -293,7 +293,7 @@ def test_processes_tasks_and_web_requests_share_rate_limits(reader):
     reader.save(page, 2, "app.py")
     names = runpy.run_path(str(reader.folder / "app.py"))
     replies = [names["app"].test_client().get("/") for _ in range(6)]
-    names["limiter"].close()
+    names["db"].close()
     assert [reply.status_code for reply in replies] == [200] * 5 + [429]
     assert 0 < int(replies[-1].headers["Retry-After"]) <= 60
 
@@ -320,7 +320,7 @@ def test_web_requests_pass_while_the_cluster_is_down_and_are_limited_afterwards(
         check_outage()
         cluster.replicas[0].resume()
         until(lambda: browser.get("/").status_code == 429)
-        names["limiter"].close()
+        names["db"].close()
 
 
 def test_slot_of_a_killed_process_goes_to_the_next(reader):
