@@ -101,6 +101,7 @@ class Search(NamedTuple):
         **options: Any,
     ) -> Search:
         """Take the arguments of `find`, and check them. An error may advise an option of 2.3."""
+        check_type("index", index, Index | str, "an index, or a name such as 'shop.User.by_email'")
         conditions = tuple(_condition(index, it) for it in where or ())
         name = index.rpartition(".")[2] if isinstance(index, str) else index.name
         search = cls(name, _with_lists(index, values, advises), where=conditions, **options)

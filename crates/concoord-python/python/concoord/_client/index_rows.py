@@ -5,12 +5,10 @@ from __future__ import annotations
 import collections
 from typing import TYPE_CHECKING, Any
 
-from concoord._argument_types import check_type
 from concoord._block import refuse_in_block
 from concoord._client import class_identity
 from concoord._client.blocking import finish
 from concoord._client.object_names import class_client
-from concoord._index import Index
 from concoord._interface import FIND
 from concoord._search import PAGE_ROWS_MAX, Row, Search
 from concoord.exception import NoSuchMethodError, RefusedError, ResultTooLargeError
@@ -19,7 +17,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from concoord._concoord import Client
-    from concoord._search import Where
+    from concoord._index import Index
 
 CALLED_ROWS = 100
 """The size of a page with `call=` and without a limit. Other calls wait while it is read."""
@@ -30,17 +28,9 @@ class Rows:
 
     __slots__ = ("_client", "_has_rows", "_page", "_search", "_size")
 
-    def __init__(
-        self,
-        client: Client,
-        index: Index | str,
-        values: tuple[object, ...],
-        where: Where | None,
-        **options: Any,
-    ) -> None:
+    def __init__(self, client: Client, index: Index | str, search: Search) -> None:
         """Take the arguments of `Session.find`."""
-        check_type("index", index, Index | str, "an index, or a name such as 'shop.User.by_email'")
-        self._search = search = Search.of(index, values, where, **options)
+        self._search = search
         cls = index.rpartition(".")[0] if isinstance(index, str) else index.owner
         if not cls:
             raise ValueError(

@@ -25,7 +25,7 @@ from concoord._folder.presence import leave_unused_folders
 from concoord._index import AN_INDEX, Index
 from concoord._old_names import keep_old_name
 from concoord._program_warnings import warn
-from concoord._search import only_name
+from concoord._search import Search, only_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -212,10 +212,11 @@ class Session:
         row. `call` names a read-only method, which runs with `args` on each object. With a `limit`
         of at most 1,000, all rows are read at one moment, if they fit 4 MiB.
         """
-        return Rows(
-            self._client, index, values, where, start=start, stop=stop, prefix=prefix,
+        search = Search.of(
+            index, values, where, start=start, stop=stop, prefix=prefix,
             reverse=reverse, offset=offset, limit=limit, after=after, call=call, args=args,
         )  # fmt: skip
+        return Rows(self._client, index, search)
 
     def count(
         self,
