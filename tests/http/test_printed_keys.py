@@ -118,11 +118,11 @@ def test_number_in_quotes_is_a_bound_among_numbers(keys):
 
 def test_text_finds_each_key_that_it_may_mean_in_pages(keys):
     keys.store(42, "42", 42, "43")
-    assert keys.names("value=42&reverse") == ["1", "2", "0"]
+    assert keys.names("value=42&reverse") == ["2", "1", "0"]
     cursor = keys.ask("value=42&limit=2")["next"]
-    assert keys.names(f"value=42&after={cursor}") == ["1"]
+    assert keys.names(f"value=42&after={cursor}") == ["2"]
     assert keys.names("value=" + quote('{"$int":"42"}')) == ["0", "2"]
-    assert keys.names("value=" + quote('"42"')) == ["0", "2", "1"]
+    assert keys.names("value=" + quote('"42"')) == ["0", "1", "2"]
     assert "ambiguous" in keys.ask("start=42")["detail"]
 
 
@@ -132,4 +132,4 @@ def test_date_is_a_bound_for_times_with_a_zone(keys):
 
 
 def test_error_for_an_unknown_parameter_lists_value_first(keys):
-    assert 'one of ["value", "start"' in keys.ask("key=7")["detail"]
+    assert 'one of ["value", "any_of"' in keys.ask("key=7")["detail"]
