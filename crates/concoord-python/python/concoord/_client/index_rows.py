@@ -29,7 +29,7 @@ class Rows:
     __slots__ = ("_client", "_has_rows", "_page", "_search", "_size")
 
     def __init__(self, client: Client, index: Index | str, search: Search) -> None:
-        """Take the arguments of `Session.find`."""
+        """Take a search that `Search.of` has checked."""
         self._search = search
         cls = index.rpartition(".")[0] if isinstance(index, str) else index.owner
         if not cls:

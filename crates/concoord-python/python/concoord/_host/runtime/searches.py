@@ -120,11 +120,11 @@ def _search_of(
     index: Index, values: tuple[object, ...], where: Where | None, **options: Any
 ) -> Search:
     """Take the arguments of a method's search, by the rules of the cluster's version."""
-    has_all_options = rules.current.has_list_searches
-    search = Search.of(index, values, where, advises=has_all_options, **options)
-    if not has_all_options and search.arguments().keys() & SINCE_2_3:
+    if rules.current.has_list_searches:
+        return Search.of(index, values, where, **options)
+    if where or Search(index.name, values, **options).arguments().keys() & SINCE_2_3:
         raise TypeError("where, prefix, offset and args need cluster version 4")
-    return search
+    return Search.of(index, values, where, advises=False, **options)
 
 
 def _whole_page(index: Index, search: Search, advice: str) -> list[Any]:
