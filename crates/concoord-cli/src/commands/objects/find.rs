@@ -117,7 +117,8 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
         })?;
         show_rows(rows, find.call.is_some(), as_json);
     }
-    if let Some(cursor) = find.after.filter(|_| !options.count && !as_json) {
+    let shows_table = !options.count && !as_json;
+    if shows_table && let Some(cursor) = find.after {
         let instead = if options.offset.is_some() { " in place of --offset" } else { "" };
         note(format!("more rows follow: add --after {cursor}{instead}"));
     }
