@@ -74,14 +74,19 @@ def test_independent_steps_in_a_pool_are_retried(jobs, size, form):
 
     def task(job):
         def step(name, function):
-            if name != "s0":
+            if name == "s0":
+                # New work after a failure counts as a reaction if it begins with an unknown step.
+                is_submitted.wait()
+            else:
                 outlast_failure(job, f"before {name}")
             if form == "timeout":
                 return job.timeout(name, 60, job.step, name, function)
             return job.step(name, function)
 
+        is_submitted = threading.Event()
         with ThreadPoolExecutor(size) as pool:
             pending = [pool.submit(step, f"s{it}", int if it else first) for it in range(5)]
+            is_submitted.set()
             return [it.result() for it in pending]
 
     assert attempts_of(jobs, task) == 2
