@@ -10,6 +10,13 @@ from fuzzing.targets import plain_pickles
 from fuzzing.targets.plain_pickles import PLAIN, Line, Pair, compare, plain
 
 from concoord import SortedDict
+from concoord._values import changed_copies, frozen
+
+
+@pytest.fixture(autouse=True)
+def _no_watched_copies(monkeypatch):
+    """Other tests leave copies of attributes in this process."""
+    monkeypatch.setattr(changed_copies, "_by_id", {})
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -70,3 +77,8 @@ def test_mapping_is_stored_but_not_copied():
     value = [SortedDict({1: 2})]
     assert plain.load(plain.dump(value)) == value
     assert plain.copy(value) is None
+
+
+def test_instance_is_left_to_pickle_while_a_copy_of_an_attribute_is_watched():
+    watched = frozen.frozen(Line("tea"))
+    assert plain.copy(watched) is None
