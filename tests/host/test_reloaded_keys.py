@@ -1,12 +1,16 @@
 """Indexes and mappings agree with their objects, whatever these are loaded as."""
 
+import io
 import struct
+from datetime import datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 import version4
 from support import frames
 from support.frames import CallInfo, Raised, WorkerProcess
 
+from concoord._host.runtime import zoned_keys
 from concoord.exception import DuplicateError
 from concoord.testing import LocalObjects
 
@@ -15,6 +19,13 @@ VISITOR, DIARY = "version4.Visitor", "version4.Diary"
 
 def call(name, method, *arguments):
     return method, arguments, CallInfo(name=name)
+
+
+def zone_file(hours_until_2016, hours):
+    """Return a file of RFC 8536, version 1, with one transition."""
+    header = b"TZif" + bytes(16) + struct.pack(">6I", 0, 0, 0, 1, 2, 4)
+    offsets = (struct.pack(">iBB", int(it * 3600), 0, 0) for it in (hours_until_2016, hours))
+    return header + struct.pack(">iB", 1_451_606_400, 1) + b"".join(offsets) + b"TST\0"
 
 
 @pytest.fixture
@@ -28,14 +39,10 @@ def visitors():
 def diary(tmp_path, monkeypatch):
     """Return a function that starts a worker on a host where `Test/Town` has this offset."""
 
-    def start(hours, tables=None):
+    def start(hours, tables=None, until_2016=None):
         folder = tmp_path / str(hours)
         (folder / "Test").mkdir(parents=True, exist_ok=True)
-        # A file of RFC 8536, version 1, with one offset and no transitions.
-        header = b"TZif" + bytes(16) + struct.pack(">6I", 0, 0, 0, 0, 1, 4)
-        (folder / "Test/Town").write_bytes(
-            header + struct.pack(">iBB", hours * 3600, 0, 0) + b"TST\0"
-        )
+        (folder / "Test/Town").write_bytes(zone_file(until_2016 or hours, hours))
         monkeypatch.setenv("PYTHONTZPATH", str(folder))
         worker = WorkerProcess(DIARY)
         if tables:
@@ -150,6 +157,28 @@ def test_local_time_of_a_moved_key_warns_its_caller(diary, capfd, method, hours,
     with diary(hours, tables) as new:
         new.call(method, hour)
     assert ("stored under other rules of its time zone" in capfd.readouterr().err) == warns
+
+
+@pytest.mark.parametrize("method", ["has_slot", "count_at", "slots_from", "count_from"])
+@pytest.mark.parametrize(("before", "now"), [(-4.5, -4), (8, 11), (-11, 13)])
+def test_key_long_after_a_large_change_warns_its_caller(diary, capfd, method, before, now):
+    with diary(before) as old:
+        old.call("book", 10)
+        old.apply(call("ann", "begin", 10))
+        tables = old.snapshot()
+    with diary(now, tables, until_2016=before) as new:
+        new.call(method, 10)
+        (taken,) = new.apply(call("bob", "begin", 10))
+    assert isinstance(taken.error, DuplicateError)
+    assert "stored under other rules of its time zone" in capfd.readouterr().err
+
+
+def test_key_of_a_corrected_past_is_looked_for_at_any_offset():
+    def key(hours):
+        zone = ZoneInfo.from_file(io.BytesIO(zone_file(hours, hours)))
+        return (datetime(1994, 7, 1, tzinfo=zone),)
+
+    assert zoned_keys.joined(key(6)) in zoned_keys.earlier_sort_keys(key(0))
 
 
 def test_entry_that_moves_onto_a_taken_key_warns_its_caller(diary, capfd):

@@ -8,6 +8,9 @@ that it had when it was stored. A caller who uses its local time gets a warning.
 from __future__ import annotations
 
 import datetime
+import functools
+import itertools
+import zoneinfo
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import index_key, sort_key
@@ -26,11 +29,14 @@ _END = b"\xff"
 _FIXED_ZONES = "timezone", "TzInfo"
 _NO_TIME = datetime.timedelta()
 _HOUR = datetime.timedelta(hours=1)
-_EARLIER = tuple(datetime.timedelta(days=182 * it) for it in range(1, 7))
-"""A zone's offsets at these distances are those that older rules have probably predicted."""
+_HISTORY_YEARS = range(1970, 2040)
+
+_SETTLED_SINCE_YEAR = 2000
+"""The time zone database still corrects earlier years, to any offset."""
+_ANY_OFFSET = frozenset(it * _HOUR / 2 for it in range(-24, 29))
 
 _NEAR_KEYS_MAX = 16
-"""So many keys are checked from each end of the time around a bound."""
+"""So many keys are checked on each side of a bound."""
 
 _HEAD_BYTES = 4
 """The kind, the sign and the exponent of a number. `src/sort_key.rs` has the encoding."""
@@ -71,20 +77,24 @@ class Keys(NamedTuple):
 
     def check_lookup(self, values: tuple[Any, ...]) -> None:
         """Warn if new rules have moved a key that begins with these moments or local times."""
-        if earlier := earlier_sort_keys(values):
-            found = (self._first(it, it + _END) for it in (joined(values), *earlier))
-            # The neighbours matter only if the key itself is absent.
-            self._check(next(found) or [key for keys in found for key in keys])
+        if not _movable_time(values):
+            return
+        # The neighbours matter only if the key itself is absent.
+        found = self._first(joined(values))
+        self._check(found or [key for it in earlier_sort_keys(values) for key in self._first(it)])
 
     def check_bound(self, values: tuple[Any, ...], bound: object) -> None:
         """Warn if new rules have moved a key near the bound of the value after these."""
         if earlier := earlier_sort_keys((*values, bound)):
-            window = min(earlier), max(earlier) + _END
-            for is_reverse in False, True:
-                self._check(self.records.scan(*window, is_reverse, _NEAR_KEYS_MAX))
+            at = joined((*values, bound))
+            before = self.records.scan(min(earlier), at, is_reverse=True, count=_NEAR_KEYS_MAX)
+            stop = max(earlier) + _END
+            self._check(
+                before + self.records.scan(at, stop, is_reverse=False, count=_NEAR_KEYS_MAX)
+            )
 
-    def _first(self, start: bytes, stop: bytes) -> list[bytes]:
-        return self.records.scan(start, stop, is_reverse=False, count=1)
+    def _first(self, prefix: bytes) -> list[bytes]:
+        return self.records.scan(prefix, prefix + _END, is_reverse=False, count=1)
 
     def _check(self, keys: list[bytes]) -> None:
         if any(map(self._has_moved, keys)):
@@ -105,12 +115,16 @@ class Keys(NamedTuple):
 
 def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
     """Return the sort keys that these local times have probably had under older rules."""
-    if not rules.current.survives_zone_changes or not (zoned := _first_with_rules(values)):
+    if not (zoned := _movable_time(values)):
         return []
     try:
         return [joined(_shifted(values, it)) for it in sorted(_likely_shifts(zoned)) if it]
     except (ValueError, OverflowError):  # near the ends of the calendar
         return []
+
+
+def _movable_time(values: tuple[Any, ...]) -> datetime.datetime | None:
+    return _first_with_rules(values) if rules.current.survives_zone_changes else None
 
 
 def _first_with_rules(key: Any) -> datetime.datetime | None:
@@ -122,9 +136,19 @@ def _first_with_rules(key: Any) -> datetime.datetime | None:
 
 def _likely_shifts(key: datetime.datetime) -> set[datetime.timedelta]:
     """Return how far the moment of a local time may have been from its present one."""
-    offset = key.utcoffset() or _NO_TIME
-    earlier = ((key - it).utcoffset() for it in _EARLIER)
-    return {_HOUR, -_HOUR, *(offset - it for it in earlier if it is not None)}
+    offsets = _offsets_of(key.tzinfo) if isinstance(key.tzinfo, zoneinfo.ZoneInfo) else frozenset()
+    if key.year < _SETTLED_SINCE_YEAR:
+        offsets |= _ANY_OFFSET
+    present = key.utcoffset() or _NO_TIME
+    return {_HOUR, -_HOUR, *(present - it for it in offsets)}
+
+
+@functools.lru_cache(maxsize=1024)
+def _offsets_of(zone: zoneinfo.ZoneInfo) -> frozenset[datetime.timedelta]:
+    """Return all that a zone has had. Older rules have predicted that one of them would last."""
+    months = itertools.product(_HISTORY_YEARS, range(1, 13))
+    times = (datetime.datetime(year, month, 15, tzinfo=zone) for year, month in months)
+    return frozenset(it.utcoffset() or _NO_TIME for it in times)
 
 
 def _shifted(key: Any, shift: datetime.timedelta) -> Any:
