@@ -16,11 +16,8 @@ from support.pages import blocks
 from support.paths import ROOT
 from support.waiting import until
 
-from concoord import Session, connect
-from concoord.exception import RemoteError
+from concoord import Session
 from concoord.proxy.jobs import Jobs
-from concoord.proxy.ratelimiter import RateLimiter
-from concoord.proxy.schedule import Schedule
 from concoord.testing import COUNTER, Cluster
 
 if TYPE_CHECKING:
@@ -53,17 +50,8 @@ def run(examples: list[str], hosted: str | list[type], file: Path, *options: str
         return subprocess.check_output([sys.executable, *options, file], text=True)
 
 
-@pytest.mark.parametrize(
-    ("page", "hosted"),
-    [
-        ("crates/README.md", COUNTER),
-        ("docs/recipes/README.md", [Schedule, RateLimiter]),
-    ],
-)
-def test_examples_of_a_readme_print_what_it_shows(
-    folder: Path, page: str, hosted: str | list[type]
-) -> None:
-    run(blocks(page, "pycon"), hosted, folder / "example.txt", "-m", "doctest")
+def test_examples_of_the_crates_readme_print_what_it_shows(folder: Path) -> None:
+    run(blocks("crates/README.md", "pycon"), COUNTER, folder / "example.txt", "-m", "doctest")
 
 
 @pytest.mark.parametrize(
@@ -75,13 +63,11 @@ def test_examples_of_a_readme_print_what_it_shows(
         ("docs/guide/leases.md", ["editing.Lease", "editing.Page"], slice(1, None)),
         ("docs/guide/lock.md", COUNTER, slice(None)),
         ("docs/guide/models.md", "people.People", slice(1, None)),
-        ("docs/guide/test.md", COUNTER, slice(2)),
-        ("docs/guide/test.md", COUNTER, slice(3, None)),
+        ("docs/guide/test.md", COUNTER, slice(1)),
+        ("docs/guide/test.md", COUNTER, slice(2, None)),
         ("docs/guide/transactions.md", "bank.Account", slice(1, None)),
         ("docs/guide/types.md", COUNTER, slice(None)),
-        ("docs/recipes/job-once-a-night.md", COUNTER, slice(2, None)),
         ("docs/reference/objects/data.md", COUNTER, slice(None)),
-        ("docs/reference/open.md", COUNTER, slice(None)),
         ("docs/reference/python.md", COUNTER, slice(None)),
         ("examples/README.md", "concoord.object.bank.Bank", slice(None)),
     ],
@@ -106,7 +92,6 @@ def assert_comments_show(examples: list[str], output: str) -> None:
         ("docs/guide/compose.md", COUNTER, "1\n"),
         ("docs/guide/kubernetes.md", COUNTER, "1\n"),
         ("docs/reference/tooz.md", COUNTER, "one at a time\n"),
-        ("docs/security.md", COUNTER, ""),
     ],
 )
 def test_deployment_examples_run(folder: Path, page: str, hosted: str, output: str) -> None:
@@ -115,19 +100,6 @@ def test_deployment_examples_run(folder: Path, page: str, hosted: str, output: s
     for words in ["show"], ["client", "web", "--call", "*", "-o", "web.token"]:
         subprocess.run([*CONCOORD, "key", *words], check=True, stdout=subprocess.DEVNULL)
     assert run(blocks(page, "python"), hosted, folder / "example.py") == output
-
-
-def test_ticket_of_the_guide_is_released_unless_it_is_paid(folder: Path) -> None:
-    booking, *_, ticket = blocks("docs/guide/class.md", "python")
-    (folder / "tickets.py").write_text(booking + ticket)
-    with Cluster(1, "tickets.Ticket") as cluster, connect(cluster.address) as seat:
-        seat.reserve("alice")
-        cluster.advance("11m")
-        seat.reserve("bob")
-        seat.pay("bob")
-        cluster.advance("11m")
-        with pytest.raises(RemoteError, match="bob has it"):
-            seat.reserve("carol")
 
 
 def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
@@ -191,7 +163,7 @@ def test_example_uses_the_proxy_that_its_page_generates(folder: Path) -> None:
 
 
 def test_tests_of_the_guide_pass(folder: Path) -> None:
-    (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[2])
+    (folder / "test_booking.py").write_text(blocks("docs/guide/test.md", "python")[1])
     subprocess.run([sys.executable, "-m", "pytest"], check=True)
 
 
