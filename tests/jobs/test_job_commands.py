@@ -29,10 +29,13 @@ HOSTILE = "\x1b[2J\nforged\u202e"
 
 TASKS = """
 import os, threading
+import concoord
 from concoord.proxy.jobs import Jobs
 
 jobs = Jobs(os.environ["ADDRESS"], name="worker")
 idle = Jobs(os.environ["ADDRESS"])
+shared = concoord.open(os.environ["ADDRESS"]).jobs("shared")
+shared.task(print)
 
 @jobs.task
 def hang(job):
@@ -131,6 +134,11 @@ def test_worker_limits_its_jobs_and_hands_them_back_at_a_signal(cluster, worker,
             assert [it.result(20) for it in handles] == [("s", 1)] * 3
 
 
+def test_worker_warns_if_its_address_splits_the_queue_from_a_session(cluster, worker):
+    with worker("billing:shared", "-b", cluster.address, ADDRESS="127.0.0.1:1") as moved:
+        assert "The session that it came from stays at 127.0.0.1:1" in moved.stderr.readline()
+
+
 def test_history_names_the_module_of_a_worker(cluster, worker):
     with Jobs(cluster.address, name="worker") as jobs, worker("billing:jobs"):
         jobs.start("hang").result(20)
@@ -152,7 +160,7 @@ def test_log_of_a_worker_escapes_the_texts_of_users(cluster, worker):
         ("billing.py:jobs", 2, "as module:variable"),
         ("missing:jobs", 4, "no module named 'missing'"),
         ("broken:jobs", 4, "ZeroDivisionError"),
-        ("billing:hang", 4, "has no Jobs named 'hang'; it has jobs, idle"),
+        ("billing:hang", 4, "has no Jobs named 'hang'; it has jobs, idle, shared"),
         ("billing:idle", 4, "has no tasks"),
     ],
 )

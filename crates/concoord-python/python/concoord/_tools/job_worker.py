@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import logging
 import sys
+from typing import Any
 
+from concoord._client.ownership import Ownership
 from concoord._folder.commands import address_for
 from concoord._host.code import class_names
 from concoord._host.code.load import LoadError, load_module
@@ -44,7 +46,7 @@ def main() -> int:
     try:
         jobs = find_jobs(module_name, variable)
         if boot:
-            jobs.connect_to(*map(address_for, boot))  # type: ignore[attr-defined]
+            _move(jobs, address_for(*boot))
         # This does nothing if the module has set up logging itself.
         handler = logging.StreamHandler()
         handler.setFormatter(HarmlessFormatter("%(asctime)s %(levelname)s %(message)s"))
@@ -55,6 +57,18 @@ def main() -> int:
     except ConcoordError as error:
         return _fail(REFUSED if isinstance(error, RefusedError) else FAILED, error)
     return 0
+
+
+def _move(jobs: Any, address: str) -> None:
+    """Connect the queue to the cluster of `-b`. Warn if that splits it from a shared session."""
+    former = jobs._client.bootstrap  # noqa: SLF001 - of this package
+    if jobs._ownership is not Ownership.OWNED and former != address:  # noqa: SLF001
+        complain(
+            "concoord",
+            "warning: -b moves only the queue. The session that it came from stays at "
+            f"{former.partition('?')[0]}, so let tasks get their objects from jobs.session",
+        )
+    jobs.connect_to(address)
 
 
 def _target_error(target: str) -> str:
