@@ -234,6 +234,9 @@ def _exports() -> Iterator[str]:
         ]
         exported = getattr(module, "__all__", own)
         yield from (f"{name}.{key}" for key in exported)
+        # `__all__` lacks it, since `import *` would hide the built-in function.
+        if name in ("concoord", "concoord.aio") and hasattr(module, "open"):
+            yield f"{name}.open"
         # These packages create a built-in class at its first use.
         for key in exported if name.startswith("concoord.proxy.") else ():
             for package in "concoord.aio", "concoord.object", "concoord.proxy":

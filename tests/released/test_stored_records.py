@@ -7,12 +7,22 @@ import shutil
 import threading
 
 import pytest
+from filing import Folder, Owner
 from released.readings import DAY, RELEASED, text
 from released.stored_data import Stored
-from released.write_records import NAMES, DispatchProxy, ShelfProxy, add_once, queue_of, read
+from released.write_records import (
+    NAMES,
+    DispatchProxy,
+    ShelfProxy,
+    add_once,
+    queue_of,
+    read,
+    read_version_4,
+)
 from stockroom import KEYS, Shelf
 from support.cluster import PATIENCE_SECONDS
 
+import concoord
 from concoord._jobs.fit import unfit_jobs
 from concoord.exception import DuplicateError, NoSuchMethodError, ObjectCrashedError
 
@@ -48,7 +58,7 @@ def upgrade_jobs_of_2_1(stored, session, jobs):
         assert running.result(PATIENCE_SECONDS) == 1
 
 
-@pytest.mark.parametrize("release", ["2.1", "2.2"])
+@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3"])
 @pytest.mark.parametrize("source", ["data folder", "backup"])
 def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
     serve(stored, source)
@@ -74,7 +84,7 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
             assert reminder.note == "after a day"
 
 
-@pytest.mark.parametrize("release", ["2.2"])
+@pytest.mark.parametrize("release", ["2.2", "2.3"])
 @pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
 def test_indexes_items_blocks_and_stored_failures_continue(stored, source):
     serve(stored, source)
@@ -108,7 +118,34 @@ def test_indexes_items_blocks_and_stored_failures_continue(stored, source):
     assert "Upgraded" not in (stored.folder / "code/stockroom.py").read_text()
 
 
-@pytest.mark.parametrize("release", ["2.2"])
+@pytest.mark.parametrize("release", ["2.3"])
+@pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
+def test_secrets_references_migrations_and_races_continue(stored, source):
+    serve(stored, source)
+    session = stored.session()
+    for name in NAMES:
+        assert read_version_4(session, name) == stored.recorded[name]["version_4"]
+
+    stored.ask("classes", "--write", code := stored.folder / "code")
+    shutil.rmtree(code / "concoord", ignore_errors=True)
+    (code / "filing.py").write_text((code / "filing.py").read_text() + "\nUPGRADED = True\n")
+    stored.ask("upgrade", "filing", folder=code)
+    jobs = queue_of(session, "by this build")
+    with jobs.worker():
+        for name in NAMES:
+            owner = session.get(Owner, name)
+            assert (owner.migrations, owner.visit("new")) == (0, 11)
+            assert session.count(Folder.by_owner, name) == 4
+            concoord.remove(owner)
+            assert session.count(Folder.by_owner, name) == 0
+
+            chosen = jobs.handle(f"{name}/chosen")
+            chosen.signal("go", 1)
+            earlier = "by the release"
+            assert chosen.result(PATIENCE_SECONDS) == (earlier, ("quick", earlier), 1)
+
+
+@pytest.mark.parametrize("release", ["2.2", "2.3"])
 def test_each_point_of_the_archive_opens(stored):
     assert list(stored.folder.glob("archive/**/*.part"))
     stored.output("archive", "verify", "archive")
@@ -119,7 +156,7 @@ def test_each_point_of_the_archive_opens(stored):
         assert [json.loads(it).get("name") for it in lines.splitlines()].count("large") == expected
 
 
-@pytest.mark.parametrize("release", ["2.1", "2.2"])
+@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3"])
 def test_export_keeps_its_lines_and_keys(stored, release):
     exported = list(map(json.loads, stored.output("export", "--backup", "backup").splitlines()))
     for line in (RELEASED / release / "export.jsonl").read_text(encoding="utf-8").splitlines():

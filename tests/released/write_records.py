@@ -14,9 +14,13 @@ import shutil
 import sys
 import tempfile
 import time
+from datetime import datetime
 from pathlib import Path
+from unittest.mock import Mock
+from zoneinfo import ZoneInfo
 
 from dispatch import Dispatch
+from filing import Folder, Owner
 from released.readings import DAY, Gateway, text
 from released.write_data import ADDRESSES, VALUES, pack
 from stockroom import KEYS, Shelf
@@ -31,6 +35,7 @@ from concoord.proxy.schedule import Schedule
 
 HOSTED = [
     "dispatch.Dispatch",
+    "filing",
     "stockroom.Shelf",
     "concoord.object.jobs.Jobs",
     "concoord.object.schedule.Schedule",
@@ -45,6 +50,7 @@ ShelfProxy = concoord.proxy_for(Shelf)
 def queue_of(session: concoord.Session, step_result: str) -> Jobs:
     """Return the queue. The result of `deliver` shows which program has run its step."""
     jobs = Jobs(session=session, name="deliveries")
+    tries = Mock(side_effect=[OSError(), step_result])
 
     @jobs.task
     def deliver(job, parcel):
@@ -62,6 +68,12 @@ def queue_of(session: concoord.Session, step_result: str) -> Jobs:
         except ValueError as error:
             reason = str(error)
         return reason, job.wait_for("go")
+
+    @jobs.task(strict_steps=True)
+    def choose(job):
+        second = job.step_with(attempts=2, backoff=0.01)("retried", tries)
+        winner = job.race("race", quick=lambda: step_result, slow=lambda: job.sleep("nap", DAY))
+        return second, winner, job.timeout("patience", 30 * DAY, job.wait_for, "go")
 
     @jobs.task
     def report(job, name):
@@ -130,6 +142,31 @@ def fill_version_3(replicas: Cluster, session: concoord.Session, name: str) -> d
     return {"cursors": [it.cursor for it in session.find(Shelf.by_key, name)]}
 
 
+def read_version_4(session: concoord.Session, name: str) -> dict[str, str]:
+    owner = session.get(Owner, name)
+    values = {it: getattr(owner, it) for it in ("password", "latest", "migrations")}
+    values["visits"] = owner.counts()
+    values["since"] = owner.since.isoformat(), owner.since.tzinfo.key
+    labels = concoord.any_of(["red", "blue"])
+    rows = session.find(Folder.by_label, labels, where=[(Folder.by_owner, name, None)])
+    values["rows"] = [(it.name, it.key, it.cursor) for it in rows]
+    return {key: repr(value) for key, value in values.items()}
+
+
+def fill_version_4(replicas: Cluster, session: concoord.Session, name: str) -> dict[str, object]:
+    since = datetime(2024, 2, 29, 12, tzinfo=ZoneInfo("Europe/Berlin"))
+    session.get(Owner, name, since=since).visit("home")
+    for number, labels in enumerate([["red", "blue"], ["blue"], ["green"], []]):
+        session.get(Folder, f"{name}/{number}", owner=name, number=number, labels=labels)
+
+    jobs = queue_of(session, "by the release")
+    job = jobs.start("choose", id=f"{name}/chosen")
+    with jobs.worker():
+        replicas.until(lambda: "'race'" in str(jobs.show(job.id)["steps"]))
+        replicas.until(lambda: job.status() in ("waiting", "sleeping"))
+    return {"version_4": read_version_4(session, name)}
+
+
 def write_archive(replicas: Cluster) -> dict[str, str]:
     """Start the replica with an archive. Return the times of a full point and two increments."""
 
@@ -154,7 +191,7 @@ def write_archive(replicas: Cluster) -> dict[str, str]:
 
 
 def write(replicas: Cluster, target: Path) -> None:
-    for source in "depot.py", "dispatch.py", "stockroom.py":
+    for source in "depot.py", "dispatch.py", "filing.py", "stockroom.py":
         shutil.copy(CLASSES / source, replicas.folder)
     replicas.serve([0], *(f"-o{name}" for name in HOSTED))
     # The cluster keeps the earlier code for a rollback.
@@ -172,7 +209,9 @@ def write(replicas: Cluster, target: Path) -> None:
         for name in NAMES:
             # A backup causes a checkpoint.
             replicas.ask("snapshot", "save", "backup")
-            recorded[name] = fill(replicas, session, name) | fill_version_3(replicas, session, name)
+            recorded[name] = fill(replicas, session, name)
+            recorded[name] |= fill_version_4(replicas, session, name)
+            recorded[name] |= fill_version_3(replicas, session, name)
             add_once(gateway, name)
     replicas.kill(0)
 

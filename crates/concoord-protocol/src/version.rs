@@ -52,7 +52,7 @@ impl Version {
     /// The version of release 2.3.
     pub const V4: Self = Self(4);
     /// The latest version whose formats are final. Tests keep its messages and files.
-    pub const RELEASED: Self = Self::V3;
+    pub const RELEASED: Self = Self::V4;
 }
 
 impl Versions {

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use concoord_core::peer::{PeerMessage, Received, Transfer};
 use concoord_protocol::message::{Answer, Hello, Request, Welcome, read_message};
+use concoord_protocol::platform::Platform;
 use concoord_protocol::version::{Version, Versions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -35,6 +36,7 @@ fn messages_of_all_supported_versions_are_decoded() {
                 "Answer" => decode::<Answer>(&bytes),
                 "Hello" => decode::<Hello>(&bytes),
                 "PeerMessage" => decode::<PeerMessage>(&bytes),
+                "Platform" => decode::<Platform>(&bytes),
                 "Received" => decode::<Received>(&bytes),
                 "Request" => decode::<Request>(&bytes),
                 "Transfer" => decode::<Transfer>(&bytes),
