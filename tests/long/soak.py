@@ -22,14 +22,17 @@ The loads, and what they check:
 - Searches in two indexes, and the items of a `SortedDict`. Each page, count and refused duplicate
   agrees with the client's model.
 - Sets and models. The replicas have different caches, and none may report a difference.
+- A method that is not deterministic. `status` names each of its objects, and all replicas remain.
+- A worker at a tenth of its speed, and a clock that is a day ahead or behind. `status` names that
+  clock, and methods see the right time.
 - Methods that raise, crash Python or hang. The last two leave no change, and other calls go on.
 - Upgrades and rollbacks, which may collide with kills and bad methods. The right code runs
   afterwards, and each migration changes each object and item once.
 - The archive. At the end it passes `archive verify`, and its last point has the final state.
 
-A restart would hide a leak, so one replica is never killed. But crashes, hangs and upgrades replace
-the Python process of every replica. To find leaks there, use `--calm`: they then end after a third
-of the run, while exceptions and rehearsed migrations continue.
+A restart would hide a leak, so one replica is never killed. But crashes, hangs, repairs and
+upgrades replace the Python process of every replica. To find leaks there, use `--calm`: they then
+end after a third of the run, while exceptions and rehearsed migrations continue.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ from long.command import REPLICAS, durable_cluster, parser_of
 from long.loads.clients import repeated
 from long.loads.disruptions import BadMethods, Upgrades
 from long.loads.etcd import serves_etcd
+from long.loads.host_faults import Differences, SlowWorkers, WrongClock
 from long.loads.jobs import JOBS, start_worker
 from long.loads.mixed import MixedLoad
 from long.loads.outages import outages
@@ -78,13 +82,18 @@ CACHES = "--cache=1MiB", "--cache=0objects", "--cache=100objects"
 """One for each replica."""
 
 ARCHIVE = "archive"
-ARCHIVING = f"--archive={ARCHIVE}", "--archive-interval=3s", "--archive-keep=2m"
-HOSTED = "-oassortment.Product", "-oassortment.Diary", "-ofaulty.Faulty", "-olabels.Box"
+ARCHIVING = f"--archive={ARCHIVE}", "--archive-interval=3s", "--archive-keep=120s"
+HOSTED = (
+    "-oassortment.Product",
+    "-oassortment.Diary",
+    "-ofaulty.Faulty",
+    "-olabels.Box",
+    "-owayward",
+)
 
 NAME = "soak"
 JOB_WORKERS = 2
 SAMPLE_SECONDS = 2
-ALARMS = "concoord_diverged", "concoord_differences", "concoord_snapshot_failing"
 
 JUDGED_MINUTES = 30
 """In a shorter run, the bounded stores and the caches still fill during the second half."""
@@ -93,9 +102,9 @@ JUDGED_MINUTES = 30
 class Killer:
     """Kills replicas, their Python processes and job workers, and replaces them."""
 
-    def __init__(self, cluster: Cluster, options: argparse.Namespace) -> None:
+    def __init__(self, cluster: Cluster, options: argparse.Namespace, clock: WrongClock) -> None:
         """Start the job workers."""
-        self._cluster, self._options = cluster, options
+        self._cluster, self._options, self._clock = cluster, options, clock
         self._metrics = functools.partial(cluster.metrics, timeout=1)
         self._new_worker = lambda: start_worker(cluster, NAME, "--python", options.python)
         self._workers = [self._new_worker() for _ in range(JOB_WORKERS)]
@@ -163,7 +172,7 @@ class Killer:
         self._cluster.kill(n)
         # The others go on without it for a while, so it has to catch up.
         time.sleep(self._options.kill_seconds / 10)
-        self._cluster.serve([n], CACHES[n])
+        self._cluster.serve([n], CACHES[n], program=self._clock.program_of(n))
 
     def _is_leader(self, n: int) -> bool:
         return bool(self._metrics(n).get("concoord_leader"))
@@ -195,8 +204,7 @@ def observe(cluster: Cluster, threads: Threads, minutes: float) -> Usage:
             usage.add_archive(quarter, cluster.folder / ARCHIVE)
         for n in REPLICAS:
             found = cluster.metrics(n, timeout=1)
-            for alarm in ALARMS:
-                require(not found.get(alarm), f"replica {n} reports {alarm}")
+            require(not found.get("concoord_snapshot_failing"), f"replica {n} can't save its state")
             # A process or a file may go meanwhile.
             with contextlib.suppress(OSError):
                 pid = cluster.replicas[n].pid
@@ -237,11 +245,12 @@ def check_archive(cluster: Cluster) -> None:
 
 def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     """Run the load and the kills, and check what has happened."""
-    for file in "assortment.py", "bookkeeping.py", "faulty.py", "labels.py":
+    for file in "assortment.py", "bookkeeping.py", "faulty.py", "labels.py", "wayward.py":
         shutil.copy(CLASSES / file, cluster.folder)
+    clock = WrongClock(cluster, MORTALS[0])
     for n in REPLICAS:
-        cluster.serve([n], CACHES[n])
-    threads, killer = Threads(), Killer(cluster, options)
+        cluster.serve([n], CACHES[n], program=clock.program_of(n))
+    threads, killer = Threads(), Killer(cluster, options, clock)
     killer.await_all()
     cluster.ask("quota", "--events", "1MiB")
     with Keyspace(cluster.bootstrap, name="etcd") as keys:
@@ -254,6 +263,9 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     # Every third upgrade begins shortly before a kill, or with it.
     Upgrades(threads, cluster, options.kill_seconds * 0.666, calm)
     BadMethods(threads, cluster.bootstrap, options.kill_seconds * 1.1, calm)
+    clock.start(threads, options.kill_seconds * 1.9)
+    SlowWorkers(threads, cluster, options.kill_seconds * 1.3)
+    differences = Differences(threads, cluster, options.kill_seconds * 1.7, calm)
     killing = threads.start(killer.kill_in_turn, threads)
     try:
         usage = observe(cluster, threads, options.minutes)
@@ -269,8 +281,10 @@ def soak(cluster: Cluster, options: argparse.Namespace) -> None:
     threads.start(searches.finish)
     threads.start(items.finish)
     load.finish()
+    differences.named()
     check_archive(cluster)
     expected = "killed leaders", "refused duplicates", *BadMethods.COUNTED, *Upgrades.CYCLE
+    expected += *WrongClock.COUNTED, *SlowWorkers.COUNTED, *Differences.COUNTED
     problems += [f"the run was too short for {it}" for it in expected if not threads.counts[it]]
     # Clients don't notice if a replica repairs itself with the state of another.
     log = "".join(map(cluster.log, REPLICAS))
@@ -293,7 +307,9 @@ def main() -> None:
     add("--minutes", type=float, default=60)
     add("--rate", type=float, default=30, help="transfers per second; the other loads follow it")
     add("--kill-seconds", type=float, default=60, help="between two kills")
-    add("--calm", action="store_true", help="end crashes, hangs and upgrades after a third")
+    add(
+        "--calm", action="store_true", help="end crashes, hangs, repairs and upgrades after a third"
+    )
     options = parser.parse_args()
     try:
         with durable_cluster(options, *MixedLoad.OPTIONS, *HOSTED, *LIMITS, *ARCHIVING) as cluster:

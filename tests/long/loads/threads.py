@@ -29,12 +29,12 @@ def require(is_true: object, problem: str) -> None:
         raise CheckError(problem)
 
 
-def wait_until(condition: Callable[[], object], what: str) -> None:
+def wait_until(condition: Callable[[], object], what: str, pause: float = 0.1) -> None:
     """Wait for a condition, and fail the run if it stays false."""
     deadline = time.monotonic() + STALL_SECONDS
     while not condition():
         require(time.monotonic() < deadline, f"waited {STALL_SECONDS} s in vain until {what}")
-        time.sleep(0.1)
+        time.sleep(pause)
 
 
 class Threads:
