@@ -4,6 +4,7 @@ use concoord_protocol::host::HostFault;
 use concoord_protocol::value::Value;
 
 use crate::history::Kind;
+use crate::list::LIST;
 use crate::sim::{SECOND, cluster, for_seeds, recover_and_check, restart_all, seeds};
 use crate::world::clients::{ClientId, object};
 use crate::world::disk::End;
@@ -197,6 +198,26 @@ fn each_fault_is_named() {
             names(world, node).contains(&name) && (node == leader) != name.ends_with("link")
         };
         world.wait_for(30 * SECOND, |world| (0..3).any(|node| has_name(world, node)));
+    }
+}
+
+#[test]
+fn leader_that_delays_a_few_calls_a_little_hands_over() {
+    for seed in seeds(10) {
+        let mut world = three_hosts(seed);
+        let (leader, client) = (world.leader(), world.client());
+        let mut is_named = false;
+        for item in 0..160 {
+            world.pause_worker(leader, true);
+            let item = vec![Value::from(item)];
+            let call = world.submit(client, object(&LIST.class, "light"), "append", item);
+            world.run_for(SECOND * 8 / 100);
+            world.pause_worker(leader, false);
+            world.wait_for_result(call).unwrap();
+            world.run_for(SECOND * 17 / 100);
+            is_named |= names(&world, leader) == ["slow_worker"];
+        }
+        assert!(is_named && !world.leads(leader), "seed {seed}");
     }
 }
 

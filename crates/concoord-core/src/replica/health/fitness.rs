@@ -38,6 +38,11 @@ const SLOW_LOAD: f32 = 0.5;
 const SLOW_WORKER_FACTOR: f32 = 3.0;
 const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
 
+/// A lighter load suffices if it consists of [long waits](LONG_WAIT), and lasts longer. Short steps are no
+/// evidence then, since a leader runs them in smaller batches.
+const LIGHT_LOAD: f32 = 0.15;
+const LIGHT_LOAD_TIME: Duration = Duration::from_secs(10);
+
 /// A worker has caught up if it lacks at most so many entries. A slow one is never quite level.
 const NEAR_ENTRIES: u64 = 32;
 
@@ -99,6 +104,15 @@ impl Load {
     /// Returns the share that steps have taken at least.
     fn lowest(&self) -> f32 {
         self.stepping.max(self.waiting - self.other_work)
+    }
+
+    fn is_heavy(&self) -> bool {
+        self.lowest() >= SLOW_LOAD
+    }
+
+    /// Whether a comparison with another worker means anything.
+    fn is_significant(&self) -> bool {
+        self.is_heavy() || self.waiting - self.other_work >= LIGHT_LOAD
     }
 
     /// Returns the share that steps have taken at most.
@@ -255,16 +269,17 @@ impl Fitness {
         if self.worker_behind() >= BEHIND {
             return Some(HostFault::WorkerBehind(self.worker_behind()));
         }
-        let has_lasted = self.heavier_since.is_some_and(|since| now >= since + SLOW_WORKER_TIME);
+        let needed = if self.load.is_heavy() { SLOW_WORKER_TIME } else { LIGHT_LOAD_TIME };
+        let has_lasted = self.heavier_since.is_some_and(|since| now >= since + needed);
         if has_lasted { self.slowness(facts).map(HostFault::SlowWorker) } else { None }
     }
 
     /// Returns the factor by which the load exceeds that of a worker that keeps up, if that is large.
     fn slowness(&self, facts: Facts<'_>) -> Option<u32> {
         let lightest = workers(facts).filter_map(|worker| worker.load_percent).min()?;
-        let load = self.load.lowest();
-        let factor = 100.0 * load / f32::from(lightest.max(1));
-        let is_slow = self.has_caught_up && load >= SLOW_LOAD && factor >= SLOW_WORKER_FACTOR;
+        let factor = 100.0 * self.load.lowest() / f32::from(lightest.max(1));
+        let is_slow =
+            self.has_caught_up && self.load.is_significant() && factor >= SLOW_WORKER_FACTOR;
         if is_slow { Some(factor as u32) } else { None }
     }
 }
