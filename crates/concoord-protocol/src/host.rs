@@ -84,9 +84,11 @@ impl HostFault {
 impl fmt::Display for HostFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WorkerBehind(time) => {
-                write!(f, "its worker is slower than the others, and {} behind", Rounded(*time))
-            }
+            Self::WorkerBehind(time) => write!(
+                f,
+                "its worker is slower than the others or has just started, and is {} behind",
+                Rounded(*time)
+            ),
             Self::SlowWorker(factor) => {
                 write!(f, "its worker is slower than the others, by a factor of {factor}")
             }
