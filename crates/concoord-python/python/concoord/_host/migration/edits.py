@@ -87,7 +87,8 @@ class Edit:
             reasons.append("it has lost its last migration")
         if self._added:
             listed = (f"{name} = {it.text:.{SHOWN_CHARS_MAX}}" for name, it in self._added.items())
-            reasons.append(f"objects get the new attributes that they lack ({', '.join(listed)})")
+            lack = "still lack after the migrations" if self._new_numbers else "lack"
+            reasons.append(f"objects get the new attributes that they {lack} ({', '.join(listed)})")
         return reasons
 
     def check_numbers(self) -> None:
