@@ -23,6 +23,9 @@ use crate::error::MissingClass;
 use crate::replica::base::{Facts, Phase};
 use crate::replica::readiness::{NotReady, text};
 
+const TWO_CLUSTERS: &str = "these are two clusters, which can't be merged. To keep one, stop the \
+    replicas of the other, move their data folders away, and start them again";
+
 /// Returns the hello for a connection of that purpose.
 pub(super) fn hello(purpose: Purpose, facts: Facts<'_>) -> PeerHello {
     PeerHello {
@@ -97,7 +100,7 @@ pub(super) fn check_hello(
             };
             let own = view.cluster;
             let other = theirs.cluster;
-            Welcome::Refused(format!("this is cluster {own}, not {other}, {why}"))
+            Welcome::Refused(format!("this is cluster {own}, not {other}, {why}: {TWO_CLUSTERS}"))
         }
     }
 }
@@ -199,10 +202,14 @@ fn refuse_other_classes(hello: &PeerHello, facts: Facts<'_>) -> Option<Welcome> 
         (Some(view), Some(theirs)) => view.cluster != theirs.cluster,
     };
     if must_match && hello.class != class {
+        let advice = if facts.joined_view().is_some() && hello.view_id.is_some() {
+            TWO_CLUSTERS.into()
+        } else {
+            format!("join it with `-o {class}`, or start a cluster for the other class without -b")
+        };
+        let theirs = &hello.class;
         return Some(Welcome::Refused(format!(
-            "this cluster hosts {class}, not {}: join it with `-o {class}`, or start a cluster for \
-             the other class without -b",
-            hello.class
+            "this cluster hosts {class}, not {theirs}: {advice}"
         )));
     }
     let is_joining = hello.view_id.is_none() && !hello.member.witness;

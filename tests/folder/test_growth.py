@@ -1,0 +1,36 @@
+"""A copy of a folder becomes a cluster, by the steps of the guide to production."""
+
+import shutil
+
+import pytest
+from support.cluster import DURABLE, Cluster
+from support.folders import OPEN
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture
+def hosts(project, tmp_path_factory):
+    """Three hosts. The first has a copy of the folder, and none has started."""
+    project.output(f"{OPEN}\ncart.add('tea')")
+    with Cluster(tmp_path_factory.mktemp("hosts"), DURABLE, "-oshop.Cart", size=3) as hosts:
+        hosts.environment.clear()  # the key of the folder
+        shutil.copy(project.folder / "shop.py", hosts.folder)
+        shutil.copytree(project.data, hosts.folder / "0")
+        yield hosts
+
+
+def test_two_hosts_join_the_one_with_the_folder(hosts):
+    hosts.serve([0])
+    hosts.serve([1, 2])
+    hosts.until(lambda: hosts.status()["health"]["survives_failures"] == 1)
+    hosts.kill(0)
+    assert hosts.ask("call", "--class=shop.Cart", "--name=ada", "add", '["jam"]') == "2\n"
+
+
+def test_host_with_the_folder_says_what_to_do_if_the_others_have_founded_a_cluster(hosts):
+    hosts.replicas.append(hosts.spawn("placeholder", "true"))
+    hosts.serve([1, 2])
+    late = hosts.launch(0, "replica", "-b", hosts.bootstrap)
+    hosts.until(lambda: "these are two clusters" in hosts.log(0))
+    assert late.wait(20) != 0
