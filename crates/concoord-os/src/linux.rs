@@ -146,7 +146,8 @@ fn start_time(pid: u32) -> Option<u64> {
     /// Field 22 of proc_pid_stat(5), counted from the third one, which follows the command name in
     /// parentheses.
     const FIELD: usize = 22 - 3;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // qemu invents `/proc/PID/stat` for its own process. A living one would then seem to have ended.
+    let stat = fs::read_to_string(format!("/proc/{pid}/task/{pid}/stat")).ok()?;
     let (_, fields) = stat.rsplit_once(')')?;
     fields.split_whitespace().nth(FIELD)?.parse().ok()
 }
