@@ -201,23 +201,56 @@ fn each_fault_is_named() {
     }
 }
 
+/// Makes four calls a second. Each waits 80 ms for the workers of some nodes.
+fn delay_calls(world: &mut World, seconds: i64, mut nodes: impl FnMut(&World) -> Vec<usize>) {
+    let client = world.client();
+    for item in 0..4 * seconds {
+        let paused = nodes(world);
+        for node in &paused {
+            world.pause_worker(*node, true);
+        }
+        let call =
+            world.submit(client, object(&LIST.class, "light"), "append", vec![Value::Int(item)]);
+        world.run_for(SECOND * 8 / 100);
+        for node in paused {
+            world.pause_worker(node, false);
+        }
+        world.wait_for_result(call).unwrap();
+        world.run_for(SECOND * 17 / 100);
+    }
+}
+
 #[test]
 fn leader_that_delays_a_few_calls_a_little_hands_over() {
     for seed in seeds(10) {
         let mut world = three_hosts(seed);
-        let (leader, client) = (world.leader(), world.client());
+        let leader = world.leader();
         let mut is_named = false;
-        for item in 0..160 {
-            world.pause_worker(leader, true);
-            let item = vec![Value::from(item)];
-            let call = world.submit(client, object(&LIST.class, "light"), "append", item);
-            world.run_for(SECOND * 8 / 100);
-            world.pause_worker(leader, false);
-            world.wait_for_result(call).unwrap();
-            world.run_for(SECOND * 17 / 100);
-            is_named |= names(&world, leader) == ["slow_worker"];
-        }
+        delay_calls(&mut world, 40, |world| {
+            is_named |= names(world, leader) == ["slow_worker"];
+            vec![leader]
+        });
         assert!(is_named && !world.leads(leader), "seed {seed}");
+    }
+}
+
+#[test]
+fn role_stays_if_all_workers_delay_a_few_calls() {
+    for seed in seeds(10) {
+        let mut world = three_hosts(seed);
+        let term = world.term();
+        delay_calls(&mut world, 40, |_| vec![0, 1, 2]);
+        assert_eq!(world.term(), term, "seed {seed}");
+    }
+}
+
+#[test]
+fn role_does_not_circle_if_each_leader_delays_a_few_calls() {
+    for seed in seeds(10) {
+        let mut world = three_hosts(seed);
+        let term = world.term();
+        delay_calls(&mut world, 120, |world| (0..3).filter(|node| world.leads(*node)).collect());
+        assert!(world.term() <= term + 3, "seed {seed}");
     }
 }
 

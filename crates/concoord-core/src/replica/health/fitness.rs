@@ -43,6 +43,10 @@ const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
 const LIGHT_LOAD: f32 = 0.15;
 const LIGHT_LOAD_TIME: Duration = Duration::from_secs(10);
 
+/// Such waits may come with the role, as under a limit of processor time. So a replica that has had this
+/// fault ignores them for this time while it leads. Otherwise the role would circle.
+const LIGHT_LOAD_PAUSE: Duration = Duration::from_mins(10);
+
 /// A worker has caught up if it lacks at most so many entries. A slow one is never quite level.
 const NEAR_ENTRIES: u64 = 32;
 
@@ -72,8 +76,7 @@ pub(super) struct Fitness {
     /// Whether the worker has been level with those that are heard, since this replica started or returned.
     has_caught_up: bool,
     load: Load,
-    /// Since when the load has been much higher than another.
-    heavier_since: Option<Duration>,
+    excess: Excess,
     writes: VecDeque<Write>,
     /// The fault, and when it was last observed.
     fault: Option<(HostFault, Duration)>,
@@ -106,18 +109,41 @@ impl Load {
         self.stepping.max(self.waiting - self.other_work)
     }
 
-    fn is_heavy(&self) -> bool {
-        self.lowest() >= SLOW_LOAD
-    }
-
-    /// Whether a comparison with another worker means anything.
-    fn is_significant(&self) -> bool {
-        self.is_heavy() || self.waiting - self.other_work >= LIGHT_LOAD
-    }
-
     /// Returns the share that steps have taken at most.
     fn highest(&self) -> f32 {
         self.stepping.max(self.waiting)
+    }
+}
+
+/// For how long the load has been much higher than that of another worker.
+#[derive(Default)]
+struct Excess {
+    heavy_since: Option<Duration>,
+    light_since: Option<Duration>,
+    leader_ignores_light_until: Duration,
+}
+
+impl Excess {
+    /// `load` is `None` unless it is that much higher now.
+    fn update(&mut self, load: Option<&Load>, is_leader: bool, now: Duration) {
+        let is_heavy = load.is_some_and(|load| load.lowest() >= SLOW_LOAD);
+        self.heavy_since = is_heavy.then(|| self.heavy_since.unwrap_or(now));
+
+        let is_light = load.is_some_and(|load| load.waiting - load.other_work >= LIGHT_LOAD);
+        if !is_light && self.has_light_lasted(now) {
+            self.leader_ignores_light_until = now + LIGHT_LOAD_PAUSE;
+        }
+        let is_ignored = is_leader && now < self.leader_ignores_light_until;
+        self.light_since = (is_light && !is_ignored).then(|| self.light_since.unwrap_or(now));
+    }
+
+    fn has_lasted(&self, now: Duration) -> bool {
+        self.has_light_lasted(now)
+            || self.heavy_since.is_some_and(|since| now >= since + SLOW_WORKER_TIME)
+    }
+
+    fn has_light_lasted(&self, now: Duration) -> bool {
+        self.light_since.is_some_and(|since| now >= since + LIGHT_LOAD_TIME)
     }
 }
 
@@ -238,11 +264,8 @@ impl Fitness {
         if self.log_behind(now) >= BEHIND {
             self.has_caught_up = false;
         }
-        if self.slowness(facts).is_none() {
-            self.heavier_since = None;
-        } else {
-            self.heavier_since.get_or_insert(now);
-        }
+        let load = self.slowness(facts).map(|_| &self.load);
+        self.excess.update(load, facts.is_serving_leader(), now);
 
         match self.observed_fault(disk, facts) {
             Some(fault) => self.fault = Some((fault, now)),
@@ -269,17 +292,14 @@ impl Fitness {
         if self.worker_behind() >= BEHIND {
             return Some(HostFault::WorkerBehind(self.worker_behind()));
         }
-        let needed = if self.load.is_heavy() { SLOW_WORKER_TIME } else { LIGHT_LOAD_TIME };
-        let has_lasted = self.heavier_since.is_some_and(|since| now >= since + needed);
-        if has_lasted { self.slowness(facts).map(HostFault::SlowWorker) } else { None }
+        self.slowness(facts).filter(|_| self.excess.has_lasted(now)).map(HostFault::SlowWorker)
     }
 
     /// Returns the factor by which the load exceeds that of a worker that keeps up, if that is large.
     fn slowness(&self, facts: Facts<'_>) -> Option<u32> {
         let lightest = workers(facts).filter_map(|worker| worker.load_percent).min()?;
         let factor = 100.0 * self.load.lowest() / f32::from(lightest.max(1));
-        let is_slow =
-            self.has_caught_up && self.load.is_significant() && factor >= SLOW_WORKER_FACTOR;
+        let is_slow = self.has_caught_up && factor >= SLOW_WORKER_FACTOR;
         if is_slow { Some(factor as u32) } else { None }
     }
 }
