@@ -170,6 +170,11 @@ class Diary:
     def count_at(self, hour):
         return concoord.count(Diary.by_start, "D", at(hour))
 
+    @concoord.atomic
+    def count_at_any(self, hour):
+        times = [at(hour).replace(month=7), at(hour)]
+        return concoord.count(Diary.by_start, "D", concoord.any_of(times))
+
     @concoord.readonly
     def found_again(self):
         rows = concoord.find(Diary.by_start)

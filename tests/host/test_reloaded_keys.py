@@ -159,7 +159,9 @@ def test_local_time_of_a_moved_key_warns_its_caller(diary, capfd, method, hours,
     assert ("stored under other rules of its time zone" in capfd.readouterr().err) == warns
 
 
-@pytest.mark.parametrize("method", ["has_slot", "count_at", "slots_from", "count_from"])
+@pytest.mark.parametrize(
+    "method", ["has_slot", "count_at", "count_at_any", "slots_from", "count_from"]
+)
 @pytest.mark.parametrize(("before", "now"), [(-4.5, -4), (8, 11), (-11, 13)])
 def test_key_long_after_a_large_change_warns_its_caller(diary, capfd, method, before, now):
     with diary(before) as old:
@@ -173,12 +175,23 @@ def test_key_long_after_a_large_change_warns_its_caller(diary, capfd, method, be
     assert "stored under other rules of its time zone" in capfd.readouterr().err
 
 
-def test_key_of_a_corrected_past_is_looked_for_at_any_offset():
-    def key(hours):
-        zone = ZoneInfo.from_file(io.BytesIO(zone_file(hours, hours)))
-        return (datetime(1994, 7, 1, tzinfo=zone),)
+def midnight(year, hours):
+    return datetime(year, 7, 1, tzinfo=ZoneInfo.from_file(io.BytesIO(zone_file(hours, hours))))
 
-    assert zoned_keys.joined(key(6)) in zoned_keys.earlier_sort_keys(key(0))
+
+@pytest.mark.parametrize(
+    ("year", "before", "now"),
+    [
+        (1975, [-11.5], [-11]),
+        (1990, [1], [3]),
+        (2027, [1, 9], [2, 9]),
+        (2027, [1, 9], [1, 8]),
+        (1999, [-11, 14], [-12, 12]),
+    ],
+)
+def test_each_time_in_a_key_may_have_moved_on_its_own(year, before, now):
+    old, new = (tuple(midnight(year, it) for it in offsets) for offsets in (before, now))
+    assert zoned_keys.joined(old) in zoned_keys.earlier_sort_keys(new)
 
 
 def test_entry_that_moves_onto_a_taken_key_warns_its_caller(diary, capfd):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import index_key, sort_key
@@ -146,7 +147,8 @@ def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: 
         key_kinds.warn(f"a search in {index}", clash)
     if AWARE in prefix + b"".join(map(sort_key, bounds)):
         keys = Keys(f"the index {index}", entries, lambda pair: pair[1])
-        keys.check_lookup(values)
+        for each in itertools.product(*(it if type(it) is list else [it] for it in search.values)):
+            keys.check_lookup(each)
         for bound in bounds:
             keys.check_bound(values, bound)
     for condition in _conditions(search):

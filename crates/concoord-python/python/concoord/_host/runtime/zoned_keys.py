@@ -18,7 +18,7 @@ from concoord._host import caller_warnings, rules
 from concoord._values.sort_kinds import MICROSECOND, Kind, local_microseconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from concoord._concoord import RecordRange
 
@@ -31,9 +31,13 @@ _NO_TIME = datetime.timedelta()
 _HOUR = datetime.timedelta(hours=1)
 _HISTORY_YEARS = range(1970, 2040)
 
+_CORRECTIONS = (_HOUR,)
+_EARLY_CORRECTIONS = _HOUR / 2, _HOUR, 2 * _HOUR
 _SETTLED_SINCE_YEAR = 2000
-"""The time zone database still corrects earlier years, to any offset."""
-_ANY_OFFSET = frozenset(it * _HOUR / 2 for it in range(-24, 29))
+"""The time zone database has made larger corrections only for the years before."""
+
+_TIMES_MAX = 3
+"""Each further time in a key multiplies the places where it may be."""
 
 _NEAR_KEYS_MAX = 16
 """So many keys are checked on each side of a bound."""
@@ -77,7 +81,7 @@ class Keys(NamedTuple):
 
     def check_lookup(self, values: tuple[Any, ...]) -> None:
         """Warn if new rules have moved a key that begins with these moments or local times."""
-        if not _movable_time(values):
+        if not _movable_times(values):
             return
         # The neighbours matter only if the key itself is absent.
         found = self._first(joined(values))
@@ -115,32 +119,38 @@ class Keys(NamedTuple):
 
 def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
     """Return the sort keys that these local times have probably had under older rules."""
-    if not (zoned := _movable_time(values)):
-        return []
+    times = _movable_times(values)
     try:
-        return [joined(_shifted(values, it)) for it in sorted(_likely_shifts(zoned)) if it]
+        choices = itertools.product(*([it, *_earlier_moments(it)] for it in times))
+        next(choices)  # none has moved
+        moved = (dict(zip(map(id, times), it, strict=True)) for it in choices)
+        return [joined(_replaced(values, it)) for it in moved]
     except (ValueError, OverflowError):  # near the ends of the calendar
         return []
 
 
-def _movable_time(values: tuple[Any, ...]) -> datetime.datetime | None:
-    return _first_with_rules(values) if rules.current.survives_zone_changes else None
+def _movable_times(values: tuple[Any, ...]) -> list[datetime.datetime]:
+    if not rules.current.survives_zone_changes:
+        return []
+    return list(itertools.islice(_times_with_rules(values), _TIMES_MAX))
 
 
-def _first_with_rules(key: Any) -> datetime.datetime | None:
+def _times_with_rules(key: Any) -> Iterator[datetime.datetime]:
     if isinstance(key, tuple):
-        return next(filter(None, map(_first_with_rules, key)), None)
-    zone = key.tzinfo if isinstance(key, datetime.datetime) else None
-    return None if zone is None or type(zone).__name__ in _FIXED_ZONES else key
+        for part in key:
+            yield from _times_with_rules(part)
+    elif _has_zone(key) and type(key.tzinfo).__name__ not in _FIXED_ZONES:
+        yield key
 
 
-def _likely_shifts(key: datetime.datetime) -> set[datetime.timedelta]:
-    """Return how far the moment of a local time may have been from its present one."""
-    offsets = _offsets_of(key.tzinfo) if isinstance(key.tzinfo, zoneinfo.ZoneInfo) else frozenset()
-    if key.year < _SETTLED_SINCE_YEAR:
-        offsets |= _ANY_OFFSET
-    present = key.utcoffset() or _NO_TIME
-    return {_HOUR, -_HOUR, *(present - it for it in offsets)}
+def _earlier_moments(time: datetime.datetime) -> list[datetime.datetime]:
+    """Return a local time with each other offset that older rules may have given it."""
+    present = time.utcoffset() or _NO_TIME
+    corrections = _CORRECTIONS if time.year >= _SETTLED_SINCE_YEAR else _EARLY_CORRECTIONS
+    offsets = {present + sign * it for it in corrections for sign in (1, -1)}
+    if isinstance(time.tzinfo, zoneinfo.ZoneInfo):
+        offsets |= _offsets_of(time.tzinfo)
+    return [time.replace(tzinfo=datetime.timezone(it)) for it in sorted(offsets - {present})]
 
 
 @functools.lru_cache(maxsize=1024)
@@ -151,12 +161,10 @@ def _offsets_of(zone: zoneinfo.ZoneInfo) -> frozenset[datetime.timedelta]:
     return frozenset(it.utcoffset() or _NO_TIME for it in times)
 
 
-def _shifted(key: Any, shift: datetime.timedelta) -> Any:
+def _replaced(key: Any, by_id: dict[int, datetime.datetime]) -> Any:
     if isinstance(key, tuple):
-        return tuple(_shifted(it, shift) for it in key)
-    if _first_with_rules(key):
-        return key.replace(tzinfo=datetime.timezone((key.utcoffset() or _NO_TIME) - shift))
-    return key
+        return tuple(_replaced(it, by_id) for it in key)
+    return by_id.get(id(key), key)
 
 
 def joined(values: tuple[Any, ...]) -> bytes:
