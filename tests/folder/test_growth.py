@@ -1,4 +1,4 @@
-"""A copy of a folder becomes a cluster, by the steps of the guide to production."""
+"""A folder becomes a cluster, by the steps of the guide to production."""
 
 import shutil
 
@@ -11,12 +11,13 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture
 def hosts(project, tmp_path_factory):
-    """Three hosts. The first has a copy of the folder, and none has started."""
+    """Three hosts. The first has the folder, and none has started."""
     project.output(f"{OPEN}\ncart.add('tea')")
-    with Cluster(tmp_path_factory.mktemp("hosts"), DURABLE, "-oshop.Cart", size=3) as hosts:
+    options = DURABLE, "-oshop.Cart", "-oconcoord.object.jobs.Jobs", "--archive=archive"
+    with Cluster(tmp_path_factory.mktemp("hosts"), *options, size=3) as hosts:
         hosts.environment.clear()  # the key of the folder
         shutil.copy(project.folder / "shop.py", hosts.folder)
-        shutil.copytree(project.data, hosts.folder / "0")
+        shutil.move(project.data, hosts.folder / "0")
         yield hosts
 
 

@@ -23,8 +23,8 @@ use crate::error::MissingClass;
 use crate::replica::base::{Facts, Phase};
 use crate::replica::readiness::{NotReady, text};
 
-const TWO_CLUSTERS: &str = "these are two clusters, which can't be merged. To keep one, stop the \
-    replicas of the other, move their data folders away, and start them again";
+const TWO_CLUSTERS: &str = "these are two clusters, which can't be merged. Choose the one with \
+    your data. Stop the replicas of the other, move their data folders away, and start them again";
 
 /// Returns the hello for a connection of that purpose.
 pub(super) fn hello(purpose: Purpose, facts: Facts<'_>) -> PeerHello {
