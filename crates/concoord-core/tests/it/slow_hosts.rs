@@ -245,12 +245,12 @@ fn role_stays_if_all_workers_delay_a_few_calls() {
 }
 
 #[test]
-fn role_does_not_circle_if_each_leader_delays_a_few_calls() {
+fn role_circles_only_once_in_minutes_if_each_leader_delays_a_few_calls() {
     for seed in seeds(10) {
         let mut world = three_hosts(seed);
         let term = world.term();
         delay_calls(&mut world, 120, |world| (0..3).filter(|node| world.leads(*node)).collect());
-        assert!(world.term() <= term + 3, "seed {seed}");
+        assert!((term + 1..=term + 3).contains(&world.term()), "seed {seed}");
     }
 }
 

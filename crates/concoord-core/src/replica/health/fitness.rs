@@ -43,8 +43,8 @@ const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
 const LIGHT_LOAD: f32 = 0.15;
 const LIGHT_LOAD_TIME: Duration = Duration::from_secs(10);
 
-/// Such waits may come with the role, as under a limit of processor time. So a replica that has had this
-/// fault ignores them for this time while it leads. Otherwise the role would circle.
+/// Long waits may come with the role, as under a limit of processor time. So a replica that has handed over
+/// because of a light load does not do that again for this time. Otherwise the role would move all the time.
 const LIGHT_LOAD_PAUSE: Duration = Duration::from_mins(10);
 
 /// A worker has caught up if it lacks at most so many entries. A slow one is never quite level.
@@ -120,6 +120,7 @@ impl Load {
 struct Excess {
     heavy_since: Option<Duration>,
     light_since: Option<Duration>,
+    was_leader: bool,
     leader_ignores_light_until: Duration,
 }
 
@@ -130,7 +131,8 @@ impl Excess {
         self.heavy_since = is_heavy.then(|| self.heavy_since.unwrap_or(now));
 
         let is_light = load.is_some_and(|load| load.waiting - load.other_work >= LIGHT_LOAD);
-        if !is_light && self.has_light_lasted(now) {
+        let has_handed_over = std::mem::replace(&mut self.was_leader, is_leader) && !is_leader;
+        if has_handed_over && self.has_light_lasted(now) {
             self.leader_ignores_light_until = now + LIGHT_LOAD_PAUSE;
         }
         let is_ignored = is_leader && now < self.leader_ignores_light_until;
