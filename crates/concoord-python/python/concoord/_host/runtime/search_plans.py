@@ -19,6 +19,9 @@ from concoord._search import Search, check_none
 if TYPE_CHECKING:
     from concoord._concoord import RecordRange
 
+_CHECKED_RANGES_MAX = 8
+"""So many ranges of an `any_of` are checked for moved keys at their bounds."""
+
 
 class Filter(NamedTuple):
     """A condition of `where`."""
@@ -133,6 +136,19 @@ def _whole_attributes(index: Index) -> list[str | None]:
     return [None if at == index.each_position else it for at, it in enumerate(index.attributes)]
 
 
+def _check_zones(index: Index, search: Search, entries: RecordRange, bounds: list[Any]) -> None:
+    """Warn if new rules of a time zone have moved a key that the search may mean."""
+    choices = [it if type(it) is list else [it] for it in search.values]
+    examples = (next((it for it in each if it is not None), None) for each in choices)
+    if AWARE not in joined(tuple(examples)) + b"".join(map(sort_key, bounds)):
+        return
+    keys = Keys(f"the index {index}", entries, lambda pair: pair[1])
+    for number, values in enumerate(itertools.product(*choices)):
+        keys.check_lookup(values)
+        for bound in bounds if number < _CHECKED_RANGES_MAX else ():
+            keys.check_bound(values, bound)
+
+
 def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: bool) -> None:
     """Warn of values that don't fit the stored keys, and refuse such bounds."""
     if search.has_texts or any(it == [] for it in search.values if type(it) is list):
@@ -145,12 +161,7 @@ def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: 
         check_bound(entries, prefix, bound, lambda pair: pair[1][len(values)])
     if prefix and is_empty and (clash := entries.clash(prefix)):
         key_kinds.warn(f"a search in {index}", clash)
-    if AWARE in prefix + b"".join(map(sort_key, bounds)):
-        keys = Keys(f"the index {index}", entries, lambda pair: pair[1])
-        for each in itertools.product(*(it if type(it) is list else [it] for it in search.values)):
-            keys.check_lookup(each)
-        for bound in bounds:
-            keys.check_bound(values, bound)
+    _check_zones(index, search, entries, bounds)
     for condition in _conditions(search):
         other = index_named(index.owner, condition.index_name)
         check_keys(other, condition, entries_of(other), is_empty=is_empty)

@@ -36,9 +36,6 @@ _EARLY_CORRECTIONS = _HOUR / 2, _HOUR, 2 * _HOUR
 _SETTLED_SINCE_YEAR = 2000
 """The time zone database has made larger corrections only for the years before."""
 
-_TIMES_MAX = 3
-"""Each further time in a key multiplies the places where it may be."""
-
 _NEAR_KEYS_MAX = 16
 """So many keys are checked on each side of a bound."""
 
@@ -120,37 +117,55 @@ class Keys(NamedTuple):
 def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
     """Return the sort keys that these local times have probably had under older rules."""
     times = _movable_times(values)
+    found = []
     try:
-        choices = itertools.product(*([it, *_earlier_moments(it)] for it in times))
-        next(choices)  # none has moved
-        moved = (dict(zip(map(id, times), it, strict=True)) for it in choices)
-        return [joined(_replaced(values, it)) for it in moved]
+        shifts = [_likely_shifts(it) for it in times]
+        for group in _groups(times):
+            for shift in sorted(set.intersection(*(shifts[at] for at in group))):
+                moved = (_shifted(it, shift) if at in group else it for at, it in enumerate(times))
+                found.append(joined(_replaced(values, moved)))
     except (ValueError, OverflowError):  # near the ends of the calendar
         return []
+    return found
 
 
 def _movable_times(values: tuple[Any, ...]) -> list[datetime.datetime]:
-    if not rules.current.survives_zone_changes:
-        return []
-    return list(itertools.islice(_times_with_rules(values), _TIMES_MAX))
+    return list(_times_with_rules(values)) if rules.current.survives_zone_changes else []
 
 
 def _times_with_rules(key: Any) -> Iterator[datetime.datetime]:
     if isinstance(key, tuple):
         for part in key:
             yield from _times_with_rules(part)
-    elif _has_zone(key) and type(key.tzinfo).__name__ not in _FIXED_ZONES:
+    elif _has_rules(key):
         yield key
 
 
-def _earlier_moments(time: datetime.datetime) -> list[datetime.datetime]:
-    """Return a local time with each other offset that older rules may have given it."""
-    present = time.utcoffset() or _NO_TIME
+def _has_rules(value: Any) -> bool:
+    return _has_zone(value) and type(value.tzinfo).__name__ not in _FIXED_ZONES
+
+
+def _groups(times: list[datetime.datetime]) -> list[tuple[int, ...]]:
+    """Return the positions that may have moved together: each alone, those of a zone, and all."""
+    positions = range(len(times))
+    zones = [getattr(it.tzinfo, "key", None) for it in times]
+    groups = {(at,) for at in positions} | {tuple(positions)}
+    groups |= {tuple(at for at in positions if zones[at] == it) for it in zones}
+    return sorted(groups - {()})
+
+
+def _likely_shifts(time: datetime.datetime) -> set[datetime.timedelta]:
+    """Return by how much the offset of a local time may have differed under older rules."""
     corrections = _CORRECTIONS if time.year >= _SETTLED_SINCE_YEAR else _EARLY_CORRECTIONS
-    offsets = {present + sign * it for it in corrections for sign in (1, -1)}
+    shifts = {sign * it for it in corrections for sign in (1, -1)}
     if isinstance(time.tzinfo, zoneinfo.ZoneInfo):
-        offsets |= _offsets_of(time.tzinfo)
-    return [time.replace(tzinfo=datetime.timezone(it)) for it in sorted(offsets - {present})]
+        present = time.utcoffset() or _NO_TIME
+        shifts |= {it - present for it in _offsets_of(time.tzinfo) if it != present}
+    return shifts
+
+
+def _shifted(time: datetime.datetime, shift: datetime.timedelta) -> datetime.datetime:
+    return time.replace(tzinfo=datetime.timezone((time.utcoffset() or _NO_TIME) + shift))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -161,10 +176,10 @@ def _offsets_of(zone: zoneinfo.ZoneInfo) -> frozenset[datetime.timedelta]:
     return frozenset(it.utcoffset() or _NO_TIME for it in times)
 
 
-def _replaced(key: Any, by_id: dict[int, datetime.datetime]) -> Any:
+def _replaced(key: Any, times: Iterator[datetime.datetime]) -> Any:
     if isinstance(key, tuple):
-        return tuple(_replaced(it, by_id) for it in key)
-    return by_id.get(id(key), key)
+        return tuple(_replaced(it, times) for it in key)
+    return next(times) if _has_rules(key) else key
 
 
 def joined(values: tuple[Any, ...]) -> bytes:
