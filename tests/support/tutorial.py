@@ -15,7 +15,9 @@ import socket
 import struct
 import subprocess
 import sys
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 PORTS = (14000, 14001)
@@ -82,6 +84,22 @@ def run(code: str) -> None:
     test.globs["c"].close()
 
 
+def await_two_voters() -> None:
+    """Without `-b`, a replica on a slow machine serves alone until its old cluster greets it."""
+
+    def is_whole(port: int) -> bool:
+        with suppress(OSError), closing(HTTPConnection("127.0.0.1", port, timeout=5)) as link:
+            link.request("GET", "/metrics")
+            lines = link.getresponse().read().decode().splitlines()
+            return {"concoord_voters 2", "concoord_ready 1"} <= set(lines)
+        return False
+
+    deadline = time.monotonic() + 60
+    while not (is_whole(14000) and is_whole(14001)):
+        assert time.monotonic() < deadline, "the restarted replica has not joined"
+        time.sleep(0.05)
+
+
 def run_page() -> None:
     """Run the page of the manual that has these commands."""
     with ExitStack() as stack:
@@ -103,6 +121,7 @@ def main() -> None:
             run(RESET)
             if index == 0:
                 replicas[index] = start(stack, command)
+                await_two_voters()
                 run(RESET)
 
 
