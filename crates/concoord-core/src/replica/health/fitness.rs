@@ -128,7 +128,7 @@ impl Excess {
     /// `load` is `None` unless it is that much higher now.
     fn update(&mut self, load: Option<&Load>, is_leader: bool, now: Duration) {
         let is_heavy = load.is_some_and(|load| load.lowest() >= SLOW_LOAD);
-        self.heavy_since = is_heavy.then(|| self.heavy_since.unwrap_or(now));
+        self.heavy_since = if is_heavy { self.heavy_since.or(Some(now)) } else { None };
 
         let is_light = load.is_some_and(|load| load.waiting - load.other_work >= LIGHT_LOAD);
         let has_handed_over = std::mem::replace(&mut self.was_leader, is_leader) && !is_leader;
@@ -136,7 +136,8 @@ impl Excess {
             self.leader_ignores_light_until = now + LIGHT_LOAD_PAUSE;
         }
         let is_ignored = is_leader && now < self.leader_ignores_light_until;
-        self.light_since = (is_light && !is_ignored).then(|| self.light_since.unwrap_or(now));
+        self.light_since =
+            if is_light && !is_ignored { self.light_since.or(Some(now)) } else { None };
     }
 
     fn has_lasted(&self, now: Duration) -> bool {
@@ -266,7 +267,7 @@ impl Fitness {
         if self.log_behind(now) >= BEHIND {
             self.has_caught_up = false;
         }
-        let load = self.slowness(facts).map(|_| &self.load);
+        let load = if self.slowness(facts).is_some() { Some(&self.load) } else { None };
         self.excess.update(load, facts.is_serving_leader(), now);
 
         match self.observed_fault(disk, facts) {
@@ -294,7 +295,11 @@ impl Fitness {
         if self.worker_behind() >= BEHIND {
             return Some(HostFault::WorkerBehind(self.worker_behind()));
         }
-        self.slowness(facts).filter(|_| self.excess.has_lasted(now)).map(HostFault::SlowWorker)
+        if self.excess.has_lasted(now) {
+            self.slowness(facts).map(HostFault::SlowWorker)
+        } else {
+            None
+        }
     }
 
     /// Returns the factor by which the load exceeds that of a worker that keeps up, if that is large.
