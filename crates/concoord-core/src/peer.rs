@@ -130,6 +130,8 @@ pub struct Pulse {
     pub disk_needs: Refusing,
     /// `None` if it has no worker, or that waits for a repair.
     pub worker: Option<WorkerPulse>,
+    /// The time that it uses; `None` until it has heard the clocks of a majority.
+    pub agreed_ms: Option<u64>,
 }
 
 /// How the worker of a member is doing.

@@ -48,6 +48,8 @@ pub enum HostFault {
     WrongClock(i64),
     /// The last entry is so far ahead of the clocks. Only the leader reports this.
     TimeAhead(Duration),
+    /// Its time is so far behind that of another voter, and there is no majority for one of the two.
+    ClocksApart(Address, Duration),
 }
 
 impl HostFault {
@@ -75,7 +77,7 @@ impl HostFault {
             Self::LogBehind(_) => "log_behind",
             Self::SlowLink(..) => "slow_link",
             Self::BrokenLink(_) => "broken_link",
-            Self::WrongClock(_) => "wrong_clock",
+            Self::WrongClock(_) | Self::ClocksApart(..) => "wrong_clock",
             Self::TimeAhead(_) => "time_ahead",
         }
     }
@@ -118,6 +120,11 @@ impl fmt::Display for HostFault {
             Self::TimeAhead(time) => write!(
                 f,
                 "the cluster's time is {} ahead of the clocks, and stands still: see `concoord clock`",
+                Rounded(*time)
+            ),
+            Self::ClocksApart(other, time) => write!(
+                f,
+                "its clock is {} behind that of {other}, and no third voter says which is right",
                 Rounded(*time)
             ),
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use concoord::{Client, ObjectName, Options as ClientOptions};
-use concoord_protocol::host::{HostReport, Rounded};
+use concoord_protocol::host::{HostFault, HostReport, Rounded};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
 use serde_json::json;
@@ -89,6 +89,11 @@ fn show(options: &Options) -> Result<(), Failure> {
 }
 
 fn in_words(report: &HostReport) -> String {
+    for fault in &report.faults {
+        if let HostFault::ClocksApart(other, distance) = fault {
+            return format!("{} behind {other}", Rounded(*distance));
+        }
+    }
     let distance = Rounded(Duration::from_millis(report.clock_ahead_ms.unsigned_abs()));
     match report.clock_ahead_ms {
         _ if report.agreed_ms.is_none() => "hears no majority".into(),

@@ -139,7 +139,10 @@ fn findings_of<'a>((member, _, answer): &Answered<'a>, hosts: &Hosts<'_>) -> Vec
         text: fault.to_string(),
         is_grave: !matches!(
             fault,
-            HostFault::WrongClock(_) | HostFault::TimeAhead(_) | HostFault::FailedWorker(_)
+            HostFault::WrongClock(_)
+                | HostFault::ClocksApart(..)
+                | HostFault::TimeAhead(_)
+                | HostFault::FailedWorker(_)
         ),
     };
     reports.flat_map(|(_, report)| &report.faults).map(finding).collect()

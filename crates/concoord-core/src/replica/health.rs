@@ -242,6 +242,7 @@ impl Health {
             write_time: self.fitness.write_time(self.disk_state(facts.now())),
             disk_needs: self.disk_needs,
             worker: if has_worker { Some(self.fitness.worker_pulse(facts)) } else { None },
+            agreed_ms: facts.clock.agreed_host_ms(),
         }
     }
 

@@ -450,6 +450,42 @@ fn clock_that_is_wrong_after_an_outage_sets_no_time() {
 }
 
 #[test]
+fn two_clocks_that_drift_apart_are_named() {
+    for (drifting, step_ms) in [(0, 50), (0, -50), (1, 50), (1, -50)] {
+        let mut world = three_hosts(1);
+        world.crash(2, End::Killed);
+        for step in 1..=100 {
+            world.set_clock(drifting, step * step_ms);
+            world.run_for(SECOND / 4);
+        }
+        let (behind, ahead) =
+            if step_ms < 0 { (drifting, 1 - drifting) } else { (1 - drifting, drifting) };
+        let faults = world.host_faults(behind);
+        assert!(matches!(faults[..], [HostFault::ClocksApart(..)]), "{faults:?}");
+        assert_eq!(world.host_faults(ahead), []);
+
+        world.start(2, vec![]);
+        world.run_for(10 * SECOND);
+        let faults = world.host_faults(drifting);
+        assert!(matches!(faults[..], [HostFault::WrongClock(_)]), "{faults:?}");
+        assert_eq!(world.host_faults(1 - drifting), []);
+    }
+}
+
+#[test]
+fn of_two_clocks_only_the_one_that_has_jumped_is_named() {
+    for ahead_ms in [DAY_MS, -DAY_MS] {
+        let mut world = three_hosts(1);
+        world.crash(2, End::Killed);
+        world.run_for(5 * SECOND);
+        world.set_clock(0, ahead_ms);
+        world.run_for(5 * SECOND);
+        assert!(matches!(world.host_faults(0)[..], [HostFault::WrongClock(_)]));
+        assert_eq!(world.host_faults(1), []);
+    }
+}
+
+#[test]
 fn founder_with_a_wrong_clock_sets_no_time() {
     let mut world = World::new(0);
     world.durable = true;

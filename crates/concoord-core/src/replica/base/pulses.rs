@@ -46,6 +46,11 @@ impl Heard {
         offset_ms(self.pulse.wall_ms, self.at)
     }
 
+    /// Returns how far the time that it uses is ahead of `agreed_ms` at least, at that local time.
+    pub(crate) fn time_ahead_ms(&self, agreed_ms: u64, now: Duration) -> Option<i64> {
+        Some(offset_ms(self.pulse.agreed_ms?, self.at).saturating_sub(offset_ms(agreed_ms, now)))
+    }
+
     /// Whether its messages wait for the link.
     pub(crate) fn is_late(&self) -> bool {
         self.backlog >= CONGESTED

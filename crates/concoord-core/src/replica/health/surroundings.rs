@@ -19,7 +19,7 @@ const CONFIRMATION: Duration = Duration::from_secs(2);
 /// after each new connection, and a slow one shows only under load.
 const LINK_MEMORY: Duration = Duration::from_secs(10);
 
-/// The time of the log may be so far ahead of the clocks, since those may differ a little.
+/// The time of the log or of another voter may be so far ahead, since right clocks differ a little.
 const TIME_AHEAD_MS: u64 = 2000;
 
 #[derive(Default)]
@@ -33,6 +33,7 @@ pub(super) struct Surroundings {
 enum Subject {
     Clock,
     Time,
+    TimeOfVoters,
     LinkFrom(ReplicaId),
 }
 
@@ -100,6 +101,9 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
             symptoms.push((Subject::Time, HostFault::TimeAhead(Duration::from_millis(ahead_ms))));
         }
     }
+    if let Some(fault) = time_behind_a_voter(facts) {
+        symptoms.push((Subject::TimeOfVoters, fault));
+    }
     for (member, _) in facts.view().members.iter().filter(|(member, _)| member.id != facts.id()) {
         let address = || member.address.clone();
         let fault = match facts.pulses.of(member.id) {
@@ -110,6 +114,23 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
         symptoms.push((Subject::LinkFrom(member.id), fault));
     }
     symptoms
+}
+
+/// Of two voters whose clocks drift apart, each keeps its own: the monotonic clock of a host drifts along.
+/// The one that is behind reports it, since a late pulse can't make the other one seem ahead.
+fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
+    let agreed_ms = facts.clock.agreed_host_ms()?;
+    if !facts.view().voters().any(|voter| voter.id == facts.id()) {
+        return None;
+    }
+    facts.view().voters().find_map(|voter| {
+        let ahead_ms = facts.pulses.of(voter.id)?.time_ahead_ms(agreed_ms, facts.now())?;
+        let ahead_ms = u64::try_from(ahead_ms).ok()?;
+        if ahead_ms <= TIME_AHEAD_MS {
+            return None;
+        }
+        Some(HostFault::ClocksApart(voter.address.clone(), Duration::from_millis(ahead_ms)))
+    })
 }
 
 /// Whether another member hears that one.
