@@ -1,5 +1,6 @@
 """References between objects, and the cascades that remove children."""
 
+import itertools
 import uuid
 
 import pytest
@@ -131,10 +132,37 @@ def test_erasure_reaches_children_whoever_removes_them(db):
 def test_erasure_takes_over_the_running_cascade_of_a_removal(db):
     db.get(Desk).run([("set", "Book", f"c{it:03}", {"original": "tea"}) for it in range(900)])
     db.remove(Author, "ann")
-    concoord.remove(db.get(Author, "ann"), erase=True)
+    with pytest.warns(ConcoordWarning, match="former children keep"):
+        concoord.remove(db.get(Author, "ann"), erase=True)
     assert db.emitted(Book, "c899") == ["set"]
     db.advance(1)
     assert db.emitted(Book, "c899") == []
+
+
+def test_erasure_of_a_removed_object_warns_if_its_class_has_cascades(db, recwarn):
+    concoord.remove(db.get(Publisher, "gone"), erase=True)
+    db.get(Author, "bob").touch()
+    db.get(Desk).write("bob", 0, 400)
+    for _ in range(2):
+        concoord.remove(db.get(Author, "bob"), erase=True)
+    db.remove(Author, "ann")
+    assert not recwarn
+    concoord.remove(db.get(Author, "ann"), erase=True)
+    assert "former children keep" in str(recwarn.pop(ConcoordWarning).message)
+    assert db.emitted(Book, "tea") == ["set"]
+
+
+def test_removal_during_an_erasure_warns_if_it_has_too_many_ancestors(db, recwarn):
+    db.get(Desk).write("ann", 2, 400)
+    names = ["ann 399", *map(str, range(101))]
+    for original, name in itertools.pairwise(names):
+        db.get(Book, name).set(original=original)
+    concoord.remove(db.get(Author, "ann"), erase=True)
+    assert db.remove(Book, "100")
+    assert "over 100 ancestors" in str(recwarn.pop(ConcoordWarning).message)
+    assert db.remove(Book, "99")
+    assert (db.emitted(Book, "100"), db.emitted(Book, "99")) == (["set"], [])
+    assert not recwarn
 
 
 def test_erasure_reaches_a_grandchild_that_a_client_removes(db):

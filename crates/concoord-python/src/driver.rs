@@ -82,7 +82,7 @@ use self::maintenance::Maintenance;
 use self::objects::records::Records;
 use self::objects::saver::{Saver, Unsaved};
 use self::objects::table::Objects;
-use self::objects::{index_entries, mappings};
+use self::objects::{index_entries, mappings, references};
 use self::python::{Adopted, Host, Rules};
 use self::runner::Runner;
 use self::runner::steps::{self, Seed, Step};
@@ -166,6 +166,7 @@ impl Driver {
         self.catch_up_guards(py, work)?;
         step.add_woken()?;
         let key = called(work).and_then(|object| self.key(object));
+        let mut erased_late = None;
         if let Some(key) = &key {
             if matches!(work, HostedStep::Delete(_)) {
                 timer_calls::load_for_removal(py, &self.runner, key);
@@ -174,6 +175,9 @@ impl Driver {
             if call_of(work).method == Operation::Erase.method()
                 && matches!(work, HostedStep::Delete(_))
             {
+                if references::may_have_lost_children(self.objects(), key) {
+                    erased_late = Some(key.class.clone());
+                }
                 self.runner.begin_cascade(key, true);
                 self.runner.objects().headers().erase_below(key);
             }
@@ -195,6 +199,9 @@ impl Driver {
         };
         self.objects().learn_names(work.method_call());
         step.end_own_work(&reply)?;
+        if let Some(class) = erased_late {
+            self.runner.host().warn_of_late_erasure(py, &class.name)?;
+        }
         let mut cascades = Cascades::new(py, &self.runner);
         cascades.begin_new()?;
         if matches!(work, HostedStep::Fire(_) | HostedStep::Wake) {

@@ -46,7 +46,7 @@ use super::errors::{blocked, exception, over_quota, removed, skipped};
 use super::frames::{Entrance, Frame, Frames, Mode};
 use super::object::Object;
 use super::objects::records::Records;
-use super::objects::references::{self, OnRemove};
+use super::objects::references::{self, Ancestry, OnRemove};
 use super::objects::table::Objects;
 use super::objects::{index_entries, mappings, unloadable};
 use super::python::{Arguments, Host, ObjectWaits, Rules};
@@ -371,7 +371,11 @@ impl Runner {
         self.objects.replace(&object, None);
         unused_items::take_all_out(py, self, key, b"")?;
         self.frames().replace_open_items(key, None);
-        let is_erasure = references::has_erased_ancestor(py, &self.objects, &object)?;
+        let ancestry = references::ancestry(py, &self.objects, &object)?;
+        if ancestry == Ancestry::Unknown {
+            self.host().warn_of_distant_erasure(py, &key.class.name)?;
+        }
+        let is_erasure = ancestry == Ancestry::Erased;
         index_entries::delete(&self.objects, &object);
         mappings::drop_all(&self.objects, &object);
         if is_erasure {

@@ -267,6 +267,20 @@ class Host:
             f"work ({type(error).__name__}). See the log of the replica"
         )
 
+    def warn_of_late_erasure(self, class_name: str) -> None:
+        """Tell the caller of an erasure that the parent was already gone."""
+        caller_warnings.add(
+            f"this object of {class_name} does not exist. If it was removed without an erasure, "
+            "its former children keep their events and history: erase each of them by its name"
+        )
+
+    def warn_of_distant_erasure(self, class_name: str) -> None:
+        """Tell the caller of a removal that the search for an erased ancestor has given up."""
+        caller_warnings.add(
+            f"an object of {class_name} with over 100 ancestors was removed during an erasure. If "
+            "it is a descendant of the erased object, erase it and its children by their names"
+        )
+
     def warning_signs(self) -> set[str]:
         """Return a set that is empty whenever `take_warnings` would return nothing."""
         return signs

@@ -51,26 +51,44 @@ pub(super) fn parent(objects: &Objects, index: &Index, values: &Any<'_>) -> PyRe
     Ok(index.python.parent_name(values.py(), values)?.map(|name| Key::new(class, &name)))
 }
 
-/// Whether the cascade of an erasure would reach this object.
-pub(crate) fn has_erased_ancestor(
-    py: Python<'_>,
-    objects: &Objects,
-    object: &Object,
-) -> PyResult<bool> {
+/// Whether the cascade of an erasure would reach an object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ancestry {
+    Erased,
+    NotErased,
+    /// An erasure is running, and the object has too many ancestors to search them.
+    Unknown,
+}
+
+pub(crate) fn ancestry(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Ancestry> {
     let headers = objects.headers();
     if headers.find_cascade(objects.classes(), |it| it.is_erasure).is_none() {
-        return Ok(false);
+        return Ok(Ancestry::NotErased);
     }
     let mut ancestors = IndexSet::<Key>::from_iter(cascading_parents(py, objects, object)?);
-    for position in 0..ANCESTORS_MAX {
-        if ancestors.iter().any(|key| headers.cascade(key).is_some_and(|it| it.is_erasure)) {
-            return Ok(true);
+    let mut loaded = 0;
+    while !ancestors.iter().any(|key| is_being_erased(objects, key)) {
+        let Some(nearest) = ancestors.get_index(loaded) else { return Ok(Ancestry::NotErased) };
+        if loaded == ANCESTORS_MAX {
+            return Ok(Ancestry::Unknown);
         }
-        let Some(nearest) = ancestors.get_index(position) else { break };
         let further = cascading_parents(py, objects, &objects.find(py, nearest))?;
         ancestors.extend(further);
+        loaded += 1;
     }
-    Ok(false)
+    Ok(Ancestry::Erased)
+}
+
+/// Whether the cascade of an earlier removal may have taken children that an erasure can't find.
+pub(crate) fn may_have_lost_children(objects: &Objects, parent: &Key) -> bool {
+    let mut indexes = objects.classes().by_name.iter().flat_map(|class| &class.indexes);
+    !objects.exists(parent)
+        && !is_being_erased(objects, parent)
+        && indexes.any(|index| refers_to(index, &parent.class, OnRemove::Cascade))
+}
+
+fn is_being_erased(objects: &Objects, key: &Key) -> bool {
+    objects.headers().cascade(key).is_some_and(|cascade| cascade.is_erasure)
 }
 
 fn cascading_parents(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Vec<Key>> {
