@@ -119,6 +119,21 @@ class Table(dict):
     pass
 
 
+@dataclasses.dataclass
+class Ticket:
+    number: int = 1
+    _closed_at: float | None = None
+
+    def close(self):
+        self._closed_at = 1.5
+
+
+class Private(pydantic.BaseModel, extra="allow"):
+    number: int = 1
+    _is_paid: bool = False
+    _notes: list = []
+
+
 @pytest.mark.parametrize(
     ("create", "change"),
     [
@@ -126,6 +141,10 @@ class Table(dict):
         (Flags, lambda it: setattr(it, "note", None)),
         (Sparse, lambda it: setattr(it, "note", 1)),
         (Tally, lambda it: it.add(1)),
+        (Ticket, Ticket.close),
+        (Flags, lambda it: setattr(it, "_is_seen", True)),
+        (Private, lambda it: setattr(it, "_is_paid", True)),
+        (Private, lambda it: setattr(it, "further", 1)),
         (bytearray, lambda it: it.extend(b"x")),
         (lambda: array.array("i"), lambda it: it.append(1)),
         (lambda: Table(a=1), lambda it: it.update(a=2)),
@@ -140,6 +159,17 @@ def test_other_changes_warn_too(create, change, recwarn):
     change(frozen.frozen(create()))
     read_further_attributes()
     assert "changed only in the copy" in str(recwarn.pop(ConcoordWarning).message)
+
+
+def test_private_list_refuses_changes_unless_it_is_a_cache(recwarn):
+    with pytest.raises(TypeError, match="copy of an attribute"):
+        frozen.frozen(Private())._notes.append(1)
+    flags = Flags()
+    flags._cached_totals = {}
+    frozen.frozen(flags)._cached_totals[1] = 2
+    del flags
+    read_further_attributes()
+    assert not recwarn
 
 
 def test_watched_copies_are_freed():

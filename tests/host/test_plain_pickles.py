@@ -10,13 +10,14 @@ from fuzzing.targets import plain_pickles
 from fuzzing.targets.plain_pickles import PLAIN, Line, Pair, compare, plain
 
 from concoord import SortedDict
-from concoord._values import changed_copies, frozen
+from concoord._values import changed_copies, frozen, opaque_copies
 
 
 @pytest.fixture(autouse=True)
 def _no_watched_copies(monkeypatch):
     """Other tests leave copies of attributes in this process."""
     monkeypatch.setattr(changed_copies, "_by_id", {})
+    opaque_copies.begin_call()
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -49,6 +49,7 @@ from concoord._values import (
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
     frozen,
     instances,
+    opaque_copies,
     partly_run,
     zones,  # noqa: F401 - the same
 )
@@ -399,6 +400,7 @@ def _forget_warnings() -> None:
     caller_warnings.clear()
     if rules.is_worker:
         frozen.begin_call()
+    opaque_copies.begin_call()
     instances.take_mark_of_stand_ins()
 
 

@@ -3,6 +3,9 @@
 An instance can't, as containers do: a subclass would not equal the original. Nor can a list that C
 code changes. So they are compared later: in a worker at the end of the call, and elsewhere when
 they are freed.
+
+All attributes count, except those that are named as caches. For an instance that pickles itself,
+`opaque_copies.py` replaces the comparison of the private ones.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord import _program_warnings
+from concoord._values import caches, opaque_copies
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -34,7 +38,10 @@ _CONTENTS = "items()"
 """Stands for the contents of a container among its attributes."""
 
 _COMPARED = int, float, str, bytes, decimal.Decimal
-"""Private attributes of these types are state. Others may be caches, which a read changes."""
+"""An equal value of these types is no change."""
+
+_PARTS_OF_MODELS = "__pydantic_private__", "__pydantic_extra__"
+"""These dicts have further attributes."""
 
 
 class _Watched(NamedTuple):
@@ -42,21 +49,25 @@ class _Watched(NamedTuple):
     read: Callable[[], dict[str, Any]]
     """Returns the attributes that the instance has now."""
     first: dict[str, Any]
+    has_private_state: bool
 
     def warnings(self) -> list[str]:
         now = self.read()
         return [
             f"{self.cls.__name__}.{name} was changed only in the copy of an attribute, {ADVICE}, "
-            "or change a copy.copy() of it"
+            f"or {_remedy(name)}"
             for name in self.first | {it: None for it in now if self._is_new(it)}
             if _differ(self.first.get(name, _UNSET), now.get(name, _UNSET))
         ]
 
     def _is_new(self, name: str) -> bool:
-        member = getattr(self.cls, name, None)
-        # A `cached_property` adds its name when it is read.
-        is_computed = hasattr(member, "__get__") and type(member) is not types.MemberDescriptorType
-        return not name.startswith("_") and not is_computed
+        is_state = _is_state(name, has_private_state=self.has_private_state)
+        return is_state and not caches.is_computed(self.cls, name)
+
+
+def _remedy(name: str) -> str:
+    for_cache = '. If it is a cache, put "cache" into its name' if name.startswith("_") else ""
+    return f"change a copy.copy() of it{for_cache}"
 
 
 class _Items(tuple[Any, ...]):
@@ -128,41 +139,56 @@ def begin_call() -> None:
     _by_id.clear()
 
 
-def watch(instance: object) -> None:
-    """Note the state that an instance has now."""
+def watch(instance: object, *, has_private_state: bool) -> None:
+    """Note the attributes that an instance has now."""
     cls = type(instance)
-    first = _state(cls, _attributes(instance))
+    first = _state(_attributes(instance), has_private_state=has_private_state)
     if not first and not cls.__dictoffset__ and not _python_slots(cls):
         return
     instance_id = id(instance)
     if _of_this_call is not None:
         _of_this_call.append(instance)
-        _by_id[instance_id] = _Watched(cls, lambda: _attributes(instance), first)
+        read = functools.partial(_attributes, instance)
     elif _has_lasting_dict(instance, first):
-        _by_id[instance_id] = _Watched(cls, vars(instance).copy, first)
+        read = functools.partial(dict, vars(instance))
         weakref.finalize(instance, _warn_program, instance_id)
     else:
-        _by_id[instance_id] = _Watched(cls, lambda: _held.read(instance_id), first)
+        read = functools.partial(_held.read, instance_id)
         _held.add(instance)
+    _by_id[instance_id] = _Watched(cls, read, first, has_private_state)
 
 
 def is_watching() -> bool:
     """Return whether any instance is watched."""
-    return bool(_by_id)
+    return bool(_by_id) or opaque_copies.is_watching()
 
 
 def note_sent(instance: object) -> None:
     """Accept the changes of an instance so far, since they go somewhere."""
+    opaque_copies.note_sent(instance)
     if watched := _by_id.get(id(instance)):
         watched.first.clear()
-        watched.first.update(_state(watched.cls, watched.read()))
+        watched.first.update(_state(watched.read(), has_private_state=watched.has_private_state))
 
 
 def warnings_of_call() -> list[str]:
     """Return a warning for each change that the running call of a worker has made."""
-    if not _of_this_call:
+    watched = _by_id.values() if _of_this_call else ()
+    texts = [text for it in watched for text in it.warnings()]
+    if not texts and (classes := opaque_copies.changed_classes()):
+        texts.append(
+            f"an instance such as {' or '.join(classes)} was changed only in the copy of an "
+            f"attribute, {ADVICE}, or change a copy.deepcopy() of it"
+        )
+    return texts
+
+
+def parts_of_model(instance: object) -> list[dict[str, Any]]:
+    """Return the dicts in which a model of pydantic keeps its private and extra attributes."""
+    if not hasattr(type(instance), "__pydantic_validator__"):
         return []
-    return [text for watched in _by_id.values() for text in watched.warnings()]
+    parts = (getattr(instance, name, None) for name in _PARTS_OF_MODELS)
+    return [it for it in parts if it is not None]
 
 
 @functools.lru_cache(maxsize=1024)
@@ -178,6 +204,8 @@ def _attributes(instance: Any) -> dict[str, Any]:
     for slot in _python_slots(cls):
         with contextlib.suppress(AttributeError):  # it is empty
             found[slot.__name__] = slot.__get__(instance)
+    for part in parts_of_model(instance):
+        found |= part
     if issubclass(cls, bytearray | array.array):
         found[_CONTENTS] = bytes(memoryview(instance))
     elif issubclass(cls, dict):
@@ -195,23 +223,18 @@ def _python_slots(cls: type) -> list[Any]:
     return [it for it in slots_of(cls) if hasattr(it.__objclass__, "__slots__")]
 
 
-def _state(cls: type, attributes: dict[str, Any]) -> dict[str, Any]:
+def _state(attributes: dict[str, Any], *, has_private_state: bool) -> dict[str, Any]:
     return {
         name: it
         for name, it in attributes.items()
-        if _is_public(cls, name) or (type(it) in _COMPARED and not _may_be_empty_cache(it))
+        if _is_state(name, has_private_state=has_private_state)
     }
 
 
-def _may_be_empty_cache(value: object) -> bool:
-    return type(value) in (int, str) and value in (-1, "")
-
-
-def _is_public(cls: type, name: str) -> bool:
+def _is_state(name: str, *, has_private_state: bool) -> bool:
     if not name.startswith("_"):
         return True
-    member = getattr(cls, name.rpartition("__")[2].lstrip("_"), None)
-    return isinstance(member, property) and member.fset is not None
+    return has_private_state and not name.endswith("__") and not caches.is_named_as_cache(name)
 
 
 def _has_lasting_dict(instance: Any, first: dict[str, Any]) -> bool:
@@ -220,8 +243,10 @@ def _has_lasting_dict(instance: Any, first: dict[str, Any]) -> bool:
     # Such a model of pydantic gets a new one with each assignment.
     is_model = hasattr(cls, "__pydantic_validator__")
     is_replaced = is_model and getattr(cls, "model_config", {}).get("validate_assignment")
-    has_public_slot = any(not it.__name__.startswith("_") for it in _python_slots(cls))
-    if is_replaced or has_public_slot or not (cls.__weakrefoffset__ and cls.__dictoffset__):
+    has_slot = any(not it.__name__.endswith("__") for it in _python_slots(cls))
+    if is_replaced or has_slot or parts_of_model(instance):
+        return False
+    if not (cls.__weakrefoffset__ and cls.__dictoffset__):
         return False
     return all(name in vars(instance) for name in first)
 

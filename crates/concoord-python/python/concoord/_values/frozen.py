@@ -14,6 +14,7 @@ import dataclasses
 import datetime
 import decimal
 import enum
+import itertools
 import logging
 import sys
 import types
@@ -21,7 +22,7 @@ import uuid
 from typing import TYPE_CHECKING, Any
 
 from concoord import _program_warnings
-from concoord._values import changed_copies
+from concoord._values import caches, changed_copies, opaque_copies
 from concoord._values.warning_signs import signs
 
 if TYPE_CHECKING:
@@ -92,6 +93,8 @@ class _Seen(dict[int, tuple[Any, Any]]):
     def __init__(self) -> None:
         self.instances: list[Any] = []
         """Those whose attributes are not frozen yet."""
+        self.opaque: list[Any] = []
+        """Those whose changes show only in their pickles."""
 
 
 def frozen(value: Any) -> Any:
@@ -103,6 +106,7 @@ def frozen(value: Any) -> Any:
     # No recursion, since a chain of instances may be long.
     while seen.instances:
         _freeze_attributes(seen.instances.pop(), seen)
+    opaque_copies.watch(seen.opaque)
     return result
 
 
@@ -145,7 +149,7 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         return result
     seen[id(value)] = value, value
     seen.instances.append(value)
-    if cls is getattr(sys.modules.get("numpy"), "ndarray", None):
+    if _is_array(cls):
         value.setflags(write=False)
     return value
 
@@ -153,25 +157,52 @@ def _frozen(value: Any, seen: _Seen) -> Any:
 def _freeze_attributes(value: Any, seen: _Seen) -> None:
     cls = type(value)
     fields = _fields(value)
-    for name in fields:
+    for name in itertools.filterfalse(caches.is_named_as_cache, fields):
         object.__setattr__(value, name, _frozen(getattr(value, name), seen))
-    if _is_ordinary(cls):
+    for part in changed_copies.parts_of_model(value):
+        _freeze_named(part, seen)
+    if _is_ordinary(cls) or dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__"):
         _freeze_ordinary(value, seen)
     if issubclass(cls, dict):
         dict.update(value, {key: _frozen(it, seen) for key, it in dict.items(value)})
     elif issubclass(cls, list):
         list.__setitem__(value, slice(None), [_frozen(it, seen) for it in list.__iter__(value)])
-    if not isinstance(value, _SHARED):
-        changed_copies.watch(value)
+    if isinstance(value, _SHARED):
+        return
+    is_opaque = not fields and _pickles_itself(cls)
+    changed_copies.watch(value, has_private_state=not is_opaque)
+    if is_opaque and not _is_immutable(cls):
+        seen.opaque.append(value)
 
 
 def _freeze_ordinary(value: Any, seen: _Seen) -> None:
     cls: Any = type(value)
     if cls.__dictoffset__:
-        vars(value).update({name: _frozen(it, seen) for name, it in vars(value).items()})
+        _freeze_named(vars(value), seen)
     for slot in changed_copies.slots_of(cls):
-        with contextlib.suppress(AttributeError):  # it is empty
-            slot.__set__(value, _frozen(slot.__get__(value), seen))
+        if not caches.is_named_as_cache(slot.__name__):
+            with contextlib.suppress(AttributeError):  # it is empty
+                slot.__set__(value, _frozen(slot.__get__(value), seen))
+
+
+def _freeze_named(attributes: dict[str, Any], seen: _Seen) -> None:
+    for name, it in attributes.items():
+        if not caches.is_named_as_cache(name):
+            attributes[name] = _frozen(it, seen)
+
+
+def _is_array(cls: type) -> bool:
+    return cls is getattr(sys.modules.get("numpy"), "ndarray", None)
+
+
+def _is_immutable(cls: Any) -> bool:
+    """Return whether a class has a hash of its own, or is one whose copies are read-only."""
+    return cls.__hash__ not in (None, object.__hash__) or _is_array(cls)
+
+
+def _pickles_itself(cls: type) -> bool:
+    has_own_state = getattr(cls, "__getstate__", None) is not getattr(object, "__getstate__", None)
+    return has_own_state or not _is_ordinary(cls)
 
 
 def _is_ordinary(cls: Any) -> bool:
