@@ -120,7 +120,8 @@ impl Load {
 struct Excess {
     heavy_since: Option<Duration>,
     light_since: Option<Duration>,
-    was_leader: bool,
+    /// When a light load has last been a fault of this replica as the leader.
+    light_leader_at: Option<Duration>,
     leader_ignores_light_until: Duration,
 }
 
@@ -131,9 +132,13 @@ impl Excess {
         self.heavy_since = if is_heavy { self.heavy_since.or(Some(now)) } else { None };
 
         let is_light = load.is_some_and(|load| load.waiting - load.other_work >= LIGHT_LOAD);
-        let has_handed_over = std::mem::replace(&mut self.was_leader, is_leader) && !is_leader;
-        if has_handed_over && self.has_light_lasted(now) {
-            self.leader_ignores_light_until = now + LIGHT_LOAD_PAUSE;
+        if !is_leader {
+            // The fault outlasts its evidence, so the handover may come that much later.
+            if self.light_leader_at.take().is_some_and(|at| now <= at + PROBATION) {
+                self.leader_ignores_light_until = now + LIGHT_LOAD_PAUSE;
+            }
+        } else if self.has_light_lasted(now) {
+            self.light_leader_at = Some(now);
         }
         let is_ignored = is_leader && now < self.leader_ignores_light_until;
         self.light_since =
@@ -231,7 +236,9 @@ impl Fitness {
     /// The process was paused until now, and maybe its worker too.
     pub(super) fn reset(&mut self, now: Duration) {
         let Self { reading, has_caught_up, .. } = *self;
-        *self = Self { reading, has_caught_up, measured_at: now, ..Self::default() };
+        let Excess { leader_ignores_light_until, .. } = self.excess;
+        let excess = Excess { leader_ignores_light_until, ..Excess::default() };
+        *self = Self { reading, has_caught_up, excess, measured_at: now, ..Self::default() };
     }
 
     /// Call it at each tick. Without `has_healthy_voter`, a fault ends as soon as its evidence does: this
@@ -378,4 +385,42 @@ fn voters(facts: Facts<'_>) -> impl Iterator<Item = &Pulse> {
 
 fn workers(facts: Facts<'_>) -> impl Iterator<Item = WorkerPulse> {
     voters(facts).filter_map(|pulse| pulse.worker)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    const LIGHT: Load = Load { stepping: 0.0, other_work: 0.0, waiting: 0.2, awaited: None };
+
+    /// Returns whether the load has been a fault in any of these seconds.
+    fn run(excess: &mut Excess, seconds: Range<u64>, load: Option<&Load>, is_leader: bool) -> bool {
+        let mut was_fault = false;
+        for now in seconds.map(Duration::from_secs) {
+            excess.update(load, is_leader, now);
+            was_fault |= excess.has_lasted(now);
+        }
+        was_fault
+    }
+
+    #[test]
+    fn short_periods_of_light_load_do_not_add_up() {
+        let excess = &mut Excess::default();
+        assert!(!run(excess, 0..8, Some(&LIGHT), true));
+        assert!(!run(excess, 8..9, None, true));
+        assert!(!run(excess, 9..17, Some(&LIGHT), true));
+    }
+
+    #[test]
+    fn handover_for_a_light_load_is_remembered_through_a_dip_and_a_pause() {
+        let mut fitness = Fitness::default();
+        assert!(run(&mut fitness.excess, 0..12, Some(&LIGHT), true));
+        run(&mut fitness.excess, 12..14, None, true);
+        run(&mut fitness.excess, 14..15, None, false);
+        fitness.reset(Duration::from_secs(20));
+        assert!(!run(&mut fitness.excess, 20..600, Some(&LIGHT), true));
+        assert!(run(&mut fitness.excess, 600..640, Some(&LIGHT), true));
+    }
 }
