@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use concoord::{Client, ObjectName, Options as ClientOptions};
+use concoord_protocol::address::Address;
 use concoord_protocol::host::{HostFault, HostReport, Rounded};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::version::Version;
@@ -76,7 +77,10 @@ fn show(options: &Options) -> Result<(), Failure> {
     let mut rows = vec![vec!["REPLICA".to_owned(), "CLOCK".to_owned()]];
     rows.extend(hosts.iter().map(|(address, report)| vec![address.to_string(), in_words(report)]));
     let clocks = hosts.iter().map(|(address, report)| {
-        let ahead = report.agreed_ms.map(|_| report.clock_ahead_ms as f64 / 1000.0);
+        let ahead = match behind_voter(report) {
+            Some((_, distance)) => Some(-distance.as_secs_f64()),
+            None => report.agreed_ms.map(|_| report.clock_ahead_ms as f64 / 1000.0),
+        };
         json!({ "address": address, "ahead_seconds": ahead })
     });
     let json = json!({
@@ -89,10 +93,8 @@ fn show(options: &Options) -> Result<(), Failure> {
 }
 
 fn in_words(report: &HostReport) -> String {
-    for fault in &report.faults {
-        if let HostFault::ClocksApart(other, distance) = fault {
-            return format!("{} behind {other}", Rounded(*distance));
-        }
+    if let Some((other, distance)) = behind_voter(report) {
+        return format!("{} behind {other}", Rounded(distance));
     }
     let distance = Rounded(Duration::from_millis(report.clock_ahead_ms.unsigned_abs()));
     match report.clock_ahead_ms {
@@ -101,6 +103,13 @@ fn in_words(report: &HostReport) -> String {
         1.. => format!("{distance} ahead"),
         ..0 => format!("{distance} behind"),
     }
+}
+
+fn behind_voter(report: &HostReport) -> Option<(&Address, Duration)> {
+    report.faults.iter().find_map(|fault| match fault {
+        HostFault::ClocksApart(other, distance) => Some((other, *distance)),
+        _ => None,
+    })
 }
 
 fn reset(options: &Options) -> Result<(), Failure> {

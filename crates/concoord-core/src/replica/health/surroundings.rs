@@ -120,7 +120,10 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
 /// The one that is behind reports it, since a late pulse can't make the other one seem ahead.
 fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
     let agreed_ms = facts.clock.agreed_host_ms()?;
-    if !facts.view().voters().any(|voter| voter.id == facts.id()) {
+    let is_voter = facts.view().voters().any(|voter| voter.id == facts.id());
+    let others = facts.view().voters().filter(|voter| facts.pulses.of(voter.id).is_some()).count();
+    // With its own clock, that is an odd number, whose median decides.
+    if !is_voter || others.is_multiple_of(2) {
         return None;
     }
     facts.view().voters().find_map(|voter| {
