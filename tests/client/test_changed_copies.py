@@ -131,7 +131,7 @@ class Ticket:
 class Private(pydantic.BaseModel, extra="allow"):
     number: int = 1
     _is_paid: bool = False
-    _notes: list = []
+    _notes: dict = pydantic.PrivateAttr({"a": []})
 
 
 @pytest.mark.parametrize(
@@ -145,6 +145,10 @@ class Private(pydantic.BaseModel, extra="allow"):
         (Flags, lambda it: setattr(it, "_is_seen", True)),
         (Private, lambda it: setattr(it, "_is_paid", True)),
         (Private, lambda it: setattr(it, "further", 1)),
+        (Private, lambda it: it._notes["a"].append(1)),
+        (lambda: {Tally(): 1}, lambda it: next(iter(it)).add(1)),
+        (lambda: {Tally()}, lambda it: next(iter(it)).add(1)),
+        (lambda: frozenset([Tally()]), lambda it: next(iter(it)).add(1)),
         (bytearray, lambda it: it.extend(b"x")),
         (lambda: array.array("i"), lambda it: it.append(1)),
         (lambda: Table(a=1), lambda it: it.update(a=2)),
@@ -162,11 +166,12 @@ def test_other_changes_warn_too(create, change, recwarn):
 
 
 def test_private_list_refuses_changes_unless_it_is_a_cache(recwarn):
-    with pytest.raises(TypeError, match="copy of an attribute"):
-        frozen.frozen(Private())._notes.append(1)
     flags = Flags()
+    flags._cache_sizes = []
     flags._cached_totals = {}
-    frozen.frozen(flags)._cached_totals[1] = 2
+    with pytest.raises(TypeError, match="copy of an attribute"):
+        frozen.frozen(flags)._cache_sizes.append(1)
+    flags._cached_totals[1] = 2
     del flags
     read_further_attributes()
     assert not recwarn

@@ -12,17 +12,26 @@ from concoord.testing import Cluster, LocalObjects
 # The module, an expression for the value, a read, and a change.
 CASES = [
     ("io", "BytesIO(b'ab')", "it.getvalue()", "it.write(b'x')"),
+    ("opaque_values", "Entity()", "hash(it)", "it.deposit()"),
     ("random", "Random(1)", "it.getstate()", "it.random()"),
+    ("numpy", "array([[1], [2, 3]], dtype=object)", "it[0][0]", "it[0].append(5)"),
     ("sortedcontainers", "SortedList(range(5000))", "it[3000]", "it.add(1)"),
 ]
 LIBRARY_CASES = [
     ("bitarray", "bitarray(8)", "it.count()", "it.invert()"),
+    ("cachetools", "TTLCache(9, 99)", "'a' in it", "it['a'] = 1"),
     ("networkx", "path_graph(3)", "it.adj[1], it.degree, it.nodes", "it.add_edge(0, 2)"),
     (
         "pandas",
         "DataFrame({'a': [1, 2], 'b': [0.5, 1.5]})",
         "it.describe(), it.groupby('a').sum(), it.to_numpy(), it.T, it.loc[0]",
         "it['c'] = 1",
+    ),
+    (
+        "pandas",
+        "Series([1, 2], index=date_range('2020', periods=2))",
+        "it['2020-01-01'], it.resample('D').sum(), repr(it)",
+        "it.iloc[0] = 5",
     ),
 ]
 
@@ -62,3 +71,9 @@ def test_read_that_fills_the_caches_of_an_immutable_value_does_not_warn(db, recw
     db.get(Shelf, "path").put("pathlib", "PurePosixPath('a/b')")
     db.get(Borrower).use("path", "str(it), hash(it), it.parts")
     assert not recwarn
+
+
+def test_sending_one_instance_hides_no_change_of_another(db):
+    db.get(Shelf, "two").put("random", "[Random(1), Random(2)]")
+    with pytest.warns(ConcoordWarning, match="an instance of Random was changed"):
+        db.get(Borrower).use("two", "it[0].random(); it = it[1]", is_kept=True)

@@ -6,9 +6,9 @@ import types
 
 
 def is_named_as_cache(name: str) -> bool:
-    """Return whether this is a private name such as `_hash` or `_Account__cached_total`."""
-    own_name = name.rpartition("__")[2] or name
-    return name.startswith("_") and ("cache" in own_name.lower() or own_name in ("_hash", "hash"))
+    """Return whether this is a private name such as `_cache` or `_Account__cached_total`."""
+    own_name = name.rstrip("_").rpartition("__")[2].lower()
+    return name.startswith("_") and (own_name.endswith("cache") or "cached" in own_name)
 
 
 def is_computed(cls: type, name: str) -> bool:

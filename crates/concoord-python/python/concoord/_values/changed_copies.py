@@ -4,8 +4,9 @@ An instance can't, as containers do: a subclass would not equal the original. No
 code changes. So they are compared later: in a worker at the end of the call, and elsewhere when
 they are freed.
 
-All attributes count, except those that are named as caches. For an instance that pickles itself,
-`opaque_copies.py` replaces the comparison of the private ones.
+All attributes count, except those that are named as caches. But an *opaque* instance, which pickles
+itself, may have other caches. So `opaque_copies.py` compares its pickle instead of its private
+attributes.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ ADVICE = "so the change is lost: call a method of the object that makes it"
 
 LIST_WARNING = f"a list was changed only in the copy of an attribute, {ADVICE}, or change a .copy()"
 
+_NAMED_CLASSES_MAX = 3
+
 _UNSET = object()
 _CONTENTS = "items()"
 """Stands for the contents of a container among its attributes."""
@@ -49,7 +52,7 @@ class _Watched(NamedTuple):
     read: Callable[[], dict[str, Any]]
     """Returns the attributes that the instance has now."""
     first: dict[str, Any]
-    has_private_state: bool
+    is_opaque: bool
 
     def warnings(self) -> list[str]:
         now = self.read()
@@ -61,17 +64,17 @@ class _Watched(NamedTuple):
         ]
 
     def _is_new(self, name: str) -> bool:
-        is_state = _is_state(name, has_private_state=self.has_private_state)
+        is_state = _is_state(name, is_opaque=self.is_opaque)
         return is_state and not caches.is_computed(self.cls, name)
 
 
 def _remedy(name: str) -> str:
-    for_cache = '. If it is a cache, put "cache" into its name' if name.startswith("_") else ""
-    return f"change a copy.copy() of it{for_cache}"
+    for_cache = ". If it is a cache of your class, end its name with _cache"
+    return "change a copy.copy() of it" + (for_cache if name.startswith("_") else "")
 
 
 class _Items(tuple[Any, ...]):
-    """What a subclass of a container has now."""
+    """What a container that can't refuse changes has now."""
 
     __slots__ = ()
 
@@ -80,7 +83,7 @@ def _differ(first: Any, now: Any) -> bool:
     if first is now:
         return False
     if type(first) is _Items:
-        return not are_same(first, now)
+        return type(now) is not _Items or not are_same(first, now)
     return type(first) is not type(now) or type(first) not in _COMPARED or bool(first != now)
 
 
@@ -139,10 +142,10 @@ def begin_call() -> None:
     _by_id.clear()
 
 
-def watch(instance: object, *, has_private_state: bool) -> None:
+def watch(instance: object, *, is_opaque: bool) -> None:
     """Note the attributes that an instance has now."""
     cls = type(instance)
-    first = _state(_attributes(instance), has_private_state=has_private_state)
+    first = _state(_attributes(instance), is_opaque=is_opaque)
     if not first and not cls.__dictoffset__ and not _python_slots(cls):
         return
     instance_id = id(instance)
@@ -155,7 +158,7 @@ def watch(instance: object, *, has_private_state: bool) -> None:
     else:
         read = functools.partial(_held.read, instance_id)
         _held.add(instance)
-    _by_id[instance_id] = _Watched(cls, read, first, has_private_state)
+    _by_id[instance_id] = _Watched(cls, read, first, is_opaque)
 
 
 def is_watching() -> bool:
@@ -168,17 +171,20 @@ def note_sent(instance: object) -> None:
     opaque_copies.note_sent(instance)
     if watched := _by_id.get(id(instance)):
         watched.first.clear()
-        watched.first.update(_state(watched.read(), has_private_state=watched.has_private_state))
+        watched.first.update(_state(watched.read(), is_opaque=watched.is_opaque))
 
 
 def warnings_of_call() -> list[str]:
     """Return a warning for each change that the running call of a worker has made."""
     watched = _by_id.values() if _of_this_call else ()
     texts = [text for it in watched for text in it.warnings()]
-    if not texts and (classes := opaque_copies.changed_classes()):
+    classes = opaque_copies.take_changed_classes()
+    if classes and not texts:
+        if len(classes) > _NAMED_CLASSES_MAX:
+            classes[_NAMED_CLASSES_MAX:] = ["another class"]
         texts.append(
-            f"an instance such as {' or '.join(classes)} was changed only in the copy of an "
-            f"attribute, {ADVICE}, or change a copy.deepcopy() of it"
+            f"an instance of {' or '.join(classes)} was changed only in the copy of an attribute, "
+            f"{ADVICE}, or change a copy.deepcopy() of it"
         )
     return texts
 
@@ -205,17 +211,40 @@ def _attributes(instance: Any) -> dict[str, Any]:
         with contextlib.suppress(AttributeError):  # it is empty
             found[slot.__name__] = slot.__get__(instance)
     for part in parts_of_model(instance):
-        found |= part
-    if issubclass(cls, bytearray | array.array):
-        found[_CONTENTS] = bytes(memoryview(instance))
-    elif issubclass(cls, dict):
-        found[_CONTENTS] = _Items(itertools.chain.from_iterable(dict.items(instance)))
-    elif base := next((it for it in _SEQUENCES if issubclass(cls, it)), None):
-        found[_CONTENTS] = _Items(base.__iter__(instance))
+        found |= {name: _with_nested(it) for name, it in part.items()}
+    if (contents := _contents(instance)) is not None:
+        found[_CONTENTS] = contents
     return found
 
 
-_SEQUENCES: tuple[Any, ...] = list, set, collections.deque
+def _with_nested(value: Any) -> Any:
+    """Return a plain container with its parts at any depth, and other values as they are."""
+    if type(value) not in _PLAIN:
+        return value
+    found = [value]
+    opened = set()
+    for part in found:
+        if type(part) in _PLAIN and id(part) not in opened:
+            opened.add(id(part))
+            found += _contents(part) or ()
+    return _Items(found)
+
+
+def _contents(value: Any) -> _Items | bytes | None:
+    cls = type(value)
+    if issubclass(cls, bytearray | array.array):
+        return bytes(memoryview(value))
+    if issubclass(cls, dict):
+        return _Items(itertools.chain.from_iterable(dict.items(value)))
+    if base := next((it for it in _SEQUENCES if issubclass(cls, it)), None):
+        return _Items(base.__iter__(value))
+    return None
+
+
+_SEQUENCES: tuple[Any, ...] = list, tuple, set, collections.deque
+_PLAIN = frozenset(
+    {*_SEQUENCES, dict, collections.defaultdict, collections.OrderedDict, collections.Counter}
+)
 
 
 def _python_slots(cls: type) -> list[Any]:
@@ -223,18 +252,14 @@ def _python_slots(cls: type) -> list[Any]:
     return [it for it in slots_of(cls) if hasattr(it.__objclass__, "__slots__")]
 
 
-def _state(attributes: dict[str, Any], *, has_private_state: bool) -> dict[str, Any]:
-    return {
-        name: it
-        for name, it in attributes.items()
-        if _is_state(name, has_private_state=has_private_state)
-    }
+def _state(attributes: dict[str, Any], *, is_opaque: bool) -> dict[str, Any]:
+    return {name: it for name, it in attributes.items() if _is_state(name, is_opaque=is_opaque)}
 
 
-def _is_state(name: str, *, has_private_state: bool) -> bool:
+def _is_state(name: str, *, is_opaque: bool) -> bool:
     if not name.startswith("_"):
         return True
-    return has_private_state and not name.endswith("__") and not caches.is_named_as_cache(name)
+    return not (is_opaque or name.endswith("__") or caches.is_named_as_cache(name))
 
 
 def _has_lasting_dict(instance: Any, first: dict[str, Any]) -> bool:

@@ -26,7 +26,7 @@ from concoord._values import caches, changed_copies, opaque_copies
 from concoord._values.warning_signs import signs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
 ADVICE = (
     "this is a copy of an attribute, so the change would be lost: call a method of the object "
@@ -134,6 +134,8 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         result = _empty_like(value, _FROZEN[cls])
         seen[id(value)] = value, result
         _note(result)
+        if cls is set or issubclass(cls, dict):
+            _watch_all(value, seen)
         if cls is set:
             return _filled(result, cls, value)
         if issubclass(cls, dict):
@@ -142,6 +144,9 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         if cls is list:
             result._first_items = items  # noqa: SLF001 - of this module
         return _filled(result, cls, items)
+    if cls is frozenset:
+        _watch_all(value, seen)
+        return value
     if cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_fields")):
         result = tuple.__new__(cls, [_frozen(it, seen) for it in value])
         if cls.__dictoffset__:
@@ -154,13 +159,21 @@ def _frozen(value: Any, seen: _Seen) -> Any:
     return value
 
 
+def _watch_all(values: Iterable[Any], seen: _Seen) -> None:
+    """Watch the instances in values that must stay in their places, such as the keys of a dict."""
+    for value in values:
+        if type(value) not in _SCALARS:
+            _frozen(value, seen)
+
+
 def _freeze_attributes(value: Any, seen: _Seen) -> None:
     cls = type(value)
     fields = _fields(value)
     for name in itertools.filterfalse(caches.is_named_as_cache, fields):
         object.__setattr__(value, name, _frozen(getattr(value, name), seen))
     for part in changed_copies.parts_of_model(value):
-        _freeze_named(part, seen)
+        # Its own containers are only compared: a read may fill a private one.
+        _watch_all(part.values(), seen)
     if _is_ordinary(cls) or dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__"):
         _freeze_ordinary(value, seen)
     if issubclass(cls, dict):
@@ -170,34 +183,25 @@ def _freeze_attributes(value: Any, seen: _Seen) -> None:
     if isinstance(value, _SHARED):
         return
     is_opaque = not fields and _pickles_itself(cls)
-    changed_copies.watch(value, has_private_state=not is_opaque)
-    if is_opaque and not _is_immutable(cls):
+    changed_copies.watch(value, is_opaque=is_opaque)
+    # An array is read-only, but not the objects in it.
+    if is_opaque and (not _is_array(cls) or value.dtype.hasobject):
         seen.opaque.append(value)
 
 
 def _freeze_ordinary(value: Any, seen: _Seen) -> None:
     cls: Any = type(value)
     if cls.__dictoffset__:
-        _freeze_named(vars(value), seen)
+        state = {name: it for name, it in vars(value).items() if not caches.is_named_as_cache(name)}
+        vars(value).update({name: _frozen(it, seen) for name, it in state.items()})
     for slot in changed_copies.slots_of(cls):
         if not caches.is_named_as_cache(slot.__name__):
             with contextlib.suppress(AttributeError):  # it is empty
                 slot.__set__(value, _frozen(slot.__get__(value), seen))
 
 
-def _freeze_named(attributes: dict[str, Any], seen: _Seen) -> None:
-    for name, it in attributes.items():
-        if not caches.is_named_as_cache(name):
-            attributes[name] = _frozen(it, seen)
-
-
 def _is_array(cls: type) -> bool:
     return cls is getattr(sys.modules.get("numpy"), "ndarray", None)
-
-
-def _is_immutable(cls: Any) -> bool:
-    """Return whether a class has a hash of its own, or is one whose copies are read-only."""
-    return cls.__hash__ not in (None, object.__hash__) or _is_array(cls)
 
 
 def _pickles_itself(cls: type) -> bool:

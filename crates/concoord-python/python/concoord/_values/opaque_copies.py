@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import copyreg
 import hashlib
-import pickle
 import types
 from typing import Any
 
 from concoord._host.runtime import scope
+from concoord._host.runtime.determinism import unguarded
+from concoord._host.state import pickling
 from concoord._values import caches
-
-_NAMED_CLASSES_MAX = 3
-_PROTOCOL = 5
 
 
 class _Copy:
@@ -24,13 +22,10 @@ class _Copy:
 
     def __init__(self, instances: list[object]) -> None:
         self.instances = instances
-        self.first_digest = _digest(instances)
-        self.is_sent = False
+        self.accepted = _digest(instances)
 
     def is_changed(self) -> bool:
-        if self.is_sent or self.first_digest is None:
-            return False
-        return _digest(self.instances) not in (None, self.first_digest)
+        return _digest(self.instances) != self.accepted
 
 
 _by_instance_id: dict[int, _Copy] = {}
@@ -48,16 +43,19 @@ def is_watching() -> bool:
 
 
 def note_sent(instance: object) -> None:
-    """Accept the changes of the copy that has this instance, since they go somewhere."""
-    if watched := _by_instance_id.get(id(instance)):
-        watched.is_sent = True
+    """Accept the changes of an instance so far, unless its digest also covers others."""
+    watched = _by_instance_id.get(id(instance))
+    if watched is not None and len(watched.instances) == 1:
+        watched.accepted = _digest(watched.instances)
 
 
-def changed_classes() -> list[str]:
-    """Return the names of some classes in the copies that the running call has changed."""
-    changed = filter(_Copy.is_changed, dict.fromkeys(_by_instance_id.values()))
-    names = {type(it).__name__ for each in changed for it in each.instances}
-    return sorted(names)[:_NAMED_CLASSES_MAX]
+def take_changed_classes() -> list[str]:
+    """Return the names of the classes in the copies that the call has changed, and forget all."""
+    copies = dict.fromkeys(_by_instance_id.values())
+    _by_instance_id.clear()
+    return sorted(
+        {type(it).__name__ for each in copies if each.is_changed() for it in each.instances}
+    )
 
 
 def begin_call() -> None:
@@ -65,19 +63,55 @@ def begin_call() -> None:
     _by_instance_id.clear()
 
 
-class _WithoutCaches(pickle.Pickler):
-    def reducer_override(self, value: Any) -> Any:
-        cls = type(value)
-        is_named = isinstance(value, type | types.FunctionType)
-        if is_named or not cls.__dictoffset__ or cls in copyreg.dispatch_table:
-            return NotImplemented
-        reduced = value.__reduce_ex__(_PROTOCOL)
-        match reduced:
-            case function, arguments, dict() as state, *rest:
-                kept = {name: it for name, it in state.items() if not _is_cache(cls, name)}
-                return function, arguments, kept or None, *rest
-            case _:
-                return reduced
+class _Digest:
+    """A file for a pickle."""
+
+    def __init__(self) -> None:
+        self._hash = hashlib.sha256()
+
+    def write(self, data: Any, /) -> None:
+        self._hash.update(data)
+
+    def getvalue(self) -> bytes:
+        return self._hash.digest()
+
+
+def _digest(value: object) -> bytes | None:
+    """Return `None` if a change has made the copy unfit for pickle."""
+    try:
+        with unguarded():
+            return pickling.collect(value, _Digest, {"reducer_override": _reduce_without_caches})
+    except MemoryError:
+        raise
+    except Exception:
+        return None
+
+
+def _reduce_without_caches(value: Any) -> Any:
+    cls = type(value)
+    is_named = isinstance(value, type | types.FunctionType | types.MethodType)
+    if is_named or cls in copyreg.dispatch_table or cls in pickling.reducers:
+        return NotImplemented
+    match reduced := value.__reduce_ex__(pickling.PROTOCOL):
+        case function, arguments, state, *rest:
+            return function, arguments, _without_caches(cls, state), *rest
+        case _:
+            return reduced
+
+
+def _without_caches(cls: type, state: Any) -> Any:
+    """Also leave out a dict that has only caches: before the first read, it may be absent."""
+    if type(state) is dict:
+        return {name: it for name, it in state.items() if not _is_cache(cls, name)} or None
+    if type(state) is not tuple:
+        return state
+    parts = []
+    for part in state:
+        if type(part) is not dict:
+            parts.append(part)
+        elif kept := _without_caches(cls, part):
+            parts.append(kept)
+    return tuple(parts)
 
 
 def _is_cache(cls: type, name: object) -> bool:
@@ -86,14 +120,3 @@ def _is_cache(cls: type, name: object) -> bool:
     # A property with a setter may keep its value under its own name.
     is_computed = caches.is_computed(cls, name) and not hasattr(getattr(cls, name), "__set__")
     return is_computed or caches.is_named_as_cache(name)
-
-
-def _digest(value: object) -> bytes | None:
-    digest = hashlib.sha256()
-    try:
-        _WithoutCaches(types.SimpleNamespace(write=digest.update), _PROTOCOL).dump(value)
-    except MemoryError:
-        raise
-    except Exception:  # for example, it is too deep
-        return None
-    return digest.digest()
