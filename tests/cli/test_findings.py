@@ -68,7 +68,7 @@ def test_cluster_outside_pytest_prints_findings_only_if_there_are_some(tmp_path:
 def test_warnings_of_local_objects_have_their_own_title(tmp_path: Path) -> None:
     (tmp_path / "test_shop.py").write_text(
         "from concoord.testing import LocalObjects\n"
-        "class Shop:\n    def ids(self): return range(3)\n"
+        "class Shop:\n    def ids(self): return object()\n"
         "def test_shop(): LocalObjects(Shop).get(Shop).ids()\n"
     )
     output = python(tmp_path, "-m", "pytest", "-q").stdout
