@@ -89,6 +89,18 @@ def test_caller_of_a_method_is_warned(cls, monkeypatch):
     assert "days was changed only in the copy" in warning
 
 
+def test_warnings_of_a_call_do_not_follow_the_order_of_a_set(monkeypatch):
+    for module in frozen, changed_copies:
+        monkeypatch.setattr(module, "_of_this_call", None)
+    monkeypatch.setattr(changed_copies, "_by_id", {})
+    frozen.begin_call()
+    for member in frozen.frozen({type(f"Kind{it}", (), {})() for it in range(30)}):
+        member.number = 1
+    warnings = frozen.warnings_of_call()
+    assert len(warnings) == 30
+    assert warnings == sorted(warnings)
+
+
 def test_new_attribute_warns_unless_a_read_has_cached_it(recwarn):
     class Loan(SelfPickling):
         weeks = functools.cached_property(lambda self: self.days / 7)
@@ -131,7 +143,7 @@ class Ticket:
 class Private(pydantic.BaseModel, extra="allow"):
     number: int = 1
     _is_paid: bool = False
-    _notes: dict = pydantic.PrivateAttr({"a": []})
+    _notes: dict = pydantic.PrivateAttr({"a": [1], "b": []})
 
 
 @pytest.mark.parametrize(
@@ -145,7 +157,7 @@ class Private(pydantic.BaseModel, extra="allow"):
         (Flags, lambda it: setattr(it, "_is_seen", True)),
         (Private, lambda it: setattr(it, "_is_paid", True)),
         (Private, lambda it: setattr(it, "further", 1)),
-        (Private, lambda it: it._notes["a"].append(1)),
+        (Private, lambda it: it._notes["b"].append(it._notes["a"].pop())),
         (lambda: {Tally(): 1}, lambda it: next(iter(it)).add(1)),
         (lambda: {Tally()}, lambda it: next(iter(it)).add(1)),
         (lambda: frozenset([Tally()]), lambda it: next(iter(it)).add(1)),

@@ -68,12 +68,14 @@ def test_change_warns_unless_it_goes_somewhere(db, case, recwarn):
 
 
 def test_read_that_fills_the_caches_of_an_immutable_value_does_not_warn(db, recwarn):
-    db.get(Shelf, "path").put("pathlib", "PurePosixPath('a/b')")
-    db.get(Borrower).use("path", "str(it), hash(it), it.parts")
+    db.get(Shelf, "network").put("ipaddress", "ip_network('10.0.0.0/24')")
+    db.get(Borrower).use("network", "str(it), hash(it), it.broadcast_address")
     assert not recwarn
 
 
-def test_sending_one_instance_hides_no_change_of_another(db):
+def test_sending_one_instance_hides_no_change_of_another(db, recwarn):
     db.get(Shelf, "two").put("random", "[Random(1), Random(2)]")
+    db.get(Borrower).use("two", "it[0].random()", is_kept=True)
+    assert not recwarn
     with pytest.warns(ConcoordWarning, match="an instance of Random was changed"):
         db.get(Borrower).use("two", "it[0].random(); it = it[1]", is_kept=True)

@@ -37,6 +37,8 @@ LIST_WARNING = f"a list was changed only in the copy of an attribute, {ADVICE}, 
 _NAMED_CLASSES_MAX = 3
 
 _UNSET = object()
+_END = object()
+"""Ends the items of a nested container."""
 _CONTENTS = "items()"
 """Stands for the contents of a container among its attributes."""
 
@@ -177,7 +179,8 @@ def note_sent(instance: object) -> None:
 def warnings_of_call() -> list[str]:
     """Return a warning for each change that the running call of a worker has made."""
     watched = _by_id.values() if _of_this_call else ()
-    texts = [text for it in watched for text in it.warnings()]
+    # Replicas must agree, and the instances of a set come in the order of their addresses.
+    texts = sorted({text for it in watched for text in it.warnings()})
     classes = opaque_copies.take_changed_classes()
     if classes and not texts:
         if len(classes) > _NAMED_CLASSES_MAX:
@@ -226,7 +229,7 @@ def _with_nested(value: Any) -> Any:
     for part in found:
         if type(part) in _PLAIN and id(part) not in opened:
             opened.add(id(part))
-            found += _contents(part) or ()
+            found += (*(_contents(part) or ()), _END)
     return _Items(found)
 
 

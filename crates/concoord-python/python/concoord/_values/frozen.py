@@ -16,6 +16,7 @@ import decimal
 import enum
 import itertools
 import logging
+import pathlib
 import sys
 import types
 import uuid
@@ -46,7 +47,8 @@ _OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
 
 _SCALARS = frozenset({
     str, int, float, bytes, bool, type(None), decimal.Decimal, uuid.UUID, datetime.date,
-    datetime.time, datetime.datetime, datetime.timedelta,
+    datetime.time, datetime.datetime, datetime.timedelta, datetime.timezone, complex, range,
+    pathlib.PurePosixPath, pathlib.PureWindowsPath, pathlib.PosixPath,
 })  # fmt: skip
 
 _SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
@@ -126,7 +128,7 @@ def unfrozen(value: Any) -> Any:
 
 def _frozen(value: Any, seen: _Seen) -> Any:
     cls = type(value)
-    if cls in _SCALARS or issubclass(cls, enum.Enum):
+    if cls in _SCALARS or issubclass(cls, enum.Enum) or _is_fraction(cls):
         return value
     if id(value) in seen:
         return seen[id(value)][1]
@@ -145,6 +147,7 @@ def _frozen(value: Any, seen: _Seen) -> Any:
             result._first_items = items  # noqa: SLF001 - of this module
         return _filled(result, cls, items)
     if cls is frozenset:
+        seen[id(value)] = value, value
         _watch_all(value, seen)
         return value
     if cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_fields")):
@@ -198,6 +201,10 @@ def _freeze_ordinary(value: Any, seen: _Seen) -> None:
         if not caches.is_named_as_cache(slot.__name__):
             with contextlib.suppress(AttributeError):  # it is empty
                 slot.__set__(value, _frozen(slot.__get__(value), seen))
+
+
+def _is_fraction(cls: type) -> bool:
+    return cls is getattr(sys.modules.get("fractions"), "Fraction", None)
 
 
 def _is_array(cls: type) -> bool:

@@ -23,6 +23,14 @@ class _Copy:
     def __init__(self, instances: list[object]) -> None:
         self.instances = instances
         self.accepted = _digest(instances)
+        self._sent_ids: set[int] = set()
+
+    def note_sent(self, instance: object) -> None:
+        """Accept the changes so far once all instances have gone somewhere."""
+        self._sent_ids.add(id(instance))
+        if len(self._sent_ids) == len(self.instances):
+            self._sent_ids.clear()
+            self.accepted = _digest(self.instances)
 
     def is_changed(self) -> bool:
         return _digest(self.instances) != self.accepted
@@ -43,10 +51,9 @@ def is_watching() -> bool:
 
 
 def note_sent(instance: object) -> None:
-    """Accept the changes of an instance so far, unless its digest also covers others."""
-    watched = _by_instance_id.get(id(instance))
-    if watched is not None and len(watched.instances) == 1:
-        watched.accepted = _digest(watched.instances)
+    """Note that the changes of an instance so far go somewhere."""
+    if watched := _by_instance_id.get(id(instance)):
+        watched.note_sent(instance)
 
 
 def take_changed_classes() -> list[str]:
@@ -77,11 +84,11 @@ class _Digest:
 
 
 def _digest(value: object) -> bytes | None:
-    """Return `None` if a change has made the copy unfit for pickle."""
+    """Return `None` if the copy can't be pickled."""
     try:
         with unguarded():
             return pickling.collect(value, _Digest, {"reducer_override": _reduce_without_caches})
-    except MemoryError:
+    except (MemoryError, pickling.NoStackError):  # other replicas may succeed
         raise
     except Exception:
         return None
