@@ -102,6 +102,11 @@ class CallInfo(NamedTuple):
     """False above a quota."""
 
 
+def decode_result(encoded: bytes):
+    """Only the gateway reads a common value in plain JSON, so that becomes a stand-in here."""
+    return decode(encoded.replace(b"concoord.common\x64json", b"concoord.normal\x64json"))
+
+
 def _returned(value) -> bytes:
     return varint(0) + text(encode(value))
 
@@ -426,7 +431,7 @@ class Reader:
     def outcome(self):
         kind = self.varint()
         if kind == 0:
-            return decode(self.without_warnings())
+            return decode_result(self.without_warnings())
         if kind == 1:
             return Raised(decode(self.without_warnings()))
         kind = self.varint()
