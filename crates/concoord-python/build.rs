@@ -33,6 +33,7 @@ from concoord._client.aio import Holder, Proxy, Watch
 from concoord._client.session import AsyncSession as Session
 from concoord._client.aio_classes import AnyProxy, proxy_for
 from concoord._duration import Duration
+from concoord._open import open_for_asyncio
 from concoord._client.awaited_proxy import AwaitedProxy, call
 from concoord.aio.jobs import Jobs as Jobs
 from concoord.aio.ratelimiter import RateLimiter as RateLimiter
@@ -40,6 +41,8 @@ from concoord.aio.schedule import Schedule as Schedule
 from concoord.object import _D, _K, _T, _V
 
 __all__ = ["AwaitedProxy", "Holder", "Proxy", "Session", "Watch", "call", "proxy_for"]
+
+open = open_for_asyncio
 
 Bank: type[AnyProxy]
 BinaryTree: type[AnyProxy]
