@@ -122,7 +122,7 @@ fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
     let agreed_ms = facts.clock.agreed_host_ms()?;
     let is_voter = facts.view().voters().any(|voter| voter.id == facts.id());
     let others = facts.view().voters().filter(|voter| facts.pulses.of(voter.id).is_some()).count();
-    // With its own clock, that is an odd number, whose median decides.
+    // An even number of others makes an odd number of clocks, whose median decides.
     if !is_voter || others.is_multiple_of(2) {
         return None;
     }
