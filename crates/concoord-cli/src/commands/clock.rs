@@ -106,9 +106,9 @@ fn in_words(report: &HostReport) -> String {
 }
 
 fn behind_voter(report: &HostReport) -> Option<(&Address, Duration)> {
-    report.faults.iter().find_map(|fault| match fault {
-        HostFault::ClocksApart(other, distance) => Some((other, *distance)),
-        _ => None,
+    report.faults.iter().find_map(|fault| {
+        let HostFault::ClocksApart(other, distance) = fault else { return None };
+        Some((other, *distance))
     })
 }
 
