@@ -18,6 +18,7 @@ from concoord._host.platform_parts import platform_parts
 from concoord._host.runtime import (
     blas,
     copies,
+    copy_digests,
     determinism,
     functions,
     origins,
@@ -131,6 +132,7 @@ class Host:
         renames: Renames | None = None,
     ) -> None:
         """`failures` gets the exception of each timer or hook, after it was logged."""
+        copy_digests.install()
         self._renames = renames
         self.hosted = hosted
         self._failures = failures

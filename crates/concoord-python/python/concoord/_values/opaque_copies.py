@@ -6,23 +6,29 @@ is compared at the end of the call. No client can get such an instance.
 
 from __future__ import annotations
 
-import copyreg
-import hashlib
-import types
-from typing import Any
+from typing import TYPE_CHECKING, NamedTuple
 
-from concoord._host.runtime import scope
-from concoord._host.runtime.determinism import unguarded
-from concoord._host.state import pickling
-from concoord._values import caches
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+class Hooks(NamedTuple):
+    """What only a process that runs methods has."""
+
+    is_in_method: Callable[[], bool]
+    digest: Callable[[object], bytes | None]
+
+
+hooks: Hooks | None = None
 
 
 class _Copy:
     """The opaque instances of one copy. They have one digest, since they may share large parts."""
 
-    def __init__(self, instances: list[object]) -> None:
+    def __init__(self, instances: list[object], digest: Callable[[object], bytes | None]) -> None:
         self.instances = instances
-        self.accepted = _digest(instances)
+        self._digest = digest
+        self.accepted = self._digest(instances)
         self._sent_ids: set[int] = set()
 
     def note_sent(self, instance: object) -> None:
@@ -30,10 +36,10 @@ class _Copy:
         self._sent_ids.add(id(instance))
         if len(self._sent_ids) == len(self.instances):
             self._sent_ids.clear()
-            self.accepted = _digest(self.instances)
+            self.accepted = self._digest(self.instances)
 
     def is_changed(self) -> bool:
-        return _digest(self.instances) != self.accepted
+        return self._digest(self.instances) != self.accepted
 
 
 _by_instance_id: dict[int, _Copy] = {}
@@ -41,8 +47,8 @@ _by_instance_id: dict[int, _Copy] = {}
 
 def watch(instances: list[object]) -> None:
     """Note the state that the opaque instances of one copy have now."""
-    if instances and scope.running is not None:
-        _by_instance_id.update(dict.fromkeys(map(id, instances), _Copy(instances)))
+    if instances and hooks is not None and hooks.is_in_method():
+        _by_instance_id.update(dict.fromkeys(map(id, instances), _Copy(instances, hooks.digest)))
 
 
 def is_watching() -> bool:
@@ -68,62 +74,3 @@ def take_changed_classes() -> list[str]:
 def begin_call() -> None:
     """Stop watching the copies of earlier calls."""
     _by_instance_id.clear()
-
-
-class _Digest:
-    """A file for a pickle."""
-
-    def __init__(self) -> None:
-        self._hash = hashlib.sha256()
-
-    def write(self, data: Any, /) -> None:
-        self._hash.update(data)
-
-    def getvalue(self) -> bytes:
-        return self._hash.digest()
-
-
-def _digest(value: object) -> bytes | None:
-    """Return `None` if the copy can't be pickled."""
-    try:
-        with unguarded():
-            return pickling.collect(value, _Digest, {"reducer_override": _reduce_without_caches})
-    except (MemoryError, pickling.NoStackError):  # other replicas may succeed
-        raise
-    except Exception:
-        return None
-
-
-def _reduce_without_caches(value: Any) -> Any:
-    cls = type(value)
-    is_named = isinstance(value, type | types.FunctionType | types.MethodType)
-    if is_named or cls in copyreg.dispatch_table or cls in pickling.reducers:
-        return NotImplemented
-    match reduced := value.__reduce_ex__(pickling.PROTOCOL):
-        case function, arguments, state, *rest:
-            return function, arguments, _without_caches(cls, state), *rest
-        case _:
-            return reduced
-
-
-def _without_caches(cls: type, state: Any) -> Any:
-    """Also leave out a dict that has only caches: before the first read, it may be absent."""
-    if type(state) is dict:
-        return {name: it for name, it in state.items() if not _is_cache(cls, name)} or None
-    if type(state) is not tuple:
-        return state
-    parts = []
-    for part in state:
-        if type(part) is not dict:
-            parts.append(part)
-        elif kept := _without_caches(cls, part):
-            parts.append(kept)
-    return tuple(parts)
-
-
-def _is_cache(cls: type, name: object) -> bool:
-    if not isinstance(name, str):
-        return False
-    # A property with a setter may keep its value under its own name.
-    is_computed = caches.is_computed(cls, name) and not hasattr(getattr(cls, name), "__set__")
-    return is_computed or caches.is_named_as_cache(name)
