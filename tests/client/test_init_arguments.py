@@ -8,6 +8,7 @@ import multiprocessing
 import pickle
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 import pytest
@@ -16,8 +17,9 @@ from support.cluster import Cluster as Replicas
 
 import concoord
 from concoord import aio
-from concoord.exception import ConcoordError, LimitError, LockLost
+from concoord.exception import ConcoordError, ConcoordWarning, LimitError, LockLost
 from concoord.proxy.barrier import Barrier
+from concoord.proxy.boundedsemaphore import BoundedSemaphore
 from concoord.proxy.counter import Counter
 from concoord.proxy.semaphore import Semaphore
 from concoord.testing import Cluster
@@ -46,6 +48,50 @@ def test_release_after_a_reset_frees_no_permit(replica: Replicas) -> None:
     assert former.acquire(blocking=False)
     former.release()
     assert former.getvalue() == 1
+    former.close()
+    present.close()
+
+
+@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+@pytest.mark.parametrize("cls", [Semaphore, BoundedSemaphore])
+def test_release_for_another_caller_after_a_reset_warns(replica: Replicas, cls) -> None:
+    former = cls(replica.bootstrap, name="handed over", value=2)
+    present = cls(replica.bootstrap, name="handed over")
+    former.acquire()
+    present.__concoordinit__(value=2)
+    with present:
+        pass
+    with ThreadPoolExecutor(1) as other_thread:
+        present.acquire()
+        with pytest.warns(ConcoordWarning, match="a permit too many"):
+            other_thread.submit(former.release).result()
+        # The program that has lost its permit can hand over nothing after its end.
+        former.close()
+        present.acquire()
+        other_thread.submit(present.release).result()
+    present.close()
+
+
+def test_refused_release_after_a_reset_gives_no_warning(replica: Replicas, recwarn) -> None:
+    former = BoundedSemaphore(replica.bootstrap, name="refused", value=1)
+    present = BoundedSemaphore(replica.bootstrap, name="refused")
+    former.acquire()
+    present.__concoordinit__(value=1)
+    with pytest.raises(ValueError, match="too many times"):
+        present.release()
+    assert not recwarn
+    former.close()
+    present.close()
+
+
+def test_release_of_more_than_the_own_permits_after_a_reset_warns(replica: Replicas) -> None:
+    former = Semaphore(replica.bootstrap, name="several", value=1)
+    present = Semaphore(replica.bootstrap, name="several")
+    former.acquire()
+    present.__concoordinit__(value=1)
+    present.acquire()
+    with pytest.warns(ConcoordWarning, match="a permit too many"):
+        present.release(n=2)
     former.close()
     present.close()
 

@@ -10,7 +10,7 @@ mod items;
 mod output;
 
 use bytes::Bytes;
-use concoord_protocol::call::{CallId, Caller, SessionId};
+use concoord_protocol::call::{Call, CallId, Caller, SessionId};
 use concoord_protocol::interface::Interface;
 use concoord_protocol::value::{Arguments, Exception, Value};
 use concoord_protocol::version::Version;
@@ -229,6 +229,13 @@ pub enum Warning {
          time zone. To store it without this warning, convert it to timezone.utc"
     )]
     LostZone,
+    /// A release may be meant for a permit that a reset has taken from another caller.
+    #[error(
+        "this release is not for a permit of this thread or task, and a reset has taken permits from \
+         others. If it was for one of those, it has freed a permit too many: release in the thread or \
+         task that has acquired the permit"
+    )]
+    ForeignRelease,
 }
 
 /// An object of which each replica has a copy.
@@ -257,7 +264,7 @@ pub trait Object: Restore + Send {
 
     /// Returns a warning for the caller of a call that is about to run.
     #[doc(hidden)] // Only for built-in objects.
-    fn warning(&self, _call: &concoord_protocol::call::Call) -> Option<Warning> {
+    fn warning(&self, _call: &Call, _is_open: &dyn Fn(SessionId) -> bool) -> Option<Warning> {
         None
     }
 

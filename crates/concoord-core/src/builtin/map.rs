@@ -260,7 +260,10 @@ impl Object for Map {
     }
 
     /// Warns if a key loses its time zone, or if it is missing and a stored one has an earlier form of its class.
-    fn warning(&self, call: &Call) -> Option<Warning> {
+    fn warning(&self, call: &Call, _: &dyn Fn(SessionId) -> bool) -> Option<Warning> {
+        if !may_have_instances(&call.arguments) && !zones::may_have_names(&call.arguments) {
+            return None;
+        }
         let first_parameter = INTERFACE.method(&call.method)?.parameters.first()?;
         let arguments = EncodedArguments::split(&call.arguments).ok()?;
         let named = arguments.keyword.iter().find(|(name, _)| *name == first_parameter.name);

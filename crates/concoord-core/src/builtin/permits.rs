@@ -19,7 +19,7 @@ pub(crate) struct Permits {
     revoked: BTreeMap<u64, Caller>,
 }
 
-/// The most revoked permits that an object remembers. Their callers may have died.
+/// An object remembers so many revoked permits, or all of its last reset. Their callers may have died.
 const REVOKED_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ impl Permits {
     pub(crate) fn revoke_all(&mut self, context: &mut Context<'_>) {
         let mut revoked = std::mem::take(&mut self.revoked);
         revoked.extend(self.by_token.iter().map(|(token, permit)| (*token, permit.caller)));
-        while revoked.len() > REVOKED_MAX {
+        while revoked.len() > REVOKED_MAX.max(self.len()) {
             revoked.pop_first();
         }
         self.take_all(context);
@@ -69,6 +69,16 @@ impl Permits {
     /// Forgets one revoked permit of a caller. Returns whether there was one.
     pub(crate) fn forget_revoked(&mut self, caller: Caller) -> bool {
         self.revoked.extract_if(.., |_, holder| *holder == caller).next().is_some()
+    }
+
+    /// Returns the caller of each revoked permit.
+    pub(crate) fn revoked_callers(&self) -> impl Iterator<Item = Caller> {
+        self.revoked.values().copied()
+    }
+
+    /// Returns how many permits the caller holds.
+    pub(crate) fn count_of(&self, caller: Caller) -> usize {
+        self.by_caller.range((caller, 0)..=(caller, u64::MAX)).count()
     }
 
     pub(crate) fn has_revoked(&self) -> bool {

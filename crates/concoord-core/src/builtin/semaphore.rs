@@ -3,9 +3,9 @@
 
 use std::sync::LazyLock;
 
-use concoord_protocol::call::{CallId, Caller, SessionId};
+use concoord_protocol::call::{Call, CallId, Caller, SessionId};
 use concoord_protocol::interface::{INIT, Interface};
-use concoord_protocol::value::{Exception, Value};
+use concoord_protocol::value::{EncodedArguments, Exception, Value};
 use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use super::interface_of;
 use super::permits::Permits;
 use super::wait_queue::WaitQueue;
 use super::wait_timeout::WaitTimeout;
-use crate::object::BoundCall;
+use crate::object::{BoundCall, Warning};
 use crate::object::{Context, Object, Output, Reply};
 
 /// The name of the class.
@@ -35,7 +35,8 @@ pub const BOUNDED: &str = concoord_protocol::builtin::BOUNDED_SEMAPHORE;
 /// 5. a new one, unless the semaphore is bounded.
 ///
 /// After 2 comes a permit that a reset has taken from the caller. Its release frees nothing, and
-/// returns `False`, which clients report as a loss.
+/// returns `False`, which clients report as a loss. If another caller releases in its place, that
+/// looks like a signal, so it only gets a warning.
 ///
 /// So a semaphore does not grow if one client only acquires and another only releases. Its memory
 /// grows with the number of held permits and waiting calls.
@@ -190,6 +191,19 @@ pub(super) fn either(
     }
 }
 
+/// Returns the argument of a call of `release`, if it is valid.
+fn released_count(call: &Call) -> Option<usize> {
+    let arguments = EncodedArguments::split(&call.arguments).ok()?;
+    let by_name = arguments.keyword.first().map(|(_, value)| value);
+    let Some(count) = arguments.positional.first().or(by_name) else { return Some(1) };
+    let count = Value::decode(count).ok()?;
+    if let Value::Int(count) = count {
+        count.try_into().ok()
+    } else {
+        (count == Value::Bool(true)).then_some(1)
+    }
+}
+
 fn is_given(call: &BoundCall<'_>, at: usize) -> bool {
     call.value(at).is_some_and(|value| *value != Value::None)
 }
@@ -228,6 +242,25 @@ impl Object for Semaphore {
             }
             _ => return Err(call.not_implemented()),
         }))
+    }
+
+    fn warning(&self, call: &Call, is_open: &dyn Fn(SessionId) -> bool) -> Option<Warning> {
+        if call.method != "release" {
+            return None;
+        }
+        let caller = Caller { session: call.session, thread: call.thread };
+        let mut revoked = self.held.revoked_callers();
+        if !revoked.any(|other| other != caller && is_open(other.session)) {
+            return None;
+        }
+        let count = released_count(call)?;
+        let is_named = call.guard.as_ref().is_some_and(|guard| {
+            guard.object.name == call.object.name && self.held.contains(guard.token)
+        });
+        let own_revoked = self.held.revoked_callers().filter(|it| *it == caller).count();
+        let own = self.held.count_of(caller).max(is_named.into()) + own_revoked;
+        let is_refused = self.is_bounded && count > self.held.len();
+        (count > own && !is_refused).then_some(Warning::ForeignRelease)
     }
 
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {
@@ -354,6 +387,17 @@ mod tests {
         assert_eq!(text(&mut harness), "<DBoundedSemaphore count=1>".into());
         harness.end_session(1);
         assert_eq!(harness.raises(caller(1), "release", vec![]), words);
+    }
+
+    #[test]
+    fn reset_remembers_all_permits_that_it_takes() {
+        let mut harness = with(1500);
+        for _ in 0..1500 {
+            harness.returns(caller(1), "acquire", vec![]);
+        }
+        harness.returns(caller(9), "__concoordinit__", vec![Value::Int(2)]);
+        harness.returns(caller(1), "release", vec![Value::Int(1500)]);
+        assert_eq!(text(&mut harness), "<DSemaphore count=2>".into());
     }
 
     #[test]

@@ -17,9 +17,7 @@ use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::interface::INIT;
 use concoord_protocol::state_part::StatePart;
-use concoord_protocol::value::{
-    Arguments, EncodedArguments, Exception, SizeLimit, Value, may_have_instances, zones,
-};
+use concoord_protocol::value::{Arguments, EncodedArguments, Exception, SizeLimit, Value, zones};
 use concoord_protocol::version::Version;
 
 use super::applying::{Applying, Effect, outcome_of, raised};
@@ -411,14 +409,17 @@ impl Objects {
         object: Option<ObjectId>,
         call: &Call,
     ) -> Vec<String> {
-        let is_plain =
-            !may_have_instances(&call.arguments) && !zones::may_have_names(&call.arguments);
-        if state.view.version < Version::V4 || is_plain {
+        if state.view.version < Version::V4 {
             return Vec::new();
         }
+        let is_open = |session| state.sessions.contains(session);
         let warning = match self.get(object) {
-            Some(object) => object.warning(call),
-            None => self.fresh(class).and_then(|object| object.warning(call)),
+            Some(object) => object.warning(call, &is_open),
+            // Only a time zone gives a warning in an initial object, so other calls need not build one.
+            None if zones::may_have_names(&call.arguments) => {
+                self.fresh(class).and_then(|object| object.warning(call, &is_open))
+            }
+            None => None,
         };
         warning.iter().map(ToString::to_string).collect()
     }

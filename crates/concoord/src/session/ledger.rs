@@ -188,9 +188,7 @@ impl Ledger {
             Ok(Reply::Outcome(Outcome::Refused(Refusal::Fenced { .. }), _)) => Some(Loss::Released),
             Ok(Reply::Outcome(Outcome::Raised(_), _)) if owner != Owner::Count => None,
             // A reset has taken the permit.
-            Ok(Reply::Outcome(Outcome::Returned(result), _))
-                if owner == Owner::Count && Value::decode(result) == Ok(Value::Bool(false)) =>
-            {
+            Ok(_) if owner == Owner::Count && returned(&result) == Some(Value::Bool(false)) => {
                 Some(Loss::Released)
             }
             // The entries are held again. This includes the permits of a semaphore that has raised
