@@ -132,24 +132,43 @@ def test_erasure_reaches_children_whoever_removes_them(db):
 def test_erasure_takes_over_the_running_cascade_of_a_removal(db):
     db.get(Desk).run([("set", "Book", f"c{it:03}", {"original": "tea"}) for it in range(900)])
     db.remove(Author, "ann")
-    with pytest.warns(ConcoordWarning, match="former children keep"):
+    with pytest.warns(ConcoordWarning, match="Book were removed earlier"):
         concoord.remove(db.get(Author, "ann"), erase=True)
     assert db.emitted(Book, "c899") == ["set"]
     db.advance(1)
     assert db.emitted(Book, "c899") == []
 
 
-def test_erasure_of_a_removed_object_warns_if_its_class_has_cascades(db, recwarn):
-    concoord.remove(db.get(Publisher, "gone"), erase=True)
+@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+def test_erasure_gives_no_warning_if_it_can_miss_no_child(db):
+    db.get(Book, "without a parent").set()
+    db.remove(Book, "without a parent")
+    concoord.remove(db.get(Book, "tea"), erase=True)
     db.get(Author, "bob").touch()
     db.get(Desk).write("bob", 0, 400)
+    db.get(Loan, "with a hook").set("bob 0")
     for _ in range(2):
         concoord.remove(db.get(Author, "bob"), erase=True)
-    db.remove(Author, "ann")
-    assert not recwarn
+    db.advance(1)
     concoord.remove(db.get(Author, "ann"), erase=True)
-    assert "former children keep" in str(recwarn.pop(ConcoordWarning).message)
-    assert db.emitted(Book, "tea") == ["set"]
+
+
+@pytest.mark.parametrize("exists", [True, False])
+@pytest.mark.parametrize(
+    ("removed", "name", "missed"),
+    [
+        (Author, "ann", "Book, lending.Loan"),
+        (Book, "tea", "Book, lending.Loan"),
+        (Loan, "1", "Loan"),
+    ],
+)
+def test_erasure_warns_of_descendants_that_were_removed_earlier(db, removed, name, missed, exists):
+    db.get(Loan, "1").set("tea")
+    db.remove(removed, name)
+    if exists:
+        db.get(Author, "ann").touch()
+    with pytest.warns(ConcoordWarning, match=f"of lending.{missed} were removed earlier"):
+        concoord.remove(db.get(Author, "ann"), erase=True)
 
 
 def test_removal_during_an_erasure_warns_if_it_has_too_many_ancestors(db, recwarn):
@@ -253,6 +272,19 @@ def test_upgrade_lists_all_misfits_of_all_classes_in_one_go(cluster):
         assert upgrade(cluster, SOURCE).returncode == 0
         assert concoord.remove(db.get(Author, "a0"))
         assert [*db.objects(Book), *db.objects(Loan)] == []
+
+
+def test_erasure_warns_of_a_removal_from_before_an_upgrade_and_a_restart(cluster):
+    (cluster.folder / "lending.py").write_text(SOURCE)
+    cluster.start("lending.Desk")
+    with concoord.Session(cluster.bootstrap) as db:
+        db.get(Author, "ann").touch()
+        db.get(Book, "tea").set(author="ann")
+        concoord.remove(db.get(Book, "tea"))
+        assert upgrade(cluster, SOURCE.replace('"title", "room"', '"title"')).returncode == 0
+        cluster.restart()
+        with pytest.warns(ConcoordWarning, match="Book were removed earlier"):
+            concoord.remove(db.get(Author, "ann"), erase=True)
 
 
 def test_erasing_cascade_survives_an_upgrade_and_a_restart(cluster):

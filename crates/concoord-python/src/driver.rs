@@ -166,7 +166,7 @@ impl Driver {
         self.catch_up_guards(py, work)?;
         step.add_woken()?;
         let key = called(work).and_then(|object| self.key(object));
-        let mut erased_late = None;
+        let mut with_unerased = Vec::new();
         if let Some(key) = &key {
             if matches!(work, HostedStep::Delete(_)) {
                 timer_calls::load_for_removal(py, &self.runner, key);
@@ -175,9 +175,7 @@ impl Driver {
             if call_of(work).method == Operation::Erase.method()
                 && matches!(work, HostedStep::Delete(_))
             {
-                if references::may_have_lost_children(self.objects(), key) {
-                    erased_late = Some(key.class.clone());
-                }
+                with_unerased = references::with_unerased_removals(self.objects(), &key.class);
                 self.runner.begin_cascade(key, true);
                 self.runner.objects().headers().erase_below(key);
             }
@@ -199,8 +197,8 @@ impl Driver {
         };
         self.objects().learn_names(work.method_call());
         step.end_own_work(&reply)?;
-        if let Some(class) = erased_late {
-            self.runner.host().warn_of_late_erasure(py, &class.name)?;
+        if !with_unerased.is_empty() {
+            self.runner.host().warn_of_late_erasure(py, with_unerased)?;
         }
         let mut cascades = Cascades::new(py, &self.runner);
         cascades.begin_new()?;

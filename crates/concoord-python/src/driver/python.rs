@@ -73,7 +73,7 @@ python_class! {
         fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
         fn warn(text: &str);
         fn warn_of_removal(class: &str, error: &Any<'py>);
-        fn warn_of_late_erasure(class: &str);
+        fn warn_of_late_erasure(classes: Vec<&str>);
         fn warn_of_distant_erasure(class: &str);
         fn warning_signs() -> Py<PySet>;
         fn take_warnings() -> Vec<String>;

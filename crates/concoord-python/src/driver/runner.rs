@@ -376,6 +376,9 @@ impl Runner {
             self.host().warn_of_distant_erasure(py, &key.class.name)?;
         }
         let is_erasure = ancestry == Ancestry::Erased;
+        if !is_erasure {
+            references::note_removal(&self.objects, &object);
+        }
         index_entries::delete(&self.objects, &object);
         mappings::drop_all(&self.objects, &object);
         if is_erasure {

@@ -35,6 +35,8 @@ pub(crate) struct Header {
     failures: FailureCounts,
     /// The removed objects that may still have children, by their names.
     cascades: BTreeMap<String, Cascade>,
+    /// Whether an object that an erasure of its parent would have covered was removed without one.
+    has_unerased_removals: bool,
 }
 
 /// The removal of the children of an object.
@@ -269,6 +271,15 @@ impl Headers {
 
     pub(crate) fn end_cascade(&self, parent: &Key) {
         self.of(&parent.class, |header| header.cascades.remove(&*parent.name));
+    }
+
+    pub(super) fn has_unerased_removals(&self, class: &Class) -> bool {
+        self.of(class, |header| header.has_unerased_removals)
+    }
+
+    /// No savepoint undoes this, and nothing ends it: the history may keep a removed object for ever.
+    pub(super) fn note_unerased_removal(&self, class: &Class) {
+        self.of(class, |header| header.has_unerased_removals = true);
     }
 
     pub(crate) fn has_overdue(&self) -> bool {

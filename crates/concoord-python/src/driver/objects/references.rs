@@ -2,6 +2,7 @@
 //!
 //! Each child has an entry that begins with the name of its parent. So the way down loads no object.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -79,12 +80,38 @@ pub(crate) fn ancestry(py: Python<'_>, objects: &Objects, object: &Object) -> Py
     Ok(Ancestry::Erased)
 }
 
-/// Whether the cascade of an earlier removal may have taken children that an erasure can't find.
-pub(crate) fn may_have_lost_children(objects: &Objects, parent: &Key) -> bool {
-    let mut indexes = objects.classes().by_name.iter().flat_map(|class| &class.indexes);
-    !objects.exists(parent)
-        && !is_being_erased(objects, parent)
-        && indexes.any(|index| refers_to(index, &parent.class, OnRemove::Cascade))
+/// Remembers that a child has gone, so that no later erasure of its ancestors can find it.
+pub(crate) fn note_removal(objects: &Objects, child: &Object) {
+    let class = &child.key.class;
+    let is_listed = |index: &Index| {
+        index.reference.as_ref().is_some_and(|reference| reference.cascades)
+            && child.with_extra_records(|extra| !extra.index_keys(&index.name).is_empty())
+    };
+    if class.indexes.iter().any(is_listed) && !is_being_erased(objects, &child.key) {
+        objects.headers().note_unerased_removal(class);
+    }
+}
+
+/// Returns the classes in which an erasure of an object of this class may miss removed descendants.
+pub(crate) fn with_unerased_removals<'a>(objects: &'a Objects, erased: &Class) -> Vec<&'a str> {
+    let children_of = |parent: &Class| {
+        let is_child = |class: &&Arc<Class>| {
+            class.indexes.iter().any(|index| refers_to(index, parent, OnRemove::Cascade))
+        };
+        Vec::from_iter(objects.classes().by_name.iter().filter(is_child))
+    };
+    let mut unvisited = children_of(erased);
+    let mut visited = BTreeSet::new();
+    let mut found = Vec::new();
+    while let Some(class) = unvisited.pop() {
+        if visited.insert(class.number) {
+            unvisited.extend(children_of(class));
+            if objects.headers().has_unerased_removals(class) {
+                found.push(class.name.as_str());
+            }
+        }
+    }
+    found
 }
 
 fn is_being_erased(objects: &Objects, key: &Key) -> bool {

@@ -1,8 +1,9 @@
 """The record of a class's header. `src/driver/objects/headers.rs` describes the fields.
 
 The driver has a header as nested dicts. The record is the pickle of a tuple, whose order is fixed.
-Then follow one element with the fields that version 3 has added, and one with the cascades of
-version 4. Earlier releases lack these, so they are left out while they are empty.
+Then follow one element with the fields that version 3 has added, and two of version 4: the
+cascades, and whether a child was removed without an erasure. Earlier releases lack these, so they
+are left out while they are empty.
 """
 
 from __future__ import annotations
@@ -41,6 +42,8 @@ def dump(header: Header) -> bytes:
         sweep["set_aside"] | {"cancelled": cancelled},
         header["frees_at_ms"],
     )
+    if header["has_unerased_removals"]:
+        return pickle.dumps((*fields, added, header["cascades"], True))
     if header["cascades"]:
         return pickle.dumps((*fields, added, header["cascades"]))
     return pickle.dumps(fields if added == NOTHING_ADDED else (*fields, added))
@@ -71,5 +74,6 @@ def load(pickled: bytes) -> Header:
         "frees_at_ms": frees_at_ms,
         "has_overdue": has_overdue,
         "cascades": rest[1] if rest[1:] else {},
+        "has_unerased_removals": rest[2] if rest[2:] else False,
         "failures": {"timers": failures[0], "sweep": failures[1]},
     }
