@@ -176,6 +176,20 @@ class Diary:
         return concoord.count(Diary.by_start, "D", concoord.any_of(times))
 
     @concoord.readonly
+    def count_before(self, text):
+        return concoord.count(Diary.by_start, "D", stop=datetime.datetime.fromisoformat(text))
+
+    @concoord.readonly
+    def between(self, start, stop):
+        """Return the keys of the index and of the mapping in a range of seconds since 1970."""
+        start, stop = (
+            datetime.datetime.fromtimestamp(it, datetime.timezone.utc) for it in (start, stop)
+        )
+        rows = concoord.find(Diary.by_start, "D", start=start, stop=stop)
+        keys = [row.key[1] for row in rows], self.slots.keys(start=start, stop=stop)
+        return [[it.timestamp() for it in each] for each in keys]
+
+    @concoord.readonly
     def found_again(self):
         rows = concoord.find(Diary.by_start)
         return [[it.name for it in concoord.find(Diary.by_start, *row.key)] for row in rows]

@@ -1,8 +1,9 @@
 """Indexes and mappings agree with their objects, whatever these are loaded as."""
 
 import io
+import itertools
 import struct
-from datetime import datetime
+from datetime import datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -173,6 +174,40 @@ def test_key_long_after_a_large_change_warns_its_caller(diary, capfd, method, be
         (taken,) = new.apply(call("bob", "begin", 10))
     assert isinstance(taken.error, DuplicateError)
     assert "stored under other rules of its time zone" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("hours", [-7, -9.5, 3])
+def test_each_range_has_the_same_keys_under_any_rules(diary, capfd, hours):
+    first = datetime.fromisoformat("2027-01-15T00:00-08:00").timestamp()
+    bounds = [first + 1800 * it for it in range(-6, 54, 3)]
+    ranges = list(itertools.combinations(bounds, 2))
+    with diary(-8) as old:
+        for hour in range(23):
+            old.call("book", hour)
+            old.apply(call(f"at {hour}", "begin", hour))
+        expected = [old.read("between", *it) for it in ranges]
+        tables = old.snapshot()
+    assert [len(it) for it in expected[len(bounds) - 2]] == [23, 23]
+    assert "other rules" not in capfd.readouterr().err
+    with diary(hours, tables) as new:
+        assert [new.read("between", *it) for it in ranges] == expected
+    assert "by_start has a key that was stored under other rules" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("hours", "warns"), [(-7, True), (-8, False)])
+def test_count_warns_of_a_moved_key_beside_a_bound_in_utc(diary, capfd, hours, warns):
+    with diary(-8) as old:
+        old.apply(call("ann", "begin", 10))
+        tables = old.snapshot()
+    with diary(hours, tables) as new:
+        assert new.read("count_before", "2027-01-15T17:30+00:00") == 0
+    assert ("stored under other rules" in capfd.readouterr().err) == warns
+
+
+def test_lookup_probes_each_hour_where_the_database_has_no_local_time():
+    vostok = ZoneInfo.from_file(io.BytesIO(zone_file(0, 0).replace(b"TST", b"-00")))
+    now, old = (datetime(1994, 7, 1, tzinfo=it) for it in (vostok, timezone(timedelta(hours=6))))
+    assert zoned_keys.joined((old,)) in zoned_keys.earlier_sort_keys((now,))
 
 
 def midnight(year, hours):

@@ -147,6 +147,7 @@ def _check_zones(index: Index, search: Search, entries: RecordRange, bounds: lis
         keys.check_lookup(values)
         for bound in bounds if number < _CHECKED_RANGES_MAX else ():
             keys.check_bound(values, bound)
+            keys.check_fixed_bound(values, bound)
 
 
 def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: bool) -> None:

@@ -156,7 +156,7 @@ def read_page(
     pairs = [entries.peek(it) for it in page]
     names = [name for name, _ in pairs]
     keys = [
-        values_as_stored(values, it) if AWARE in it else values
+        values_as_stored(index, values, it) if AWARE in it else values
         for (_, values), it in zip(pairs, page, strict=True)
     ]
     if search.is_distinct:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import datetime
 import functools
 import itertools
+import operator
 import zoneinfo
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from concoord._concoord import RecordRange
+    from concoord._index import Index
 
 AWARE = int(Kind.AWARE_DATETIME)
 """A sort key without this byte has no time zone."""
@@ -35,6 +37,10 @@ _CORRECTIONS = (_HOUR,)
 _EARLY_CORRECTIONS = _HOUR / 2, _HOUR, 2 * _HOUR
 _SETTLED_SINCE_YEAR = 2000
 """The time zone database has made larger corrections only for the years before."""
+
+_UNINHABITED = "-00"
+"""The database has no local time for such a place. Older rules may have guessed any."""
+_WHOLE_HOURS = frozenset(it * _HOUR for it in range(-12, 15))
 
 _NEAR_KEYS_MAX = 16
 """So many keys are checked on each side of a bound."""
@@ -58,14 +64,27 @@ def as_stored(key: Any, stored: bytes) -> Any:
         return key
 
 
-def values_as_stored(values: tuple[Any, ...], stored: bytes) -> tuple[Any, ...]:
-    """As `as_stored`, for the values of an entry of an index. Its name follows their sort keys."""
+def values_as_stored(index: Index, values: tuple[Any, ...], stored: bytes) -> tuple[Any, ...]:
+    """As `as_stored`, for the values of an entry of an index. Its name follows their sort keys.
+
+    If they have moved, the caller gets a warning: the object's attributes are other moments now.
+    """
     if all(map(_is_fixed, values)) or not rules.current.survives_zone_changes:
         return values
     try:
-        return tuple(_restored_parts(values, stored))
+        restored = tuple(_restored_parts(values, stored))
     except (ValueError, OverflowError):
         return values
+    if any(map(operator.is_not, restored, values)):
+        _warn(f"the index {index}")
+    return restored
+
+
+def _warn(subject: str) -> None:
+    caller_warnings.add(
+        f"{subject} has a key that was stored under other rules of its time zone. It stays the "
+        "same moment, so its local time is another key now: store it again"
+    )
 
 
 class Keys(NamedTuple):
@@ -94,15 +113,23 @@ class Keys(NamedTuple):
                 before + self.records.scan(at, stop, is_reverse=False, count=_NEAR_KEYS_MAX)
             )
 
+    def check_fixed_bound(self, values: tuple[Any, ...], bound: object) -> None:
+        """Warn if new rules have moved one of the two keys beside a bound that has no rules."""
+        if (
+            rules.current.survives_zone_changes
+            and _has_zone(bound)
+            and not _movable_times((bound,))
+        ):
+            prefix, at = joined(values), joined((*values, bound))
+            self._check(self.records.scan(prefix, at, is_reverse=True, count=1))
+            self._check(self.records.scan(at, prefix + _END, is_reverse=False, count=1))
+
     def _first(self, prefix: bytes) -> list[bytes]:
         return self.records.scan(prefix, prefix + _END, is_reverse=False, count=1)
 
     def _check(self, keys: list[bytes]) -> None:
         if any(map(self._has_moved, keys)):
-            caller_warnings.add(
-                f"{self.subject} has a key that was stored under other rules of its time zone. It "
-                "stays the same moment, so its local time is another key now: store it again"
-            )
+            _warn(self.subject)
 
     def _has_moved(self, stored: bytes) -> bool:
         try:
@@ -160,7 +187,8 @@ def _likely_shifts(time: datetime.datetime) -> set[datetime.timedelta]:
     shifts = {sign * it for it in corrections for sign in (1, -1)}
     if isinstance(time.tzinfo, zoneinfo.ZoneInfo):
         present = time.utcoffset() or _NO_TIME
-        shifts |= {it - present for it in _offsets_of(time.tzinfo) if it != present}
+        offsets = _WHOLE_HOURS if time.tzname() == _UNINHABITED else _offsets_of(time.tzinfo)
+        shifts |= {it - present for it in offsets if it != present}
     return shifts
 
 
