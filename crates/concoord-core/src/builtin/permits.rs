@@ -1,6 +1,10 @@
 //! Permits: what callers acquire with a fencing token, such as those of a semaphore.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::RangeInclusive;
 
 use concoord_protocol::call::{Caller, SessionId};
 use serde::{Deserialize, Serialize};
@@ -14,12 +18,13 @@ pub(crate) struct Permits {
     by_token: BTreeMap<u64, Permit>,
     by_caller: BTreeSet<(Caller, u64)>,
     by_session: BTreeSet<(SessionId, u64)>,
-    /// What a reset has taken from callers that have not released it yet, by token. It is stored with
-    /// the held permits, as those without levels.
-    revoked: BTreeMap<u64, Caller>,
+    /// What a reset has taken from callers that have not released it yet. It is stored with the held
+    /// permits, as those without levels.
+    revoked: BTreeSet<(Caller, u64)>,
 }
 
-/// An object remembers so many revoked permits, or all of its last reset. Their callers may have died.
+/// The most revoked permits that an object remembers, unless the last reset has taken more. Their
+/// callers may have died.
 const REVOKED_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -57,28 +62,30 @@ impl Permits {
 
     /// As [`Permits::take_all`], but remembers who had them.
     pub(crate) fn revoke_all(&mut self, context: &mut Context<'_>) {
-        let mut revoked = std::mem::take(&mut self.revoked);
-        revoked.extend(self.by_token.iter().map(|(token, permit)| (*token, permit.caller)));
-        while revoked.len() > REVOKED_MAX.max(self.len()) {
-            revoked.pop_first();
-        }
+        let mut revoked = Vec::from_iter(self.revoked.union(&self.by_caller).copied());
+        revoked.sort_by_key(|(_, token)| Reverse(*token));
+        revoked.truncate(REVOKED_MAX.max(self.len()));
         self.take_all(context);
-        self.revoked = revoked;
+        self.revoked = revoked.into_iter().collect();
     }
 
     /// Forgets one revoked permit of a caller. Returns whether there was one.
     pub(crate) fn forget_revoked(&mut self, caller: Caller) -> bool {
-        self.revoked.extract_if(.., |_, holder| *holder == caller).next().is_some()
+        self.revoked.extract_if(all_of(caller), |_| true).next().is_some()
     }
 
-    /// Returns the caller of each revoked permit.
+    /// Returns each caller that has revoked permits, once.
     pub(crate) fn revoked_callers(&self) -> impl Iterator<Item = Caller> {
-        self.revoked.values().copied()
+        let next = |(caller, _): &&(Caller, u64)| {
+            self.revoked.range((Excluded((*caller, u64::MAX)), Unbounded)).next()
+        };
+        successors(self.revoked.first(), next).map(|(caller, _)| *caller)
     }
 
-    /// Returns how many permits the caller holds.
-    pub(crate) fn count_of(&self, caller: Caller) -> usize {
-        self.by_caller.range((caller, 0)..=(caller, u64::MAX)).count()
+    /// Returns whether the caller has at least so many permits, held or revoked.
+    pub(crate) fn has_at_least(&self, caller: Caller, count: usize) -> bool {
+        let own = self.by_caller.range(all_of(caller)).chain(self.revoked.range(all_of(caller)));
+        own.take(count).count() == count
     }
 
     pub(crate) fn has_revoked(&self) -> bool {
@@ -119,8 +126,7 @@ impl Permits {
 
     /// Returns the token of the latest permit of the caller.
     pub(crate) fn of_caller(&self, caller: Caller) -> Option<u64> {
-        let all = (caller, 0)..=(caller, u64::MAX);
-        self.by_caller.range(all).next_back().map(|(_, token)| *token)
+        self.by_caller.range(all_of(caller)).next_back().map(|(_, token)| *token)
     }
 
     /// Returns the token of the latest permit of the session.
@@ -143,10 +149,14 @@ impl Permits {
     }
 }
 
+const fn all_of(caller: Caller) -> RangeInclusive<(Caller, u64)> {
+    (caller, 0)..=(caller, u64::MAX)
+}
+
 impl From<BTreeMap<u64, Permit>> for Permits {
     fn from(mut by_token: BTreeMap<u64, Permit>) -> Self {
         let revoked = by_token.extract_if(.., |_, permit| permit.levels == 0);
-        let revoked = revoked.map(|(token, permit)| (token, permit.caller)).collect();
+        let revoked = revoked.map(|(token, permit)| (permit.caller, token)).collect();
         let by_caller = by_token.iter().map(|(token, permit)| (permit.caller, *token));
         let by_session = by_token.iter().map(|(token, permit)| (permit.caller.session, *token));
         Self { by_caller: by_caller.collect(), by_session: by_session.collect(), by_token, revoked }
@@ -156,7 +166,7 @@ impl From<BTreeMap<u64, Permit>> for Permits {
 impl From<Permits> for BTreeMap<u64, Permit> {
     fn from(permits: Permits) -> Self {
         let revoked = permits.revoked.into_iter();
-        let revoked = revoked.map(|(token, caller)| (token, Permit { caller, levels: 0 }));
+        let revoked = revoked.map(|(caller, token)| (token, Permit { caller, levels: 0 }));
         permits.by_token.into_iter().chain(revoked).collect()
     }
 }

@@ -194,8 +194,11 @@ pub(super) fn either(
 /// Returns the argument of a call of `release`, if it is valid.
 fn released_count(call: &Call) -> Option<usize> {
     let arguments = EncodedArguments::split(&call.arguments).ok()?;
-    let by_name = arguments.keyword.first().map(|(_, value)| value);
-    let Some(count) = arguments.positional.first().or(by_name) else { return Some(1) };
+    let count = match (&arguments.positional[..], &arguments.keyword[..]) {
+        ([], []) => return Some(1),
+        ([count], []) | ([], [("n", count)]) => count,
+        _ => return None,
+    };
     let count = Value::decode(count).ok()?;
     if let Value::Int(count) = count {
         count.try_into().ok()
@@ -245,22 +248,23 @@ impl Object for Semaphore {
     }
 
     fn warning(&self, call: &Call, is_open: &dyn Fn(SessionId) -> bool) -> Option<Warning> {
-        if call.method != "release" {
+        if call.method != "release" || !self.held.has_revoked() {
             return None;
         }
         let caller = Caller { session: call.session, thread: call.thread };
-        let mut revoked = self.held.revoked_callers();
-        if !revoked.any(|other| other != caller && is_open(other.session)) {
-            return None;
-        }
         let count = released_count(call)?;
         let is_named = call.guard.as_ref().is_some_and(|guard| {
             guard.object.name == call.object.name && self.held.contains(guard.token)
         });
-        let own_revoked = self.held.revoked_callers().filter(|it| *it == caller).count();
-        let own = self.held.count_of(caller).max(is_named.into()) + own_revoked;
+        let is_own = (is_named && count == 1) || self.held.has_at_least(caller, count);
         let is_refused = self.is_bounded && count > self.held.len();
-        (count > own && !is_refused).then_some(Warning::ForeignRelease)
+        if is_own || is_refused {
+            return None;
+        }
+        let mut revoked = self.held.revoked_callers();
+        revoked
+            .any(|other| other != caller && is_open(other.session))
+            .then_some(Warning::ForeignRelease)
     }
 
     fn cancelled(&mut self, parked: CallId, _: &mut Context<'_>) {
