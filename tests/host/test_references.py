@@ -76,6 +76,24 @@ class Node:
         concoord.get(Node, child).set(concoord.object_name())
 
 
+class Draft:
+    by_author = Index("author", references=Author, on_remove="cascade", keep_none=True)
+
+    def __init__(self):
+        self.author = None
+
+    def set(self, author):
+        self.author = author
+
+
+def test_removal_of_an_object_without_a_parent_causes_no_warning_of_erasures(recwarn):
+    db = LocalObjects(Draft, Author)
+    db.get(Draft, "a").set(None)
+    assert db.remove(Draft, "a")
+    concoord.remove(db.get(Author, "ann"), erase=True)
+    assert not recwarn
+
+
 def test_object_may_name_itself_but_not_one_that_is_leaving():
     db = LocalObjects(Node)
     db.get(Node, "a").set("a")
@@ -132,7 +150,7 @@ def test_erasure_reaches_children_whoever_removes_them(db):
 def test_erasure_takes_over_the_running_cascade_of_a_removal(db):
     db.get(Desk).run([("set", "Book", f"c{it:03}", {"original": "tea"}) for it in range(900)])
     db.remove(Author, "ann")
-    with pytest.warns(ConcoordWarning, match="Book were removed earlier"):
+    with pytest.warns(ConcoordWarning, match="Book may have been removed"):
         concoord.remove(db.get(Author, "ann"), erase=True)
     assert db.emitted(Book, "c899") == ["set"]
     db.advance(1)
@@ -167,7 +185,7 @@ def test_erasure_warns_of_descendants_that_were_removed_earlier(db, removed, nam
     db.remove(removed, name)
     if exists:
         db.get(Author, "ann").touch()
-    with pytest.warns(ConcoordWarning, match=f"of lending.{missed} were removed earlier"):
+    with pytest.warns(ConcoordWarning, match=f"of lending.{missed} may have been removed"):
         concoord.remove(db.get(Author, "ann"), erase=True)
 
 
@@ -283,7 +301,7 @@ def test_erasure_warns_of_a_removal_from_before_an_upgrade_and_a_restart(cluster
         concoord.remove(db.get(Book, "tea"))
         assert upgrade(cluster, SOURCE.replace('"title", "room"', '"title"')).returncode == 0
         cluster.restart()
-        with pytest.warns(ConcoordWarning, match="Book were removed earlier"):
+        with pytest.warns(ConcoordWarning, match="Book may have been removed"):
             concoord.remove(db.get(Author, "ann"), erase=True)
 
 

@@ -273,9 +273,9 @@ class Host:
     def warn_of_late_erasure(self, class_names: list[str]) -> None:
         """Tell the caller of an erasure that descendants of these classes may be gone already."""
         caller_warnings.add(
-            f"objects of {', '.join(class_names):.300} were removed earlier without an erasure. If "
-            "any were descendants of this object, they keep their events and history: erase each "
-            "of them by its name"
+            f"objects of {', '.join(class_names):.300} may have been removed earlier without an "
+            "erasure. If any were descendants of this object, they keep their events and history: "
+            "erase each of them by its name"
         )
 
     def warn_of_distant_erasure(self, class_name: str) -> None:

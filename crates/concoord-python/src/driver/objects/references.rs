@@ -83,11 +83,15 @@ pub(crate) fn ancestry(py: Python<'_>, objects: &Objects, object: &Object) -> Py
 /// Remembers that a child has gone, so that no later erasure of its ancestors can find it.
 pub(crate) fn note_removal(objects: &Objects, child: &Object) {
     let class = &child.key.class;
-    let is_listed = |index: &Index| {
+    let names_parent = |index: &Index| {
         index.reference.as_ref().is_some_and(|reference| reference.cascades)
-            && child.with_extra_records(|extra| !extra.index_keys(&index.name).is_empty())
+            && child.with_extra_records(|extra| {
+                let mut keys =
+                    sort_key::chunks(extra.index_keys(&index.name), index.attribute_count);
+                keys.any(|key| !sort_key::begins_with_none(key))
+            })
     };
-    if class.indexes.iter().any(is_listed) && !is_being_erased(objects, &child.key) {
+    if class.indexes.iter().any(names_parent) && !is_being_erased(objects, &child.key) {
         objects.headers().note_unerased_removal(class);
     }
 }
