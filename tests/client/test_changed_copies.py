@@ -181,6 +181,9 @@ def test_private_list_refuses_changes_unless_it_is_a_cache(recwarn):
     flags = Flags()
     flags._cache_sizes = []
     flags._cached_totals = {}
+    flags._uncached_orders = []
+    with pytest.raises(TypeError, match="copy of an attribute"):
+        frozen.frozen(flags)._uncached_orders.append(1)
     with pytest.raises(TypeError, match="copy of an attribute"):
         frozen.frozen(flags)._cache_sizes.append(1)
     flags._cached_totals[1] = 2

@@ -8,7 +8,7 @@ import types
 def is_named_as_cache(name: str) -> bool:
     """Return whether this is a private name such as `_cache` or `_Account__cached_total`."""
     own_name = name.rstrip("_").rpartition("__")[2].lower()
-    is_cache = own_name.endswith("cache") or "cached" in own_name.split("_")
+    is_cache = own_name.endswith("cache") or "_cached" in f"_{own_name}"
     return name.startswith("_") and is_cache
 
 
