@@ -1,8 +1,8 @@
 """Collects the warnings of a call. The driver adds them to its reply.
 
-Replicas store replies, so a warning must follow from the call and the state alone, and from the
-zone data, which hosts must share. It names classes and attributes, but no values: it also goes to
-the log, which an erasure does not reach.
+Replicas store replies, so a warning may depend only on the call, the state and the zone data. It
+names classes and attributes, but no values: it also goes to the log, which an erasure does not
+reach.
 """
 
 from __future__ import annotations
