@@ -72,6 +72,17 @@ def test_release_for_another_caller_after_a_reset_warns(replica: Replicas, cls) 
     present.close()
 
 
+@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+@pytest.mark.parametrize("erase", [False, True])
+def test_removal_of_a_semaphore_warns_if_a_permit_is_in_use(replica: Replicas, erase) -> None:
+    semaphore = Semaphore(replica.bootstrap, name=f"removed {erase}", value=2)
+    assert concoord.remove(semaphore, erase=erase)
+    semaphore.acquire()
+    with pytest.warns(ConcoordWarning, match="still in use"):
+        assert concoord.remove(semaphore, erase=erase)
+    semaphore.close()
+
+
 def test_refused_release_after_a_reset_gives_no_warning(replica: Replicas, recwarn) -> None:
     former = BoundedSemaphore(replica.bootstrap, name="refused", value=1)
     present = BoundedSemaphore(replica.bootstrap, name="refused")

@@ -231,11 +231,16 @@ pub enum Warning {
     LostZone,
     /// A release may be meant for a permit that a reset has taken from another caller.
     #[error(
-        "this release is not for a permit of this thread or task, and a reset has taken permits from \
-         others. If it was for one of those, it has freed a permit too many: release in the thread or \
-         task that has acquired the permit"
+        "a reset of this semaphore has taken permits from other threads or tasks. If this release was \
+         for one of those, it has freed a permit too many: reset it again while no permit is in use"
     )]
     ForeignRelease,
+    /// A semaphore is removed before its holders have released.
+    #[error(
+        "permits of this semaphore were still in use. Their releases will go to a new semaphore of \
+         this name, and free too many: reset that one while no permit is in use"
+    )]
+    RemovedPermits,
 }
 
 /// An object of which each replica has a copy.

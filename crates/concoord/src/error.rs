@@ -181,7 +181,7 @@ pub enum Loss {
     #[error("its session ended")]
     SessionEnded,
     /// Another client released it, or reinitialized the object.
-    #[error("another client released it")]
+    #[error("another client released it, or the object was reset")]
     Released,
     /// The caller gave up a call that needed it, such as a condition's `wait`.
     #[error("the call that was to acquire it again was given up")]

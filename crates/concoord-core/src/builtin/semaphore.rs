@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use concoord_protocol::call::{Call, CallId, Caller, SessionId};
 use concoord_protocol::interface::{INIT, Interface};
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{EncodedArguments, Exception, Value};
 use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
@@ -248,6 +249,11 @@ impl Object for Semaphore {
     }
 
     fn warning(&self, call: &Call, is_open: &dyn Fn(SessionId) -> bool) -> Option<Warning> {
+        if matches!(Operation::of(&call.method), Some(Operation::Remove | Operation::Erase)) {
+            let is_in_use =
+                !self.held.is_empty() || self.held.revoked_callers().any(|it| is_open(it.session));
+            return is_in_use.then_some(Warning::RemovedPermits);
+        }
         if call.method != "release" || !self.held.has_revoked() {
             return None;
         }

@@ -124,6 +124,13 @@ fn operate(
     if needs_worker(at.state, operation, class) && !operation.must_bypass_log() {
         return host_operation(at, objects, steps, (operation, class), call);
     }
+    let warnings = match (operation, class) {
+        (Operation::Remove | Operation::Erase, Some(class)) => {
+            let object = at.state.directory.find(class.name(), &call.object.name);
+            objects.warnings(at.state, class.name(), object, &call)
+        }
+        _ => Vec::new(),
+    };
     let result = match (operation, class) {
         (Operation::Watch, Some(class)) => {
             return watch(at, objects, class, &call, &arguments);
@@ -157,7 +164,9 @@ fn operate(
         }
         _ => query(at.state, objects, (operation, class), &call.object, &arguments),
     };
-    at.finish(call.id(), outcome_of(result));
+    let mut outcome = outcome_of(result);
+    outcome.add_warnings(&warnings);
+    at.finish(call.id(), outcome);
 }
 
 fn run_transaction(

@@ -402,7 +402,7 @@ impl Objects {
         outcome
     }
 
-    fn warnings(
+    pub(super) fn warnings(
         &self,
         state: &State,
         class: &str,
