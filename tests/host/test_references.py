@@ -76,24 +76,6 @@ class Node:
         concoord.get(Node, child).set(concoord.object_name())
 
 
-class Draft:
-    by_author = Index("author", references=Author, on_remove="cascade", keep_none=True)
-
-    def __init__(self):
-        self.author = None
-
-    def set(self, author):
-        self.author = author
-
-
-def test_removal_of_an_object_without_a_parent_causes_no_warning_of_erasures(recwarn):
-    db = LocalObjects(Draft, Author)
-    db.get(Draft, "a").set(None)
-    assert db.remove(Draft, "a")
-    concoord.remove(db.get(Author, "ann"), erase=True)
-    assert not recwarn
-
-
 def test_object_may_name_itself_but_not_one_that_is_leaving():
     db = LocalObjects(Node)
     db.get(Node, "a").set("a")
@@ -159,8 +141,8 @@ def test_erasure_takes_over_the_running_cascade_of_a_removal(db):
 
 @pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
 def test_erasure_gives_no_warning_if_it_can_miss_no_child(db):
-    db.get(Book, "without a parent").set()
-    db.remove(Book, "without a parent")
+    db.get(Publisher, "no child").touch()
+    db.remove(Publisher, "no child")
     concoord.remove(db.get(Book, "tea"), erase=True)
     db.get(Author, "bob").touch()
     db.get(Desk).write("bob", 0, 400)
@@ -186,6 +168,13 @@ def test_erasure_warns_of_descendants_that_were_removed_earlier(db, removed, nam
     if exists:
         db.get(Author, "ann").touch()
     with pytest.warns(ConcoordWarning, match=f"of lending.{missed} may have been removed"):
+        concoord.remove(db.get(Author, "ann"), erase=True)
+
+
+def test_erasure_warns_of_a_child_that_left_its_parent_before_its_removal(db):
+    db.get(Book, "tea").set(author=None)
+    db.remove(Book, "tea")
+    with pytest.warns(ConcoordWarning, match="Book may have been removed"):
         concoord.remove(db.get(Author, "ann"), erase=True)
 
 

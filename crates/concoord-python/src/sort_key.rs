@@ -51,11 +51,6 @@ pub(crate) fn joined(values: &Bound<'_, PyTuple>) -> PyResult<Vec<u8>> {
     Ok(key)
 }
 
-/// Whether the first value of a key of an index is `None`.
-pub(crate) fn begins_with_none(key: &[u8]) -> bool {
-    key.first() == Some(&NONE)
-}
-
 /// Divides these bytes after so many sort keys. Returns `None` if they have fewer.
 pub(crate) fn split(bytes: &[u8], count: usize) -> Option<(&[u8], &[u8])> {
     let rest = (0..count).try_fold(bytes, |rest, _| skip(rest))?;

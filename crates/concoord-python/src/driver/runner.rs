@@ -377,7 +377,7 @@ impl Runner {
         }
         let is_erasure = ancestry == Ancestry::Erased;
         if !is_erasure {
-            references::note_removal(&self.objects, &object);
+            references::note_removal(&self.objects, key);
         }
         index_entries::delete(&self.objects, &object);
         mappings::drop_all(&self.objects, &object);

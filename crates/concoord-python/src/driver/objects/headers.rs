@@ -35,7 +35,7 @@ pub(crate) struct Header {
     failures: FailureCounts,
     /// The removed objects that may still have children, by their names.
     cascades: BTreeMap<String, Cascade>,
-    /// Whether an object that an erasure of its parent would have covered was removed without one.
+    /// Whether an object was removed without an erasure while the class had a cascading reference.
     has_unerased_removals: bool,
 }
 

@@ -80,19 +80,11 @@ pub(crate) fn ancestry(py: Python<'_>, objects: &Objects, object: &Object) -> Py
     Ok(Ancestry::Erased)
 }
 
-/// Remembers that a child has gone, so that no later erasure of its ancestors can find it.
-pub(crate) fn note_removal(objects: &Objects, child: &Object) {
-    let class = &child.key.class;
-    let names_parent = |index: &Index| {
-        index.reference.as_ref().is_some_and(|reference| reference.cascades)
-            && child.with_extra_records(|extra| {
-                let mut keys =
-                    sort_key::chunks(extra.index_keys(&index.name), index.attribute_count);
-                keys.any(|key| !sort_key::begins_with_none(key))
-            })
-    };
-    if class.indexes.iter().any(names_parent) && !is_being_erased(objects, &child.key) {
-        objects.headers().note_unerased_removal(class);
+/// Remembers that an object has gone which may have been a child at some time. No later erasure finds it.
+pub(crate) fn note_removal(objects: &Objects, key: &Key) {
+    let mut references = key.class.indexes.iter().filter_map(|index| index.reference.as_ref());
+    if references.any(|it| it.cascades) && !is_being_erased(objects, key) {
+        objects.headers().note_unerased_removal(&key.class);
     }
 }
 
