@@ -180,6 +180,10 @@ class Diary:
         return concoord.count(Diary.by_start, "D", stop=datetime.datetime.fromisoformat(text))
 
     @concoord.readonly
+    def count_equal(self, text):
+        return concoord.count(Diary.by_start, "D", datetime.datetime.fromisoformat(text))
+
+    @concoord.readonly
     def between(self, start, stop):
         """Return the keys of the index and of the mapping in a range of seconds since 1970."""
         start, stop = (

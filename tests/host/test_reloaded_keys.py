@@ -195,12 +195,13 @@ def test_each_range_has_the_same_keys_under_any_rules(diary, capfd, hours):
 
 
 @pytest.mark.parametrize(("hours", "warns"), [(-7, True), (-8, False)])
-def test_count_warns_of_a_moved_key_beside_a_bound_in_utc(diary, capfd, hours, warns):
+@pytest.mark.parametrize("method", ["count_before", "count_equal"])
+def test_count_warns_of_a_moved_key_beside_a_time_in_utc(diary, capfd, method, hours, warns):
     with diary(-8) as old:
         old.apply(call("ann", "begin", 10))
         tables = old.snapshot()
     with diary(hours, tables) as new:
-        assert new.read("count_before", "2027-01-15T17:30+00:00") == 0
+        assert new.read(method, "2027-01-15T17:00+00:00") == 0
     assert ("stored under other rules" in capfd.readouterr().err) == warns
 
 

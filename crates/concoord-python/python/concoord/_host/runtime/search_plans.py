@@ -136,7 +136,9 @@ def _whole_attributes(index: Index) -> list[str | None]:
     return [None if at == index.each_position else it for at, it in enumerate(index.attributes)]
 
 
-def _check_zones(index: Index, search: Search, entries: RecordRange, bounds: list[Any]) -> None:
+def _check_zones(
+    index: Index, search: Search, entries: RecordRange, bounds: list[Any], *, is_empty: bool
+) -> None:
     """Warn if new rules of a time zone have moved a key that the search may mean."""
     choices = [it if type(it) is list else [it] for it in search.values]
     examples = (next((it for it in each if it is not None), None) for each in choices)
@@ -145,7 +147,11 @@ def _check_zones(index: Index, search: Search, entries: RecordRange, bounds: lis
     keys = Keys(f"the index {index}", entries, lambda pair: pair[1])
     for number, values in enumerate(itertools.product(*choices)):
         keys.check_lookup(values)
-        for bound in bounds if number < _CHECKED_RANGES_MAX else ():
+        if number >= _CHECKED_RANGES_MAX:
+            continue
+        if is_empty and values:
+            keys.check_fixed_bound(values[:-1], values[-1])
+        for bound in bounds:
             keys.check_bound(values, bound)
             keys.check_fixed_bound(values, bound)
 
@@ -162,7 +168,7 @@ def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: 
         check_bound(entries, prefix, bound, lambda pair: pair[1][len(values)])
     if prefix and is_empty and (clash := entries.clash(prefix)):
         key_kinds.warn(f"a search in {index}", clash)
-    _check_zones(index, search, entries, bounds)
+    _check_zones(index, search, entries, bounds, is_empty=is_empty)
     for condition in _conditions(search):
         other = index_named(index.owner, condition.index_name)
         check_keys(other, condition, entries_of(other), is_empty=is_empty)
