@@ -80,6 +80,9 @@ def test_removal_of_a_semaphore_warns_if_a_permit_is_in_use(replica: Replicas, e
     semaphore.acquire()
     with pytest.warns(ConcoordWarning, match="still in use"):
         assert concoord.remove(semaphore, erase=erase)
+    semaphore.release()
+    assert concoord.remove(semaphore, erase=erase)
+    assert semaphore.getvalue() == 2
     semaphore.close()
 
 

@@ -208,6 +208,8 @@ pub enum TransactionPhase {
 }
 
 /// Why a call of a built-in object has probably not run as it was meant.
+///
+/// The text is part of the reply, and so of the digest. Only a new cluster version may change it.
 #[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum Warning {
@@ -232,13 +234,14 @@ pub enum Warning {
     /// A release may be meant for a permit that a reset has taken from another caller.
     #[error(
         "a reset of this semaphore has taken permits from other threads or tasks. If this release was \
-         for one of those, it has freed a permit too many: reset it again while no permit is in use"
+         for one of those, it has freed a permit too many: reset it again, with its size, while no \
+         permit is in use"
     )]
     ForeignRelease,
     /// A semaphore is removed before its holders have released.
     #[error(
         "permits of this semaphore were still in use. Their releases will go to a new semaphore of \
-         this name, and free too many: reset that one while no permit is in use"
+         this name, which may then have a wrong size: after those, remove it again"
     )]
     RemovedPermits,
 }

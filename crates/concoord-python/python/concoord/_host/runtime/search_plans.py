@@ -149,8 +149,8 @@ def _check_zones(
         keys.check_lookup(values)
         if number >= _CHECKED_RANGES_MAX:
             continue
-        if is_empty and values:
-            keys.check_fixed_bound(values[:-1], values[-1])
+        for at, value in enumerate(values if is_empty else ()):
+            keys.check_fixed_bound(values[:at], value)
         for bound in bounds:
             keys.check_bound(values, bound)
             keys.check_fixed_bound(values, bound)
