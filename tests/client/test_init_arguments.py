@@ -86,6 +86,24 @@ def test_removal_of_a_semaphore_warns_if_a_permit_is_in_use(replica: Replicas, e
     semaphore.close()
 
 
+@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+def test_reset_warns_if_it_forgets_permits_of_a_running_program(replica: Replicas) -> None:
+    ended = Semaphore(replica.bootstrap, name="many", value=1)
+    running = Semaphore(replica.bootstrap, name="many")
+    ended.acquire()
+    running.__concoordinit__(value=1000)
+    ended.close()
+    for _ in range(1000):
+        running.acquire()
+    running.__concoordinit__(value=1)
+    running.acquire()
+    with pytest.raises(ValueError, match="must be >= 0"):
+        running.__concoordinit__(value=-1)
+    with pytest.warns(ConcoordWarning, match="forgets the oldest"):
+        running.__concoordinit__(value=1)
+    running.close()
+
+
 def test_refused_release_after_a_reset_gives_no_warning(replica: Replicas, recwarn) -> None:
     former = BoundedSemaphore(replica.bootstrap, name="refused", value=1)
     present = BoundedSemaphore(replica.bootstrap, name="refused")

@@ -238,6 +238,13 @@ pub enum Warning {
          permit is in use"
     )]
     ForeignRelease,
+    /// A reset forgets permits that earlier resets have taken.
+    #[error(
+        "resets of this semaphore have taken over 1,000 permits that were not released since, and it \
+         now forgets the oldest. If their holders release them, it has too many permits: after that, \
+         reset it again, with its size, while no permit is in use"
+    )]
+    ForgottenPermits,
     /// A semaphore is removed before its holders have released.
     #[error(
         "permits of this semaphore were still in use. Their releases will go to a new semaphore of \

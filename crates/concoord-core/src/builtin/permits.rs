@@ -24,7 +24,7 @@ pub(crate) struct Permits {
 }
 
 /// The most revoked permits that an object remembers, unless the last reset has taken more. Their
-/// callers may have died.
+/// callers may never release them.
 const REVOKED_MAX: usize = 1000;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -62,11 +62,18 @@ impl Permits {
 
     /// As [`Permits::take_all`], but remembers who had them.
     pub(crate) fn revoke_all(&mut self, context: &mut Context<'_>) {
-        let mut revoked = Vec::from_iter(self.revoked.union(&self.by_caller).copied());
-        revoked.sort_by_key(|(_, token)| Reverse(*token));
-        revoked.truncate(REVOKED_MAX.max(self.len()));
+        let forgotten = BTreeSet::from_iter(self.forgotten_by_reset());
+        let mut revoked = &self.revoked - &forgotten;
+        revoked.extend(&self.by_caller);
         self.take_all(context);
-        self.revoked = revoked.into_iter().collect();
+        self.revoked = revoked;
+    }
+
+    /// Returns the oldest revoked permits, for which [`Permits::revoke_all`] would have no room.
+    pub(crate) fn forgotten_by_reset(&self) -> impl Iterator<Item = (Caller, u64)> {
+        let mut revoked = Vec::from_iter(self.revoked.iter().copied());
+        revoked.sort_by_key(|(_, token)| Reverse(*token));
+        revoked.into_iter().skip(REVOKED_MAX.saturating_sub(self.len()))
     }
 
     /// Forgets one revoked permit of a caller. Returns whether there was one.

@@ -254,6 +254,11 @@ impl Object for Semaphore {
                 !self.held.is_empty() || self.held.revoked_callers().any(|it| is_open(it.session));
             return is_in_use.then_some(Warning::RemovedPermits);
         }
+        if call.method == INIT {
+            let mut forgotten = self.held.forgotten_by_reset();
+            let is_in_use = forgotten.any(|(caller, _)| is_open(caller.session));
+            return is_in_use.then_some(Warning::ForgottenPermits);
+        }
         if call.method != "release" || !self.held.has_revoked() {
             return None;
         }

@@ -251,7 +251,10 @@ impl Objects {
         };
         let has_returned = matches!(outcome, Outcome::Returned(_));
         at.record_call(class, call, Some(&outcome));
-        outcome.add_warnings(&warnings);
+        // The warning of a reset is about its effect.
+        if has_returned || method != INIT {
+            outcome.add_warnings(&warnings);
+        }
         at.finish(id, outcome);
         if has_returned {
             at.state.publish(object, &effects);
