@@ -557,10 +557,11 @@ impl Replica {
         let disk_needs = self.snapshots.disks().own_needs();
         health.compare_hosts(disk_needs, base.facts(), actions);
         copies.divergence_mut().tick(base.facts(), actions);
-        if let Some(problem) =
-            self.health.report_problem(&self.copies, self.base.facts(), &mut self.actions)
+        if let Some(resignation) = health.report_problem(copies, base.facts(), actions)
+            && let Some(successor) = self.membership.successor(health.reported(), base.facts())
+            && base.consensus.matched(successor.id) >= resignation.needed_index
         {
-            self.transfer_leadership(&problem.to_string());
+            self.transfer_leadership(&resignation.problem.to_string());
         }
         self.base.consensus.set_candidacy(self.health.candidacy(self.base.facts()));
         // Followers learn the last commit index at the next tick, if no append has carried it

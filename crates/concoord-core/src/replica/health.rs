@@ -99,8 +99,18 @@ struct Report {
     kind: HealthProblem,
     at: Duration,
     as_leader: bool,
+    /// The end of the log at that time.
+    last_index: u64,
     /// When it was last logged.
     logged_at: Duration,
+}
+
+/// A leader should transfer leadership because of a problem.
+pub(crate) struct Resignation {
+    pub(crate) problem: Problem,
+    /// The successor must have the log up to here: its end at this leader's previous report, or 0. Each
+    /// attempt pauses the calls.
+    pub(crate) needed_index: u64,
 }
 
 /// Measures how long the first unfinished item of a queue has been the first.
@@ -360,7 +370,7 @@ impl Health {
         copies: &Copies,
         facts: Facts<'_>,
         actions: &mut Actions,
-    ) -> Option<Problem> {
+    ) -> Option<Resignation> {
         let Some(problem) = self.problem(copies, facts) else {
             // The others would otherwise avoid this replica for some more seconds.
             if self.last_report.take().is_some() && facts.has_repairs() {
@@ -391,7 +401,8 @@ impl Health {
             actions.note(Level::WARN, format!("{subject}{problem}"));
         }
         let logged_at = logged_at.unwrap_or(now);
-        self.last_report = Some(Report { kind, at: now, as_leader: leads, logged_at });
+        let last_index = facts.consensus.last_index();
+        self.last_report = Some(Report { kind, at: now, as_leader: leads, last_index, logged_at });
         // Disks that are all slow exceed their limit at different moments.
         let is_common =
             matches!(problem, Problem::SlowDisk(taken) if are_all_disks_slow(taken, facts));
@@ -408,7 +419,8 @@ impl Health {
             && !is_common
             && has_healthier_voter(kind, &self.reported, facts)
         {
-            Some(problem)
+            let needed_index = last.filter(|last| last.as_leader).map_or(0, |last| last.last_index);
+            Some(Resignation { problem, needed_index })
         } else {
             None
         }

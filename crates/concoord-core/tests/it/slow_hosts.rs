@@ -392,6 +392,22 @@ fn leader_whose_disk_is_filled_hands_over_at_once() {
 }
 
 #[test]
+fn failed_handover_is_repeated_only_when_the_follower_has_caught_up() {
+    let mut world = three_hosts(0);
+    let (leader, lagging) = (world.leader(), world.follower());
+    world.write_times.insert(lagging, 20 * SECOND);
+    hold_lock(&mut world);
+    world.measure_disk(3 - leader - lagging, 1 << 20);
+    world.run_for(SECOND);
+    world.write_times.clear();
+    world.measure_disk(leader, 1 << 20);
+    world.run_for(15 * SECOND);
+    let attempts = world.notes.iter().filter(|(.., text)| text.contains("transferring leadership"));
+    assert_eq!(attempts.count(), 1, "{}", world.dump());
+    world.wait_for(10 * SECOND, |world| world.leads(lagging));
+}
+
+#[test]
 fn leader_keeps_its_role_while_each_commit_needs_its_slow_disk() {
     let mut world = three_hosts(0);
     let leader = world.leader();
