@@ -200,6 +200,26 @@ def test_replica_catches_up_although_two_states_do_not_fit(depot):
     assert parcels[0].look() == bytes(499_999)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_replica_catches_up_although_free_pages_fill_its_disk(depot):
+    depot.open(512)
+    depot.ask("members", "lead", depot.addresses[0])
+    parcels = fill_with_uploads(depot, "", 4)
+    assert all(map(concoord.remove, parcels))
+    depot.until(lambda: min(it["room"] for it in depot.status()["disks"].values()) > 200 * MIB)
+    depot.replicas[2].send_signal(signal.SIGSTOP)
+    depot.fill_disk(2)
+    # As above, these calls use up the appends for the paused replica.
+    assert all(depot.takes_data() for _ in range(300))
+    for parcel in parcels[:300]:
+        parcel.pack(bytes(500_000))
+    depot.replicas[2].send_signal(signal.SIGCONT)
+    depot.until(lambda: "restarts as a new member" in depot.log(2))
+    depot.until(lambda: depot.count_ready() == 3)
+    depot.compare()
+
+
 def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     depot.open(512)
     depot.parcel("old").pack(10)

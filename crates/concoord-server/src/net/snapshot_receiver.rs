@@ -84,7 +84,8 @@ impl SnapshotReceiver {
         assembled?;
         self.incomplete.borrow_mut().take_if(|it| Rc::ptr_eq(it, &current));
         let finished = current.bytes.with(|bytes| bytes.take().map(Incoming::finish)).await;
-        let snapshot = finished.ok_or(ReadError::Closed)?.map_err(|error| self.failed(error, 0))?;
+        let snapshot =
+            finished.ok_or(ReadError::Closed)?.map_err(|error| self.failed(error, whole, 0))?;
         // The message was sent without its snapshot. Complete it, as if it had come in one piece.
         let PeerMessage::Consensus(envelope) = &mut message else {
             return Err(malformed("the transfer contains no snapshot"));
@@ -148,14 +149,14 @@ impl SnapshotReceiver {
                 self.incomplete
                     .borrow_mut()
                     .take_if(|it| Arc::ptr_eq(&it.bytes.0, &current.bytes.0));
-                self.failed(error, whole - received)
+                self.failed(error, received, whole - received)
             })?;
             progress.log(received);
         }
         Ok(())
     }
 
-    fn failed(&self, error: ImportError, missing: u64) -> ReadError {
+    fn failed(&self, error: ImportError, received: u64, missing: u64) -> ReadError {
         match error {
             ImportError::Invalid => malformed("the snapshot does not match its digest"),
             ImportError::Store(error @ StoreError::Full(_)) => {
@@ -166,7 +167,7 @@ impl SnapshotReceiver {
                 let store = self.store.clone();
                 spawn_blocking(move || {
                     store
-                        .make_room(missing)
+                        .make_room(received, missing)
                         .inspect_err(|it| tracing::warn!("no space can be freed: {it}"))
                 });
                 ReadError::Socket(io::Error::other(error))

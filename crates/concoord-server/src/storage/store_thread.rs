@@ -78,15 +78,20 @@ impl SharedStore {
         }
     }
 
-    /// A snapshot has filled the disk. Frees the old state, if that is larger than the `missing` bytes.
-    pub(crate) fn make_room(&self, missing: u64) -> io::Result<()> {
+    /// A snapshot has filled the disk after `received` bytes. Frees the old state, if that is larger than the
+    /// `missing` bytes.
+    pub(crate) fn make_room(&self, received: u64, missing: u64) -> io::Result<()> {
         let Some(folder) = self.reserve.as_deref().map(Reserve::folder) else { return Ok(()) };
         if own_and_wal_bytes(&folder.join(DISCARDED)).0 > missing {
             tracing::warn!("deleting the discarded state, to make room for that of the cluster");
             return delete_discarded(folder);
         }
         let tables = self.store.head().map_err(io::Error::other)?.map(|it| it.view.summaries().0);
-        if tables.iter().flatten().map(|(_, table)| table.bytes).sum::<u64>() > missing {
+        let records: u64 = tables.iter().flatten().map(|(_, table)| table.bytes).sum();
+        // Free pages can make the files far larger than the records, and a snapshot can't use them while
+        // the WAL has no space. Leave out the received records, which take at most twice their size.
+        let files = own_and_wal_bytes(folder).0.saturating_sub(2 * received);
+        if records.max(files) > missing {
             self.post(Event::StoreFailed(StoreError::Full("a snapshot does not fit".into())));
         }
         Ok(())
