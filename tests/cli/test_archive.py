@@ -24,11 +24,14 @@ SECRET = "not-for-the-log"
 
 def transfer_until(bank, stop):
     """Return when each transfer was confirmed."""
-    times, draws = [], random.Random(1)
-    while not stop.wait(0.03):
+    times, draws, durations = [], random.Random(1), [0]
+    # On a busy machine, a fixed pause would leave a restarted replica no time to catch up.
+    while not stop.wait(min(1, 0.03 + 3 * min(durations[-2:]))):
         source, to = draws.sample(NAMES, 2)
+        start = time.monotonic()
         bank[source].transfer(to, draws.randint(1, 9), len(times))
         times.append(time.monotonic())
+        durations.append(times[-1] - start)
     return times
 
 
