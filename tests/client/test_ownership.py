@@ -205,6 +205,7 @@ def test_async_with_closes_a_borrower_and_not_its_session(shared):
         async with lock, counter.guarded_by(lock) as guarded:
             await guarded.increment()
             await limiter.guarded_by(lock).acquire()
+            await concoord.guarded_by(limiter, lock).acquire()
         await limiter.close()
         for call in door.close, items.size, guarded.increment, limiter.acquire:
             with pytest.raises(ClosedError):

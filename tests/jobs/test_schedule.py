@@ -175,6 +175,8 @@ def test_guard_is_refused_because_it_would_fence_the_completion(cluster, connect
     lock = Lock(session=connect().session)
     with lock, pytest.raises(TypeError, match="can't be guarded"):
         connect().guarded_by(lock)
+    with lock, pytest.raises(TypeError, match="can't be guarded"):
+        concoord.guarded_by(connect(), lock)
 
 
 def test_forked_child_does_not_end_the_run_of_its_parent(cluster, connect):

@@ -65,3 +65,6 @@ class BaseSchedule(Generic[Nothing]):
         """Raise `TypeError`. After a lost lock, the guard would refuse `complete` and `release`."""
         message = "a Schedule can't be guarded: fence the writes of the job with run.token"
         raise TypeError(message)
+
+    def _guarded_copy(self, holder: Any, token: int) -> NoReturn:
+        self.guarded_by(holder, token)

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from concoord._client.session import Session
+    from concoord._concoord import Client
 
 __all__ = ["RateLimiter"]
 
@@ -64,9 +65,8 @@ class RateLimiter(Proxy):
         """Forget the units that `key` has used, so that its whole burst is available."""
         await rate_limits.call_newer(self, "reset", key)
 
-    def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
-        """Return a proxy with the same limit, as `Proxy.guarded_by` does."""
-        guarded = super().guarded_by(holder, token)
+    def _guarded_copy(self, holder: Client, token: int) -> Self:
+        guarded = super()._guarded_copy(holder, token)
         guarded._limit = self._limit  # noqa: SLF001 - of this class
         return guarded
 

@@ -92,9 +92,8 @@ class RateLimiter(Proxy):
         """Forget the units that `key` has used, so that its whole burst is available."""
         finish(rate_limits.call_newer(self, "reset", key))
 
-    def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
-        """Return a proxy with the same limit, as `Proxy.guarded_by` does."""
-        guarded = super().guarded_by(holder, token)
+    def _guarded_copy(self, holder: Client, token: int) -> Self:
+        guarded = super()._guarded_copy(holder, token)
         guarded._limit = self._limit  # noqa: SLF001 - of this class
         return guarded
 
