@@ -9,6 +9,7 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from support.bank import Bank
@@ -24,6 +25,7 @@ from concoord.proxy import Lock
 from concoord.proxy.schedule import Schedule
 
 DAY = 86_400
+FAKETIME = "*/faketime/libfaketime.so.1"
 
 
 class Hosts(Bank):
@@ -166,6 +168,26 @@ def test_read_that_a_stalled_follower_has_not_begun_goes_elsewhere(tmp_path):
             assert [keeper.count_rings() for _ in range(20)] == [0] * 20
         finally:
             os.kill(worker, signal.SIGCONT)
+
+
+@pytest.mark.long
+def test_clock_shows_that_two_replicas_have_drifted_apart(tmp_path):
+    require(f"/usr/lib/{FAKETIME}")
+    library = next(Path("/usr/lib").glob(FAKETIME))
+    fast_clock = (
+        "env",
+        f"LD_PRELOAD={library}",
+        "FAKETIME=+0 x1.2",
+        "FAKETIME_DONT_FAKE_MONOTONIC=1",
+    )
+    with Hosts(tmp_path / "hosts", size=2, interval=None) as hosts:
+        hosts.output("key", "show")
+        hosts.launch(0, "replica", "-o", "timekeeper.Timekeeper", "-b", hosts.bootstrap)
+        hosts.serve([1], "-o", "timekeeper.Timekeeper", program=[*fast_clock, *CONCOORD])
+        behind, ahead = hosts.addresses
+        hosts.until(lambda: f"behind {ahead}" in hosts.ask("clock"))
+        clocks = {it["address"]: it["ahead_seconds"] for it in hosts.json("clock")["clocks"]}
+        assert clocks[behind] < -1 < clocks[ahead]
 
 
 def test_reset_brings_the_time_back_after_all_clocks_were_ahead(tmp_path):

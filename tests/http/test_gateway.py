@@ -122,6 +122,16 @@ def test_waiting_call_survives_a_disconnection_only_with_a_key(dev: Dev) -> None
     assert dev.ask("GET", "call/Queue/qsize?name=q") == 0
 
 
+def test_replies_have_the_warnings_of_a_semaphore(dev: Dev) -> None:
+    holder, other = dev.session(), dev.session()
+    dev.ask("POST", "call/Semaphore/acquire?name=reset", Concoord_Session=holder)
+    dev.ask("POST", "call/Semaphore/__concoordinit__?name=reset", [1])
+    release = dev.send("POST", "call/Semaphore/release?name=reset", Concoord_Session=other)
+    with contextlib.closing(release):
+        assert "a permit too many" in json.load(release.getresponse())["warnings"][0]
+    assert "still in use" in dev.ask("DELETE", "objects/Semaphore?name=reset")["warnings"][0]
+
+
 def test_lock_passes_on_when_the_session_of_its_holder_expires(dev: Dev) -> None:
     acquire = "call/Lock/acquire?name=ttl"
     silent, patient = dev.session(ttl=3), dev.session()
