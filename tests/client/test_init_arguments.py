@@ -17,10 +17,11 @@ from support.cluster import Cluster as Replicas
 
 import concoord
 from concoord import aio
-from concoord.exception import ConcoordError, ConcoordWarning, LimitError, LockLost
+from concoord.exception import ConcoordError, ConcoordWarning, FenceError, LimitError, LockLost
 from concoord.proxy.barrier import Barrier
 from concoord.proxy.boundedsemaphore import BoundedSemaphore
 from concoord.proxy.counter import Counter
+from concoord.proxy.lock import Lock
 from concoord.proxy.semaphore import Semaphore
 from concoord.testing import Cluster
 
@@ -102,6 +103,85 @@ def test_reset_warns_if_it_forgets_permits_of_a_running_program(replica: Replica
     with pytest.warns(ConcoordWarning, match="forgets the oldest"):
         running.__concoordinit__(value=1)
     running.close()
+
+
+@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
+def test_release_that_names_its_permit_gives_no_warning(replica: Replicas) -> None:
+    former = Semaphore(replica.bootstrap, name="named", value=1)
+    present = Semaphore(replica.bootstrap, name="named")
+    former.acquire()
+    present.__concoordinit__(value=1)
+    present.acquire()
+    with ThreadPoolExecutor(1) as other_thread:
+        other_thread.submit(present.guarded_by(present, present.token).release).result()
+    assert present.getvalue() == 1
+    former.close()
+    present.close()
+
+
+def test_release_gives_back_the_permit_that_guards_it(replica: Replicas) -> None:
+    own = Semaphore(replica.bootstrap, name="chosen", value=3)
+    other = Semaphore(replica.bootstrap, name="chosen")
+
+    def guarded_by_new_permit(holder):
+        holder.acquire()
+        return own.guarded_by(holder)
+
+    first, latest, foreign = map(guarded_by_new_permit, [own, own, other])
+    for released in first, foreign:
+        released.release()
+        with pytest.raises(FenceError):
+            released.release()
+    with pytest.raises(ValueError, match="only if a call releases one"):
+        first.release(2)
+    with latest:
+        pass
+    assert latest.getvalue() == 2
+    assert not own.lost
+    own.release()
+    with pytest.raises(FenceError):
+        latest.getvalue()
+    own.close()
+    other.close()
+
+
+def test_guarded_release_after_a_reset_is_fenced_and_a_plain_one_reports_the_loss(replica) -> None:
+    semaphore = Semaphore(replica.bootstrap, name="fenced", value=1)
+    semaphore.acquire()
+    guarded = semaphore.guarded_by(semaphore)
+    semaphore.__concoordinit__(value=1)
+    with pytest.raises(FenceError):
+        guarded.release()
+    with pytest.raises(LockLost):
+        semaphore.release()
+    semaphore.release()
+    assert semaphore.getvalue() == 2
+    semaphore.close()
+
+
+def test_async_block_releases_its_own_permit_whatever_guards_it(replica: Replicas) -> None:
+    async def main():
+        semaphore = aio.Semaphore(replica.bootstrap, name="block", value=2)
+        await semaphore.acquire()
+        guarded = semaphore.guarded_by(semaphore)
+        async with guarded:
+            pass
+        assert await guarded.getvalue() == 1
+        await semaphore.close()
+
+    asyncio.run(main())
+
+
+def test_release_under_an_old_token_leaves_the_lock_held(replica: Replicas) -> None:
+    lock = Lock(replica.bootstrap, name="late")
+    with lock:
+        late = lock.guarded_by(lock)
+    with lock:
+        with pytest.raises(FenceError):
+            late.release()
+        assert lock.locked()
+        assert not lock.lost
+    lock.close()
 
 
 def test_refused_release_after_a_reset_gives_no_warning(replica: Replicas, recwarn) -> None:

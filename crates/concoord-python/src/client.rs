@@ -314,7 +314,12 @@ impl Client {
     /// Releases the latest acquisition of the caller, with the method that matches it.
     pub(crate) fn release(slf: &Bound<'_, Self>) -> PyResult<()> {
         let release = PyString::new(slf.py(), slf.get().release_method(slf.py())?);
-        Self::call_for_token(slf, &release, &PyTuple::empty(slf.py()), None).map(drop)
+        // A guard could name another acquisition.
+        let unguarded = match slf.get().guard {
+            Some(_) => &Bound::new(slf.py(), Self { guard: None, ..slf.get().copy(slf.py()) })?,
+            None => slf,
+        };
+        Self::call_for_token(unguarded, &release, &PyTuple::empty(slf.py()), None).map(drop)
     }
 
     /// Returns the fencing token of the caller's latest acquisition.

@@ -185,14 +185,19 @@ impl Ledger {
         let Some(record) = self.objects.get_mut(&object) else { return lost.map_or(result, Err) };
         let why = match &result {
             Err(Error::SessionExpired | Error::Closed) => Some(Loss::SessionEnded),
-            Ok(Reply::Outcome(Outcome::Refused(Refusal::Fenced { .. }), _)) => Some(Loss::Released),
+            Ok(Reply::Outcome(Outcome::Refused(Refusal::Fenced { .. }), _))
+                if owner != Owner::Count =>
+            {
+                Some(Loss::Released)
+            }
             Ok(Reply::Outcome(Outcome::Raised(_), _)) if owner != Owner::Count => None,
             // A reset has taken the permit.
             Ok(_) if owner == Owner::Count && returned(&result) == Some(Value::Bool(false)) => {
                 Some(Loss::Released)
             }
             // The entries are held again. This includes the permits of a semaphore that has raised
-            // an exception, because it refused their number.
+            // an exception, because it refused their number. After a reset, a fenced permit still needs
+            // its release, too.
             Ok(Reply::Outcome(Outcome::Raised(_) | Outcome::Refused(_), _)) | Err(_) => {
                 record.set_releasing(ticket, EntryState::Held);
                 return result;

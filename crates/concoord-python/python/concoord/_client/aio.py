@@ -252,7 +252,11 @@ class Holder(BaseHolder, Proxy):
         return client.called_by(task_caller())
 
     async def _release_held(self, client: Client) -> None:
-        await call(client, self._of_caller(client).release_method(), (), {})
+        method = self._of_caller(client).release_method()
+        # A guard could name another acquisition.
+        await call(
+            client.with_parts(None, client.creation) if client.guard else client, method, (), {}
+        )
 
     async def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         result = await call(self._client, method, args, kwargs)

@@ -9,7 +9,7 @@ use concoord_protocol::call::Guard;
 
 use super::{KnownToken, Loss};
 use crate::session::{NewCall, Ticket};
-use crate::{Arguments, Error, Value};
+use crate::{Arguments, Error, Exception, Value};
 
 /// Maximum number of entries of one semaphore. Without it, a client that only acquires, while other
 /// clients release, would fill its memory. A permit without an entry can still be released.
@@ -217,7 +217,21 @@ impl ObjectRecord {
         let count = if owner == Owner::Count { permit_count(new_call) } else { 1 };
         let most = if all { usize::MAX } else { count.max(1) };
         let release = (!all).then_some(new_call.method.as_str());
-        let chosen = self.choose(release, new_call.thread, owner, most);
+        let mut chosen = self.choose(release, new_call.thread, owner, most);
+        let named = named_token(new_call, owner);
+        if named.is_some() && !chosen.is_empty() && chosen.iter().all(|it| it.token != named) {
+            if count > 1 {
+                let text = "a guard can choose the permit only if a call releases one";
+                return Err(Error::Raised(Exception::builtin("ValueError", text)));
+            }
+            let may_release = |entry: &Entry| match entry.state {
+                EntryState::Held => true,
+                EntryState::Lost { .. } => entry.caller == new_call.thread,
+                EntryState::Releasing(_) | EntryState::Deleted => false,
+            };
+            let entries = self.entries.iter_mut();
+            chosen = entries.filter(|it| it.token == named && may_release(it)).collect();
+        }
 
         let mut lost = None;
         let mut lost_count = 0;
@@ -235,11 +249,11 @@ impl ObjectRecord {
             if new_call.same_session_only {
                 continue;
             }
-            // This is the first held entry. Its token guards the call, except that permits have no
-            // holder that a token could name.
+            // This is the first held entry. Its token guards the call, but that of a permit only if
+            // the caller has asked for this permit.
             new_call.same_session_only = true;
             new_call.guard = match entry.token {
-                Some(token) if owner != Owner::Count => {
+                Some(token) if owner != Owner::Count || (count == 1 && named == Some(token)) => {
                     Some(Box::new(Guard { object: new_call.object.clone(), token }))
                 }
                 _ => None,
@@ -270,9 +284,9 @@ impl ObjectRecord {
     /// A release has ended. Deletes its entries, and returns the first one's token if there are
     /// any. With `is_lost`, they were lost before.
     pub(super) fn end_release(&mut self, ticket: Ticket, is_lost: bool) -> Option<Option<u64>> {
-        self.was_lost |= is_lost;
         let is_releasing = |entry: &mut Entry| entry.state == EntryState::Releasing(ticket);
         let released: Vec<Entry> = self.entries.extract_if(.., is_releasing).collect();
+        self.was_lost |= is_lost && !released.is_empty();
         released.first().map(|entry| entry.token)
     }
 
@@ -354,6 +368,13 @@ impl ObjectRecord {
             }
         }
     }
+}
+
+/// Returns the token of a release's guard, if that is of the same object. The token of a lock that belongs
+/// to its caller may change while it is held, so it names nothing.
+fn named_token(new_call: &NewCall, owner: Owner) -> Option<u64> {
+    let guard = new_call.guard.as_deref().filter(|guard| guard.object == new_call.object)?;
+    (owner != Owner::Caller).then_some(guard.token)
 }
 
 /// Returns the number of permits that a call releases.
