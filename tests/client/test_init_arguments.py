@@ -159,6 +159,22 @@ def test_guarded_release_after_a_reset_is_fenced_and_a_plain_one_reports_the_los
     semaphore.close()
 
 
+def test_fenced_release_of_several_permits_reports_their_loss(replica: Replicas) -> None:
+    semaphore = Semaphore(replica.bootstrap, name="inherited", value=1)
+    semaphore.acquire()
+    guarded = semaphore.guarded_by(Lock(session=semaphore.session), 1)
+
+    def release_in_child():
+        with pytest.raises(LockLost):
+            guarded.release(2)
+
+    child = multiprocessing.get_context("fork").Process(target=release_in_child)
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+    semaphore.close()
+
+
 def test_async_block_releases_its_own_permit_whatever_guards_it(replica: Replicas) -> None:
     async def main():
         semaphore = aio.Semaphore(replica.bootstrap, name="block", value=2)

@@ -28,7 +28,7 @@
 //! - Everything that a session holds is in the ledger, or a call that releases it is under way.
 //! - A release never takes away what another session acquired: it runs only in the session that
 //!   acquired. Its fencing token guards it as well, except for semaphores, and while the token is
-//!   not known, as after a condition's `wait`.
+//!   not known, as after a condition's `wait`. But a caller's guard may name any permit.
 //! - A lost entry stays until its caller releases it or acquires again. If it were deleted earlier,
 //!   the caller's release would take the lock away from the next holder.
 //! - Each loss is reported to its caller once. After that the caller may acquire again.
@@ -99,7 +99,7 @@ impl Ledger {
     /// acquires.
     ///
     /// # Errors
-    /// [`Error::Lost`], once for each loss. Then the call must not be sent.
+    /// [`Error::Lost`], once for each loss, or an error for a guard that does not fit a release. Then the call must not be sent.
     pub(super) fn begin(&mut self, ticket: Ticket, new_call: &mut NewCall) -> Result<(), Error> {
         let role = self.declarations.role(&new_call.object.class, &new_call.method);
         let object = new_call.object.clone();
@@ -185,19 +185,21 @@ impl Ledger {
         let Some(record) = self.objects.get_mut(&object) else { return lost.map_or(result, Err) };
         let why = match &result {
             Err(Error::SessionExpired | Error::Closed) => Some(Loss::SessionEnded),
+            // A reset may have taken the permit. It then waits for a release without a guard.
             Ok(Reply::Outcome(Outcome::Refused(Refusal::Fenced { .. }), _))
-                if owner != Owner::Count =>
+                if owner == Owner::Count =>
             {
-                Some(Loss::Released)
+                record.set_releasing(ticket, EntryState::Held);
+                return lost.map_or(result, Err);
             }
+            Ok(Reply::Outcome(Outcome::Refused(Refusal::Fenced { .. }), _)) => Some(Loss::Released),
             Ok(Reply::Outcome(Outcome::Raised(_), _)) if owner != Owner::Count => None,
             // A reset has taken the permit.
             Ok(_) if owner == Owner::Count && returned(&result) == Some(Value::Bool(false)) => {
                 Some(Loss::Released)
             }
             // The entries are held again. This includes the permits of a semaphore that has raised
-            // an exception, because it refused their number. After a reset, a fenced permit still needs
-            // its release, too.
+            // an exception, because it refused their number.
             Ok(Reply::Outcome(Outcome::Raised(_) | Outcome::Refused(_), _)) | Err(_) => {
                 record.set_releasing(ticket, EntryState::Held);
                 return result;

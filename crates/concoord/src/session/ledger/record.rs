@@ -206,7 +206,8 @@ impl ObjectRecord {
     /// call.
     ///
     /// # Errors
-    /// [`Error::Lost`] if all of them are lost, so that there is nothing to release.
+    /// [`Error::Lost`] if all of them are lost, so that there is nothing to release. `ValueError` if the
+    /// guard of a release of several permits names another one.
     pub(super) fn begin_release(
         &mut self,
         ticket: Ticket,
