@@ -3,6 +3,7 @@
 mod class_options;
 mod class_spelling;
 mod folder_choice;
+mod heap_trimming;
 mod ready_notice;
 
 use std::cell::Cell;
@@ -34,6 +35,7 @@ use tokio::time::sleep;
 use self::class_options::classes_to_load;
 pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
+use self::heap_trimming::trim_regularly;
 use self::ready_notice::report_serving;
 use crate::commands::logger;
 use crate::commands::quota::warn_of_tiny_quotas;
@@ -295,6 +297,7 @@ pub(crate) fn run(
     runtime()?.block_on(async {
         let listener = listener.map(tokio::net::TcpListener::from_std).transpose();
         let listener = listener.map_err(Failure::failed)?;
+        spawn_local(trim_regularly());
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
         // call.
         let serving =
