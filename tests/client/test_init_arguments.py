@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import multiprocessing
 import pickle
+import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 import pytest
 import tencounter
 from support.cluster import Cluster as Replicas
+from support.paths import CONCOORD
 
 import concoord
 from concoord import aio
@@ -36,12 +38,24 @@ def replica() -> Iterator[Replicas]:
         yield cluster
 
 
-def test_release_after_a_reset_frees_no_permit(replica: Replicas) -> None:
-    former = Semaphore(replica.bootstrap, name="reset", value=1)
-    present = Semaphore(replica.bootstrap, name="reset")
-    former.acquire()
-    present.__concoordinit__(value=1)
-    present.acquire()
+@pytest.fixture
+def former(replica: Replicas, request) -> Iterator[Semaphore]:
+    """A program that has taken the only permit."""
+    with contextlib.closing(Semaphore(replica.bootstrap, name=request.node.name, value=1)) as it:
+        it.acquire()
+        yield it
+
+
+@pytest.fixture
+def present(replica: Replicas, request, former) -> Iterator[Semaphore]:
+    """Another program, which has reset that semaphore, and taken the new permit."""
+    with contextlib.closing(Semaphore(replica.bootstrap, name=request.node.name)) as it:
+        it.__concoordinit__(value=1)
+        it.acquire()
+        yield it
+
+
+def test_release_after_a_reset_frees_no_permit(former, present) -> None:
     with pytest.raises(LockLost):
         former.release()
     assert not former.acquire(blocking=False)
@@ -49,8 +63,6 @@ def test_release_after_a_reset_frees_no_permit(replica: Replicas) -> None:
     assert former.acquire(blocking=False)
     former.release()
     assert former.getvalue() == 1
-    former.close()
-    present.close()
 
 
 @pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
@@ -106,17 +118,10 @@ def test_reset_warns_if_it_forgets_permits_of_a_running_program(replica: Replica
 
 
 @pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
-def test_release_that_names_its_permit_gives_no_warning(replica: Replicas) -> None:
-    former = Semaphore(replica.bootstrap, name="named", value=1)
-    present = Semaphore(replica.bootstrap, name="named")
-    former.acquire()
-    present.__concoordinit__(value=1)
-    present.acquire()
+def test_release_that_names_its_permit_gives_no_warning(present) -> None:
     with ThreadPoolExecutor(1) as other_thread:
         other_thread.submit(present.guarded_by(present, present.token).release).result()
     assert present.getvalue() == 1
-    former.close()
-    present.close()
 
 
 def test_release_gives_back_the_permit_that_guards_it(replica: Replicas) -> None:
@@ -212,16 +217,21 @@ def test_refused_release_after_a_reset_gives_no_warning(replica: Replicas, recwa
     present.close()
 
 
-def test_release_of_more_than_the_own_permits_after_a_reset_warns(replica: Replicas) -> None:
-    former = Semaphore(replica.bootstrap, name="several", value=1)
-    present = Semaphore(replica.bootstrap, name="several")
-    former.acquire()
-    present.__concoordinit__(value=1)
-    present.acquire()
+def test_release_of_more_than_the_own_permits_after_a_reset_warns(present) -> None:
     with pytest.warns(ConcoordWarning, match="a permit too many"):
         present.release(n=2)
-    former.close()
-    present.close()
+
+
+def test_command_warns_of_a_release_after_a_reset_and_a_failover() -> None:
+    with Cluster(3) as cluster:
+        former = Semaphore(cluster.address, value=1)
+        former.acquire()
+        former.__concoordinit__(value=1)
+        cluster.leader.kill()
+        command = [*CONCOORD, "call", "release", "--class=Semaphore", "-b", cluster.address]
+        released = subprocess.run(command, capture_output=True, text=True, check=True)
+        assert "a permit too many" in released.stderr
+        former.close()
 
 
 def test_semaphore_is_created_with_its_limit_once(replica: Replicas) -> None:

@@ -294,6 +294,24 @@ def test_erasure_warns_of_a_removal_from_before_an_upgrade_and_a_restart(cluster
             concoord.remove(db.get(Author, "ann"), erase=True)
 
 
+def test_erasure_warns_of_an_undone_removal_also_after_a_checkpoint(cluster):
+    (cluster.folder / "lending.py").write_text(SOURCE)
+    cluster.start("lending.Desk")
+    with concoord.Session(cluster.bootstrap) as db:
+        for author in "ann", "bob":
+            db.get(Author, author).touch()
+        db.get(Book, "tea").set(author="ann")
+        cluster.ask("snapshot", "save", "before")
+        with pytest.raises(ZeroDivisionError):
+            db.get(Desk).run([("remove", "Book", "tea"), ("fail", "Book", "tea")])
+        with pytest.warns(ConcoordWarning, match="Book may have been removed"):
+            concoord.remove(db.get(Author, "bob"), erase=True)
+        cluster.ask("snapshot", "save", "after")
+        cluster.restart()
+        with pytest.warns(ConcoordWarning, match="Book may have been removed"):
+            concoord.remove(db.get(Author, "ann"), erase=True)
+
+
 def test_erasing_cascade_survives_an_upgrade_and_a_restart(cluster):
     slow = SOURCE.replace("class Book:", f"class Book:\n{SLOW_HOOK}")
     (cluster.folder / "lending.py").write_text(slow)

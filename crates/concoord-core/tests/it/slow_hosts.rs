@@ -394,7 +394,8 @@ fn leader_whose_disk_is_filled_hands_over_at_once() {
 #[test]
 fn failed_handover_is_repeated_only_when_the_follower_has_caught_up() {
     let mut world = three_hosts(0);
-    let (leader, lagging) = (world.leader(), world.follower());
+    let leader = world.leader();
+    let lagging = world.follower();
     world.write_times.insert(lagging, 20 * SECOND);
     hold_lock(&mut world);
     world.measure_disk(3 - leader - lagging, 1 << 20);
