@@ -12,6 +12,9 @@ class Parcel:
     def pack(self, size):
         self.content = bytes(size)
 
+    def pack_generator(self):
+        self.content = (byte for byte in b"can't be pickled")
+
     @concoord.readonly
     def look(self):
         return self.content

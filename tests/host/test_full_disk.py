@@ -7,6 +7,7 @@ import signal
 import subprocess
 import threading
 import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -47,6 +48,11 @@ class Depot(Cluster):
             while True:
                 file.write(bytes(MIB))
         return filler
+
+    def resize_disk(self, n, mib):
+        enter = "nsenter", "--mount", f"--target={self.replicas[n].pid}"
+        resize = "mount", "-o", f"remount,size={mib}m", self.folder / "disk"
+        subprocess.run([*enter, *resize], check=True)
 
     def takes_data(self):
         return succeeds(Map(session=self.session, name="probe").put, 1, 1)
@@ -135,21 +141,133 @@ def test_container_that_has_filled_the_disks_can_be_cleared(depot, count, size):
     depot.until(depot.takes_data)
 
 
+def open_with_leader(depot, leader_mib, *options):
+    """The followers have 512 MiB."""
+    depot.open(512, *options)
+    depot.resize_disk(0, leader_mib)
+    depot.ask("members", "lead", depot.addresses[0])
+
+
 @pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("leader_mib", [512, 8192])
 def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib):
-    depot.open(512, "--apply-timeout=15s")
-    enter = "nsenter", "--mount", f"--target={depot.replicas[0].pid}"
-    resize = "mount", "-o", f"remount,size={leader_mib}m", depot.folder / "disk"
-    subprocess.run([*enter, *resize], check=True)
-    depot.ask("members", "lead", depot.addresses[0])
-    with ThreadPoolExecutor() as pool:
+    open_with_leader(depot, leader_mib, "--apply-timeout=15s")
+    with ThreadPoolExecutor() as pool, contextlib.closing(Map(depot.bootstrap)) as items:
         hanging = pool.submit(depot.parcel().hang)
         while not hanging.done():
-            Map(session=depot.session).put(1, bytes(MIB))
+            items.put(1, bytes(MIB))
     assert isinstance(hanging.exception(), ObjectCrashedError)
     depot.check_locks()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("leader_mib", [512, 8192])
+def test_replies_that_pile_up_behind_a_hanging_call_fit(depot, leader_mib):
+    open_with_leader(depot, leader_mib, "--apply-timeout=15s")
+    items = Map(session=depot.session)
+    accepted = []
+    with ThreadPoolExecutor() as pool:
+        hanging = pool.submit(depot.parcel().hang)
+        # Each reply is the old value. The session acknowledges none until the hanging call ends.
+        while not hanging.done():
+            accepted.append(succeeds(items.put, 1, bytes(MIB)))
+    assert isinstance(hanging.exception(), ObjectCrashedError)
+    check_that_backlog_fits(depot, items, 1)
+    assert not all(accepted)
+
+
+def add_batch(items, count, size):
+    prefix = uuid.uuid4()
+    return succeeds(items.update, {f"{prefix}.{it}": bytes(size) for it in range(count)})
+
+
+def check_that_backlog_fits(depot, items, size):
+    # A replica makes a backup only when its store has the whole backlog.
+    for n, address in enumerate(depot.addresses):
+        depot.output("snapshot", "save", f"backup{n}", "-b", address)
+    depot.check_locks()
+    assert items.size() == size
+    items.clear()
+    depot.until(depot.takes_data)
+    depot.compare()
+    assert not any("the log grows until there is space" in depot.log(n) for n in range(3))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("leader_mib", [512, 8192])
+@pytest.mark.parametrize(("count", "size"), [(500, 2100), (5, 200_000)])
+def test_container_that_grows_while_a_method_hangs_fits(depot, leader_mib, count, size):
+    def write_until_the_verdict():
+        while not hanging.done():
+            accepted.append(add_batch(items, count, size))
+
+    open_with_leader(depot, leader_mib, "--apply-timeout=15s")
+    items = Map(session=depot.session)
+    accepted = []
+    with ThreadPoolExecutor(9) as pool:
+        hanging = pool.submit(depot.parcel().hang)
+        for writer in [pool.submit(write_until_the_verdict) for _ in range(8)]:
+            writer.result()
+    assert isinstance(hanging.exception(), ObjectCrashedError)
+    check_that_backlog_fits(depot, items, count * sum(accepted))
+    assert not all(accepted)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_container_that_grows_while_an_object_cannot_be_saved_fits(depot):
+    depot.open(512)
+    depot.parcel().pack_generator()
+    items = Map(session=depot.session)
+    batches = 0
+    while add_batch(items, 500, 2100):
+        batches += 1
+    assert batches > 32
+    depot.parcel().pack(1)
+    check_that_backlog_fits(depot, items, 500 * batches)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_uploads_fit_that_arrive_while_an_object_cannot_be_saved(depot):
+    depot.open(512)
+    depot.parcel().pack_generator()
+    uploads = 0
+    while succeeds(depot.parcel(str(uploads)).pack, bytes(500_000)):
+        uploads += 1
+    assert uploads > 64
+    depot.parcel().pack(1)
+    depot.until(depot.takes_data)
+    assert depot.parcel(str(uploads - 1)).look() == bytes(500_000)
+    depot.compare()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_more_space_revives_a_cluster_whose_log_has_filled_the_disks(depot):
+    def write_until_stopped():
+        while not stop.is_set():
+            accepted.append(add_batch(items, 500, 2100))
+
+    depot.open(512)
+    depot.parcel().pack_generator()
+    items = Map(session=depot.session)
+    accepted = []
+    stop = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write_until_stopped)
+        try:
+            depot.until(lambda: sum("has not confirmed" in depot.log(n) for n in range(3)) >= 2)
+        finally:
+            stop.set()
+            for n in range(3):
+                depot.resize_disk(n, 2048)
+        writer.result()
+    depot.parcel().pack(1)
+    check_that_backlog_fits(depot, items, 500 * sum(accepted))
 
 
 def fill_with_uploads(depot, prefix, threads, ready=3):

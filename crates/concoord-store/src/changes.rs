@@ -64,6 +64,13 @@ impl Changes {
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, Option<&Versioned>)> {
         self.records.iter().map(|(key, record)| (key, record.as_ref()))
     }
+
+    /// Returns the approximate memory of each changed record.
+    pub fn sizes(&self) -> impl Iterator<Item = usize> {
+        self.iter().map(|(key, record)| {
+            RECORD_BYTES + key.len() + record.map_or(0, |record| record.value.len())
+        })
+    }
 }
 
 /// Changes of several tables, by their names.
@@ -127,9 +134,7 @@ impl NamedChanges {
 
     /// Returns the approximate memory of each changed record.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
-        self.0.values().flat_map(Changes::iter).map(|(key, record)| {
-            RECORD_BYTES + key.len() + record.map_or(0, |record| record.value.len())
-        })
+        self.0.values().flat_map(Changes::sizes)
     }
 }
 

@@ -30,6 +30,7 @@
 //! - `version1_sets.txt`: a dump for a state with sets
 //! - `version1_fallback.txt`: no new dump can be committed
 
+mod backlog;
 mod checkpoints;
 mod crashed_checkpoint;
 mod digests;

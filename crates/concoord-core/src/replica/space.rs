@@ -29,6 +29,8 @@ pub(crate) struct StoreState<'a> {
     pub(crate) unstored_bytes: usize,
     /// The bytes of the log after the first checkpoint that waits for the worker.
     pub(crate) log_behind_worker: usize,
+    /// The estimated bytes of the changes that wait because checkpoints don't end, or fail.
+    pub(crate) backlog_bytes: usize,
     /// Whether a checkpoint is under way that may contain a large record.
     pub(crate) may_save_large_record: bool,
     /// Whether the worker has failed at its last checkpoint.

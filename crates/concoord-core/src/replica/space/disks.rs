@@ -15,15 +15,16 @@
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
 //! 4. A replica with little free space asks for small checkpoints, and takes no entries while its store lags
 //!    by more than that size. So the log and the changes that are under way fit into the margin.
-//! 5. No checkpoint ends while a method hangs. Once the log is half as large as the free space, at the
-//!    leader or at too many others, the leader proposes only the verdict on that method.
+//! 5. No checkpoint completes while a method hangs or an object can't be saved, but calls still change data.
+//!    An estimate of that *backlog* counts as used space, so additions are refused earlier.
+//! 6. Refused calls are logged, too. Once the log that waits for the worker is half as large as the free space,
+//!    at the leader or at too many others, the leader proposes only the verdict on the hanging method.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use concoord_protocol::quota::{DiskStatus, Refusing};
 use concoord_protocol::view::ReplicaId;
-use concoord_store::Summaries;
 
 use super::{PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
@@ -45,6 +46,10 @@ const SMALL_COPY_BYTES: u64 = 4 << 20;
 
 /// A page of the store. Deleting a record rewrites one, however large the record is.
 const PAGE_BYTES: u64 = 4096;
+
+/// The backlog may reach the store in one transaction. Each of its bytes is then in the log, and may take two
+/// bytes of pages in the WAL and two in the store.
+const SPACE_PER_BACKLOG_BYTE: u64 = 5;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
@@ -110,7 +115,7 @@ impl Disks {
     }
 
     pub(crate) fn status(&self, store: StoreState<'_>) -> Option<DiskStatus> {
-        self.own.map(|space| status(space, store.summaries, store.unstored_bytes as u64))
+        self.own.map(|space| status(space, store))
     }
 
     fn check_log(&mut self, bytes: u64, facts: Facts<'_>, actions: &mut Actions) {
@@ -168,7 +173,9 @@ impl Disks {
     }
 }
 
-fn status(space: DiskSpace, summaries: &Summaries, unstored: u64) -> DiskStatus {
+fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
+    let summaries = store.summaries;
+    let unstored = store.unstored_bytes as u64;
     let stored: u64 = summaries.0.values().map(|table| table.bytes).sum();
     let pages_per_byte = (space.store as f64 / stored.max(1) as f64).max(1.0);
     // One `clear` of a container is one transaction, which must fit beside the pages that it frees.
@@ -177,15 +184,17 @@ fn status(space: DiskSpace, summaries: &Summaries, unstored: u64) -> DiskStatus 
     });
     let third = space.margin.unwrap_or_else(|| MARGIN_MAX.min(space.size / 8 * 3)) / 3;
     let left = space.left.saturating_sub(2 * unstored + clearing.saturating_sub(third));
+    // This refuses only additions: a write to a hosted object may be what ends the backlog.
+    let backlog = SPACE_PER_BACKLOG_BYTE * store.backlog_bytes as u64;
     let copyable = (left.saturating_sub(2 * third) as f64 / pages_per_byte) as u64;
     DiskStatus {
         size: space.size,
         free: space.free,
-        room: left.saturating_sub(3 * third),
+        room: left.saturating_sub(3 * third + backlog),
         copyable: Some(copyable.max(SMALL_COPY_BYTES)).filter(|bytes| *bytes < stored),
         needs: if left < 2 * third {
             Refusing::Writes
-        } else if left < 3 * third {
+        } else if left < 3 * third + backlog {
             Refusing::Additions
         } else {
             Refusing::Nothing
