@@ -13,7 +13,7 @@ class Parcel:
         self.content = bytes(size)
 
     def pack_generator(self):
-        self.content = (byte for byte in b"can't be pickled")
+        self.content = (byte for byte in b"can't be pickled")  # concoord: ignore
 
     @concoord.readonly
     def look(self):

@@ -383,7 +383,8 @@ def test_slow_backup_ends_before_its_changes_fill_the_disk(depot):
     for turn in itertools.count():
         if not save.stdout.read(MIB // 4):
             break
-        depot.parcel().pack_all(names[turn % 10 :: 10], MIB // 2 + turn)
+        # Large entries cause checkpoints, however fast the replicas are.
+        Map(session=depot.session).put(turn % 10, bytes(2 * MIB))
         time.sleep(0.2)
     assert "the disk has no space for the changes" in depot.log("save")
     depot.check_locks()
