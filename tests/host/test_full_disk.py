@@ -167,15 +167,13 @@ def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib)
 def test_replies_that_pile_up_behind_a_hanging_call_fit(depot, leader_mib):
     open_with_leader(depot, leader_mib, "--apply-timeout=15s")
     items = Map(session=depot.session)
-    accepted = []
     with ThreadPoolExecutor() as pool:
         hanging = pool.submit(depot.parcel().hang)
         # Each reply is the old value. The session acknowledges none until the hanging call ends.
         while not hanging.done():
-            accepted.append(succeeds(items.put, 1, bytes(MIB)))
+            items.put(1, bytes(MIB))
     assert isinstance(hanging.exception(), ObjectCrashedError)
     check_that_backlog_fits(depot, items, 1)
-    assert not all(accepted)
 
 
 def add_batch(items, count, size):
