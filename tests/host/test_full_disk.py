@@ -153,19 +153,6 @@ def open_with_leader(depot, leader_mib, *options):
 @pytest.mark.parametrize("leader_mib", [512, 8192])
 def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib):
     open_with_leader(depot, leader_mib, "--apply-timeout=15s")
-    with ThreadPoolExecutor() as pool, contextlib.closing(Map(depot.bootstrap)) as items:
-        hanging = pool.submit(depot.parcel().hang)
-        while not hanging.done():
-            items.put(1, bytes(MIB))
-    assert isinstance(hanging.exception(), ObjectCrashedError)
-    depot.check_locks()
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("leader_mib", [512, 8192])
-def test_replies_that_pile_up_behind_a_hanging_call_fit(depot, leader_mib):
-    open_with_leader(depot, leader_mib, "--apply-timeout=15s")
     items = Map(session=depot.session)
     with ThreadPoolExecutor() as pool:
         hanging = pool.submit(depot.parcel().hang)
@@ -173,6 +160,9 @@ def test_replies_that_pile_up_behind_a_hanging_call_fit(depot, leader_mib):
         while not hanging.done():
             items.put(1, bytes(MIB))
     assert isinstance(hanging.exception(), ObjectCrashedError)
+    # Nor is a write refused while the stores catch up.
+    for _ in range(50):
+        items.put(1, bytes(MIB))
     check_that_backlog_fits(depot, items, 1)
 
 
@@ -210,8 +200,8 @@ def test_container_that_grows_while_a_method_hangs_fits(depot, leader_mib, count
         for writer in [pool.submit(write_until_the_verdict) for _ in range(8)]:
             writer.result()
     assert isinstance(hanging.exception(), ObjectCrashedError)
-    check_that_backlog_fits(depot, items, count * sum(accepted))
-    assert not all(accepted)
+    check_that_backlog_fits(depot, items, count * len(accepted))
+    assert all(accepted)
 
 
 @pytest.mark.long
@@ -226,6 +216,20 @@ def test_container_that_grows_while_an_object_cannot_be_saved_fits(depot):
     assert batches > 32
     depot.parcel().pack(1)
     check_that_backlog_fits(depot, items, 500 * batches)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_replaced_values_count_once_while_an_object_cannot_be_saved(depot):
+    depot.open(512)
+    depot.parcel().pack_generator()
+    items = Map(session=depot.session)
+    for turn in range(150):
+        items.put(1, bytes(MIB))
+        depot.parcel("replaced").pack(bytes(MIB // 2))
+        depot.parcel(str(turn)).pack(1)
+    depot.parcel().pack(1)
+    check_that_backlog_fits(depot, items, 1)
 
 
 @pytest.mark.long

@@ -11,6 +11,12 @@ use crate::table::Tables;
 /// Approximate memory of a changed record, besides its key and value.
 const RECORD_BYTES: usize = 160;
 
+/// Approximate size of a row in the store, besides its key and value.
+const ROW_BYTES: usize = 32;
+
+/// A row may leave as much of a page unused as it takes itself, but no more than this.
+const UNUSED_BYTES_MAX: usize = 4096;
+
 /// A value with its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
@@ -70,6 +76,13 @@ impl Changes {
         self.iter().map(|(key, record)| {
             RECORD_BYTES + key.len() + record.map_or(0, |record| record.value.len())
         })
+    }
+
+    /// Estimates how many bytes of pages the changed records take in a store.
+    #[must_use]
+    pub fn page_bytes(&self) -> usize {
+        let rows = self.sizes().map(|bytes| bytes - RECORD_BYTES + ROW_BYTES);
+        rows.map(|row| row + row.min(UNUSED_BYTES_MAX)).sum()
     }
 }
 

@@ -30,7 +30,6 @@
 //! - `version1_sets.txt`: a dump for a state with sets
 //! - `version1_fallback.txt`: no new dump can be committed
 
-mod backlog;
 mod checkpoints;
 mod crashed_checkpoint;
 mod digests;
@@ -293,6 +292,11 @@ impl Snapshots {
         if self.failure.is_none() {
             self.checkpoints.worker_is_due(facts);
         }
+    }
+
+    /// The changes that the worker keeps from incomplete checkpoints will take so many bytes of pages.
+    pub(crate) const fn set_unsaved_hosted_bytes(&mut self, bytes: usize) {
+        self.checkpoints.set_unsaved_hosted_bytes(bytes);
     }
 
     /// Requests a checkpoint at that index or a later one. It would only prolong the pause of an upgrade.

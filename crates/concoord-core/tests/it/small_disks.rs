@@ -6,7 +6,7 @@ use concoord_store::StoreError;
 
 use crate::sim::{SECOND, any_end, cluster, recover_and_check, seeds};
 use crate::world::World;
-use crate::world::clients::{ClientId, object};
+use crate::world::clients::{ClientId, Submitted, object};
 
 const MAP: &str = "concoord.object.map.Map";
 const LITTLE: u64 = 64 << 20;
@@ -56,9 +56,8 @@ fn data_is_refused_exactly_while_no_running_quorum_has_space() {
     }
 }
 
-/// All workers are paused. The disks have 44 MiB above their margin, but with odd seeds the leader has far
-/// more, so that only the followers ask for small checkpoints.
-fn hanging_replicas(seed: u64) -> World {
+/// The disks have 300 MiB free, but with odd seeds the leader has far more.
+fn hosting_replicas(seed: u64) -> World {
     let mut world = World::new(seed ^ 0xD15C_1000);
     world.durable = true;
     world.hosted = true;
@@ -68,55 +67,90 @@ fn hanging_replicas(seed: u64) -> World {
     for node in 0..3 {
         let is_roomy = world.leads(node) && seed % 2 == 1;
         world.measure_disk(node, if is_roomy { 8 * MUCH } else { 300 << 20 });
-        world.pause_worker(node, true);
     }
     world.run_for(SECOND / 2);
     world
 }
 
-/// Returns whether the cluster has accepted it.
-fn put_mebibyte(world: &mut World, client: ClientId, key: i64) -> bool {
-    let item = vec![Value::Int(key), Value::Bytes(vec![0; 1 << 20])];
-    let result = world.call(client, object(MAP, ""), "put", item);
-    assert!(matches!(result, Ok(_) | Err(Error::Raised(_))), "{result:?}");
-    world.run_for(SECOND / 50);
-    result.is_ok()
+fn mebibyte_item(key: i64) -> Vec<Value> {
+    vec![Value::Int(key), Value::Bytes(vec![0; 1 << 20])]
+}
+
+/// Returns the first call that gets no answer within a second, and the number of those before it.
+fn put_until_a_call_waits(world: &mut World, client: ClientId) -> (Submitted, i64) {
+    for key in 0..100 {
+        let call = world.submit(client, object(MAP, ""), "put", mebibyte_item(key));
+        for _ in 0..50 {
+            if world.result(call).is_none() {
+                world.run_for(SECOND / 50);
+            }
+        }
+        match world.result(call) {
+            Some(result) => assert!(result.is_ok(), "{result:?}"),
+            None => return (call, key),
+        }
+    }
+    panic!("no call waits");
 }
 
 #[test]
-fn data_is_refused_before_the_backlog_of_hanging_workers_outgrows_the_disks() {
+fn calls_wait_before_the_changes_behind_hanging_workers_outgrow_the_disks() {
     for seed in seeds(4) {
-        let mut world = hanging_replicas(seed);
-        let leader = world.leader();
+        let mut world = hosting_replicas(seed);
+        (0..3).for_each(|node| world.pause_worker(node, true));
         let client = world.client();
-        let stored = (0..44).take_while(|key| put_mebibyte(&mut world, client, *key)).count();
-        assert!((9..33).contains(&stored), "seed {seed}: {stored} MiB were stored");
-        assert!(world.leads(leader), "seed {seed}");
+        let (waiting, stored) = put_until_a_call_waits(&mut world, client);
+        assert!((37..64).contains(&stored), "seed {seed}: {stored} MiB were stored");
 
         (0..3).for_each(|node| world.pause_worker(node, false));
-        // The stores are somewhere in the backlog.
-        let time = world.random.below(SECOND / 50);
+        // The stores may have the first checkpoint, or all changes.
+        let time = world.random.below(SECOND / 10);
         world.run_for(time);
         for node in 0..3 {
             let end = any_end(&mut world);
             world.crash(node, end);
         }
         (0..3).for_each(|node| world.start(node, vec![]));
+        assert_eq!(world.wait_for_result(waiting).unwrap(), Value::None, "seed {seed}");
         let size = world.call(client, object(MAP, ""), "size", vec![]);
-        assert_eq!(size.unwrap(), Value::Int(stored as i64), "seed {seed}");
-        (0..3).for_each(|node| world.measure_disk(node, MUCH));
-        world.run_for(8 * SECOND);
+        assert_eq!(size.unwrap(), Value::Int(stored + 1), "seed {seed}");
+        recover_and_check(&mut world);
+    }
+}
+
+/// Returns whether the cluster has accepted it.
+fn put_mebibyte(world: &mut World, client: ClientId, key: i64) -> bool {
+    let result = world.call(client, object(MAP, ""), "put", mebibyte_item(key));
+    assert!(matches!(result, Ok(_) | Err(Error::Raised(_))), "{result:?}");
+    world.run_for(SECOND / 50);
+    result.is_ok()
+}
+
+#[test]
+fn data_is_refused_while_unsaved_changes_would_not_fit_the_disks() {
+    for seed in seeds(2) {
+        let mut world = hosting_replicas(seed);
+        world.has_unsaved_object = true;
+        let client = world.client();
+        let stored = (0..150).take_while(|key| put_mebibyte(&mut world, client, *key)).count();
+        assert!((99..130).contains(&stored), "seed {seed}: {stored} MiB were stored");
+
+        world.has_unsaved_object = false;
+        world.run_for(40 * SECOND);
         assert!(put_mebibyte(&mut world, client, -1), "seed {seed}");
+        let size = world.call(client, object(MAP, ""), "size", vec![]);
+        assert_eq!(size.unwrap(), Value::Int(stored as i64 + 1), "seed {seed}");
         recover_and_check(&mut world);
     }
 }
 
 #[test]
-fn backlog_counts_an_item_once_however_often_it_is_replaced() {
-    for seed in seeds(4) {
-        let mut world = hanging_replicas(seed);
+fn unsaved_item_counts_once_however_often_it_is_replaced() {
+    for seed in seeds(1) {
+        let mut world = hosting_replicas(seed);
+        world.has_unsaved_object = true;
         let client = world.client();
-        assert!((0..60).all(|turn| put_mebibyte(&mut world, client, turn % 3)), "seed {seed}");
+        assert!((0..130).all(|turn| put_mebibyte(&mut world, client, turn % 3)), "seed {seed}");
     }
 }
 

@@ -88,15 +88,19 @@ impl Checkpoints {
         self.growth.reset();
         connection.send(&FromWorker::Checkpointed(id, Ok(())));
         if let Some(ended) = ended {
-            self.end(driver, &ended);
+            self.end(driver, connection, &ended);
             connection.send(&saving::answer(id, ended));
         }
         Ok(())
     }
 
     /// Ends the open checkpoint.
-    pub(super) fn end(&mut self, driver: &Driver, ended: &Ended) {
+    pub(super) fn end(&mut self, driver: &Driver, connection: &mut Connection, ended: &Ended) {
         self.open = None;
-        self.saver.end(driver.objects(), ended.as_ref().err());
+        let objects = driver.objects();
+        self.saver.end(objects, ended.as_ref().err());
+        if ended.is_err() {
+            connection.send(&FromWorker::UnsavedChanges(objects.records().page_bytes()));
+        }
     }
 }

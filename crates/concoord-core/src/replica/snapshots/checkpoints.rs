@@ -38,8 +38,6 @@
 //! - An object can't be encoded: the checkpoint is incomplete, and the log stays. The worker still
 //!   loads all other objects again, and `health::copies` still compares them.
 //! - Workers crash at a checkpoint: `crashed_checkpoint` decides whether to continue without it.
-//! - A method hangs: no checkpoint ends. A replica with little free space still asks for further ones, so that
-//!   the store gets the backlog in parts, and each part frees its log.
 //! - The store is slow or its disk is full: changes collect, and beyond [`UNSTORED_BYTES_MAX`] the
 //!   replica takes no further calls. `space::disks` lowers that limit for a nearly full disk.
 
@@ -51,7 +49,6 @@ use concoord_store::{
     Changes, Checkpoint, LARGE_VALUE_BYTES, NamedChanges, Summaries, Table, Tables,
 };
 
-use super::backlog::Backlog;
 use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
@@ -59,7 +56,7 @@ use crate::machine::{CapturedState, Machine, StepResult, TABLE};
 use crate::reconcile::WrittenKeys;
 use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, StoreAction, WorkerAction};
-use crate::replica::space::StoreState;
+use crate::replica::space::{LogSize, StoreState};
 
 /// A checkpoint that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,8 +72,10 @@ pub(super) struct Checkpoints {
     open: VecDeque<Open>,
     /// The state machine's changes of incomplete ones.
     carried: Changes,
-    /// The size of the incomplete and the open ones. It omits one that opens alone, which is normal.
-    backlog: Backlog,
+    /// The bytes of pages that `carried` will take.
+    carried_bytes: usize,
+    /// The same for the worker's changes of incomplete ones.
+    unsaved_hosted_bytes: usize,
     /// The index of the last incomplete one.
     abandoned: Option<u64>,
     /// The complete ones that wait for the store, in order.
@@ -121,10 +120,8 @@ struct Open {
     changes: Changes,
     has_worker: bool,
     kind: CheckpointKind,
-    /// The log since the one before, on disk.
-    log_bytes: usize,
-    /// The same entries in memory.
-    entry_bytes: usize,
+    /// The log since the one before.
+    log: LogSize,
 }
 
 struct Complete {
@@ -161,6 +158,12 @@ struct Schedule {
     proposed: Option<Duration>,
 }
 
+impl Schedule {
+    const fn log(&self) -> LogSize {
+        LogSize { entry_bytes: self.bytes, disk_bytes: self.disk_bytes }
+    }
+}
+
 /// When checkpoints are made.
 impl Checkpoints {
     /// Counts an applied entry with so many commands and bytes.
@@ -183,16 +186,16 @@ impl Checkpoints {
     /// Returns a checkpoint to propose if one is needed, repeatedly until one is applied.
     pub(super) fn propose(&mut self, facts: Facts<'_>) -> Option<Command> {
         let schedule = &mut self.schedule;
-        // A large record is written as a whole, and each open checkpoint has a copy. So it is written less often.
-        let largest = schedule.largest_record.unwrap_or(0).max(self.backlog.largest_record());
+        // A large object is written as a whole. So it is written less often.
+        let largest = schedule.largest_record.unwrap_or(0);
         let factor = 1 + largest / (CHECKPOINT_ENTRY_BYTES / 4);
         let is_due = schedule.calls / factor >= CHECKPOINT_CALLS
             || schedule.bytes / factor >= CHECKPOINT_ENTRY_BYTES
             || schedule.disk_bytes >= facts.config.snapshot_bytes.max(largest);
         // The leader may have more space than this replica.
         let lacks_space = self.bytes_max.is_some_and(|max| schedule.disk_bytes >= max.max(largest));
-        let is_regular = is_due && self.open.is_empty() && facts.is_serving_leader();
-        let is_needed = schedule.is_wanted || lacks_space || is_regular;
+        let is_needed = schedule.is_wanted
+            || self.open.is_empty() && (lacks_space || is_due && facts.is_serving_leader());
         // The last proposal may still be committed.
         if !is_needed || schedule.proposed.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT) {
             return None;
@@ -211,26 +214,12 @@ impl Checkpoints {
         kind: CheckpointKind,
         parts: &mut Capturing<'_>,
     ) {
-        let log_bytes = self.schedule.disk_bytes;
-        let entry_bytes = self.schedule.bytes;
+        let log = self.schedule.log();
         self.schedule =
             Schedule { largest_record: self.schedule.largest_record, ..Schedule::default() };
         let (number, has_worker) = (parts.machine.next_number(), parts.machine.has_worker());
         let (state, changes) = parts.machine.checkpoint(index);
-        if !self.open.is_empty() {
-            self.backlog.add(index, &changes);
-        }
-        self.open.push_back(Open {
-            number,
-            index,
-            term,
-            state,
-            changes,
-            has_worker,
-            kind,
-            log_bytes,
-            entry_bytes,
-        });
+        self.open.push_back(Open { number, index, term, state, changes, has_worker, kind, log });
         if has_worker {
             self.has_asked_worker = true;
             if kind == CheckpointKind::Compared {
@@ -266,9 +255,14 @@ impl Checkpoints {
     pub(super) fn abandon(&mut self, number: u64) {
         while let Some(open) = self.take_open(number) {
             self.carried.merge(open.changes);
-            self.backlog.abandon(open.index, open.entry_bytes);
             self.abandoned = Some(open.index);
         }
+        self.carried_bytes = self.carried.page_bytes();
+    }
+
+    /// The changes that the worker keeps from incomplete checkpoints will take so many bytes of pages.
+    pub(super) const fn set_unsaved_hosted_bytes(&mut self, bytes: usize) {
+        self.unsaved_hosted_bytes = bytes;
     }
 
     /// Returns the index of the checkpoint with that number. The last incomplete one stands for all
@@ -308,10 +302,12 @@ impl Checkpoints {
             && !open.state.late.is_empty();
         tables.insert(TABLE.into(), self.table.clone());
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
-        self.backlog.complete(open.index);
+        self.carried_bytes = 0;
+        self.unsaved_hosted_bytes = 0;
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
         let mut bytes: usize = changes.sizes().sum();
-        let Open { index, term, kind, mut log_bytes, .. } = open;
+        let mut log_bytes = open.log.disk_bytes;
+        let Open { index, term, kind, .. } = open;
         let answers = open.state.answers();
         let mut checkpoint =
             Checkpoint { index, term, state: open.state.encode(), tables, changes };
@@ -444,8 +440,8 @@ impl Checkpoints {
             stored_index: self.stored(),
             bytes_since_stored: self.bytes_since_stored(),
             unstored_bytes: self.unstored_bytes(),
+            unsaved_bytes: self.carried_bytes + self.unsaved_hosted_bytes,
             log_behind_worker: self.log_behind_worker(),
-            backlog_bytes: self.backlog.bytes() + self.overdue_bytes(),
             may_save_large_record: self.may_save_large_record(),
             is_failing,
         }
@@ -493,19 +489,14 @@ impl Checkpoints {
             || self.bytes_max.is_some_and(|max| waiting(|it| it.bytes.max(it.log_bytes)) > max)
     }
 
-    /// Returns the bytes of the log after the first checkpoint that waits for the worker.
-    fn log_behind_worker(&self) -> usize {
-        let logs = self.open.iter().map(|open| open.log_bytes).chain([self.schedule.disk_bytes]);
-        logs.skip(1).sum()
-    }
-
-    /// Returns by how much the entries behind the open checkpoints exceed the size for the next one. A large
-    /// record delays that.
-    fn overdue_bytes(&self) -> usize {
-        match self.bytes_max {
-            Some(max) if !self.open.is_empty() => self.schedule.bytes.saturating_sub(max),
-            _ => 0,
+    /// Returns the size of the log after the first checkpoint that waits for the worker.
+    fn log_behind_worker(&self) -> LogSize {
+        let mut sum = LogSize::default();
+        for log in self.open.iter().map(|open| open.log).chain([self.schedule.log()]).skip(1) {
+            sum.entry_bytes += log.entry_bytes;
+            sum.disk_bytes += log.disk_bytes;
         }
+        sum
     }
 
     /// Whether calls have made more changes than the disk should get at once.

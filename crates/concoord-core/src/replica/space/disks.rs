@@ -15,10 +15,12 @@
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
 //! 4. A replica with little free space asks for small checkpoints, and takes no entries while its store lags
 //!    by more than that size. So the log and the changes that are under way fit into the margin.
-//! 5. No checkpoint completes while a method hangs or an object can't be saved, but calls still change data.
-//!    An estimate of that *backlog* counts as used space, so additions are refused earlier.
-//! 6. Refused calls are logged, too. Once the log that waits for the worker is half as large as the free space,
-//!    at the leader or at too many others, the leader proposes only the verdict on the hanging method.
+//! 5. No checkpoint ends while a method hangs, and a later one gets all changes at once. Once the log or these
+//!    changes need half of the free space, at the leader or at too many others, the leader proposes only the
+//!    verdict on that method. Calls wait, and none is refused.
+//! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since one of
+//!    them must change the object. So additions are refused once the unsaved changes exceed a third of the free
+//!    space. The WAL needs another third for them, and the last one is for the log of further calls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +28,7 @@ use std::time::Duration;
 use concoord_protocol::quota::{DiskStatus, Refusing};
 use concoord_protocol::view::ReplicaId;
 
-use super::{PROPOSAL_TIMEOUT, StoreState};
+use super::{LogSize, PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
 use crate::machine::TABLE;
 use crate::peer::PeerMessage;
@@ -47,9 +49,8 @@ const SMALL_COPY_BYTES: u64 = 4 << 20;
 /// A page of the store. Deleting a record rewrites one, however large the record is.
 const PAGE_BYTES: u64 = 4096;
 
-/// The backlog may reach the store in one transaction. Each of its bytes is then in the log, and may take two
-/// bytes of pages in the WAL and two in the store.
-const SPACE_PER_BACKLOG_BYTE: u64 = 5;
+/// While the store writes a checkpoint, a changed byte may take two bytes of pages in the WAL and two in the store.
+const SPACE_PER_CHANGED_BYTE: u64 = 4;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
@@ -118,7 +119,8 @@ impl Disks {
         self.own.map(|space| status(space, store))
     }
 
-    fn check_log(&mut self, bytes: u64, facts: Facts<'_>, actions: &mut Actions) {
+    fn check_log(&mut self, log: LogSize, facts: Facts<'_>, actions: &mut Actions) {
+        let bytes = (log.disk_bytes as u64).max(SPACE_PER_CHANGED_BYTE * log.entry_bytes as u64);
         let is_own_long = self.own.is_some_and(|space| bytes > space.free / 2);
         self.is_own_log_growing = self.own.is_some_and(|space| bytes > space.free / 4);
         if is_own_long && let Some(leader) = facts.serving_leader().filter(|it| *it != facts.id()) {
@@ -140,7 +142,7 @@ impl Disks {
     ) -> Option<Command> {
         let now = facts.now();
         let present = facts.machine.state().quotas.disks;
-        self.check_log(store.log_behind_worker as u64, facts, actions);
+        self.check_log(store.log_behind_worker, facts, actions);
         let own = self.status(store).map(|it| it.needs).unwrap_or_default();
         self.own_needs = own;
         self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
@@ -184,17 +186,16 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
     });
     let third = space.margin.unwrap_or_else(|| MARGIN_MAX.min(space.size / 8 * 3)) / 3;
     let left = space.left.saturating_sub(2 * unstored + clearing.saturating_sub(third));
-    // This refuses only additions: a write to a hosted object may be what ends the backlog.
-    let backlog = SPACE_PER_BACKLOG_BYTE * store.backlog_bytes as u64;
     let copyable = (left.saturating_sub(2 * third) as f64 / pages_per_byte) as u64;
+    let has_space_for_unsaved = !store.is_failing || store.unsaved_bytes as u64 <= space.free / 3;
     DiskStatus {
         size: space.size,
         free: space.free,
-        room: left.saturating_sub(3 * third + backlog),
+        room: if has_space_for_unsaved { left.saturating_sub(3 * third) } else { 0 },
         copyable: Some(copyable.max(SMALL_COPY_BYTES)).filter(|bytes| *bytes < stored),
         needs: if left < 2 * third {
             Refusing::Writes
-        } else if left < 3 * third + backlog {
+        } else if left < 3 * third || !has_space_for_unsaved {
             Refusing::Additions
         } else {
             Refusing::Nothing
