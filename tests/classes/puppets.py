@@ -73,6 +73,13 @@ class Packed:
         return f"Packed({self.parts}, {self.luck})"
 
 
+class Reduced(list):
+    """Has its own format, so it is no plain value."""
+
+    def __reduce__(self):
+        return Reduced, (list(self),)
+
+
 VALUES = {
     "line": lambda n: Line(decimal.Decimal(n) / 4, [Color(1 + n % 2)]),
     "model": lambda n: Customer(name=str(n)),
@@ -352,7 +359,8 @@ def do_own(self, _, method, program):
 
 
 def do_other(_self, _, cls, name, method, program):
-    argument = list(program)
+    # The worker copies plain values itself, and others with `pickle`.
+    argument = list(program) if len(program) % 2 else Reduced(program)
     result = getattr(concoord.get(globals()[cls], name), method)(argument)
     return result, argument == program
 
