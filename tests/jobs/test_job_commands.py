@@ -35,7 +35,7 @@ from concoord.proxy.jobs import Jobs
 jobs = Jobs(os.environ["ADDRESS"], name="worker")
 idle = Jobs(os.environ["ADDRESS"])
 shared = concoord.open(os.environ["ADDRESS"]).jobs("shared")
-shared.task(print)
+shared.task(name="nothing")(lambda job: None)
 
 @jobs.task
 def hang(job):
