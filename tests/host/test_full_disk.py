@@ -234,6 +234,20 @@ def test_replaced_values_count_once_while_an_object_cannot_be_saved(depot):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
+def test_replacing_is_refused_before_its_log_fills_the_disks(depot):
+    depot.open(512)
+    depot.parcel().pack_generator()
+    items = Map(session=depot.session)
+    replacements = 0
+    while succeeds(items.put, 1, bytes(2 * MIB)):
+        replacements += 1
+    assert replacements > 128
+    depot.parcel().pack(1)
+    check_that_backlog_fits(depot, items, 1)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
 def test_uploads_fit_that_arrive_while_an_object_cannot_be_saved(depot):
     depot.open(512)
     depot.parcel().pack_generator()
@@ -367,6 +381,16 @@ def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     depot.until(lambda: not depot.takes_data())
 
 
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_disks_without_a_margin_refuse_nothing(depot):
+    depot.open(512, "--disk-margin=0")
+    depot.parcel().pack_generator()
+    items = Map(session=depot.session)
+    assert all(add_batch(items, 500, 2100) for _ in range(110))
+    assert all(disk["room"] == 0 for disk in depot.status()["disks"].values())
+
+
 def test_margin_can_be_chosen(depot):
     depot.open(512, "--disk-margin=1GiB")
     depot.until(lambda: not depot.takes_data())
@@ -421,7 +445,7 @@ def test_leader_whose_disk_is_filled_hands_over(depot):
         depot.parcel(str(number)).pack(bytes(MIB))
         longest = max(longest, time.monotonic() - start)
     print(f"the longest call took {longest:.2f} s")
-    depot.until(lambda: "its disk is full, unlike the others: transferring" in depot.log(0))
+    depot.until(lambda: "its disk has no room, unlike another: transferring" in depot.log(0))
     assert "has not confirmed a write" not in depot.log(0).partition("transferring")[0]
 
 

@@ -601,6 +601,7 @@ impl Replica {
         for command in self.snapshots.measure_usage(self.base.facts(), &mut self.actions) {
             self.requests.enqueue_before_calls(command);
         }
+        self.base.clock.hold_log_time(self.snapshots.disks().is_log_too_long());
         self.membership.tick(self.base.facts(), &mut self.actions);
         if self.base.facts().has_serving_leader() {
             self.base.liveness.set_leader_contact(self.base.now());

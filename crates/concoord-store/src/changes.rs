@@ -12,7 +12,7 @@ use crate::table::Tables;
 const RECORD_BYTES: usize = 160;
 
 /// Approximate size of a row in the store, besides its key and value.
-const ROW_BYTES: usize = 32;
+pub const ROW_BYTES: usize = 32;
 
 /// A row may leave as much of a page unused as it takes itself, but no more than this.
 const UNUSED_BYTES_MAX: usize = 4096;
@@ -73,16 +73,19 @@ impl Changes {
 
     /// Returns the approximate memory of each changed record.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
-        self.iter().map(|(key, record)| {
-            RECORD_BYTES + key.len() + record.map_or(0, |record| record.value.len())
-        })
+        self.lengths().map(|length| RECORD_BYTES + length)
     }
 
     /// Estimates how many bytes of pages the changed records take in a store.
     #[must_use]
     pub fn page_bytes(&self) -> usize {
-        let rows = self.sizes().map(|bytes| bytes - RECORD_BYTES + ROW_BYTES);
+        let rows = self.lengths().map(|length| ROW_BYTES + length);
         rows.map(|row| row + row.min(UNUSED_BYTES_MAX)).sum()
+    }
+
+    /// Returns the length of each changed record's key and value.
+    fn lengths(&self) -> impl Iterator<Item = usize> {
+        self.iter().map(|(key, record)| key.len() + record.map_or(0, |record| record.value.len()))
     }
 }
 

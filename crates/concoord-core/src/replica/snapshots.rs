@@ -369,7 +369,7 @@ impl Snapshots {
     }
 
     fn fail(&mut self, number: u64, reason: &ExternalError, parts: &mut Capturing<'_>) {
-        self.checkpoints.abandon(number);
+        self.checkpoints.fail(number);
         self.set_failure(Some(reason), parts);
         self.refuse_backups(reason, parts);
         parts.actions.note(Level::ERROR, format!("the state can't be saved: {reason}"));

@@ -27,10 +27,14 @@ pub(crate) struct StoreState<'a> {
     pub(crate) bytes_since_stored: Option<usize>,
     /// The bytes of the complete checkpoints that the store has yet to write.
     pub(crate) unstored_bytes: usize,
-    /// The bytes of pages for the changes that incomplete checkpoints have left to the next complete one.
-    pub(crate) unsaved_bytes: usize,
+    /// The bytes of pages for the changes that failed checkpoints have left to the next complete one.
+    pub(crate) unsaved_page_bytes: usize,
+    /// The bytes of their log.
+    pub(crate) unsaved_log_bytes: usize,
     /// The log after the first checkpoint that waits for the worker.
     pub(crate) log_behind_worker: LogSize,
+    /// The number of items in containers at that checkpoint; `None` if none waits.
+    pub(crate) items_before_log: Option<u64>,
     /// Whether a checkpoint is under way that may contain a large record.
     pub(crate) may_save_large_record: bool,
     /// Whether the worker has failed at its last checkpoint.
@@ -40,7 +44,7 @@ pub(crate) struct StoreState<'a> {
 /// The size of a part of the log.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct LogSize {
-    /// The memory of the entries. It is the only measure of their changes until a checkpoint ends.
+    /// The memory of the entries, which stands for the size of their changes.
     pub(crate) entry_bytes: usize,
     /// The blocks that they take on the disk.
     pub(crate) disk_bytes: usize,

@@ -9,6 +9,7 @@ use crate::world::World;
 use crate::world::clients::{ClientId, Submitted, object};
 
 const MAP: &str = "concoord.object.map.Map";
+const QUEUE: &str = "concoord.object.queue.Queue";
 const LITTLE: u64 = 64 << 20;
 const MUCH: u64 = 1 << 30;
 
@@ -76,10 +77,16 @@ fn mebibyte_item(key: i64) -> Vec<Value> {
     vec![Value::Int(key), Value::Bytes(vec![0; 1 << 20])]
 }
 
-/// Returns the first call that gets no answer within a second, and the number of those before it.
-fn put_until_a_call_waits(world: &mut World, client: ClientId) -> (Submitted, i64) {
-    for key in 0..100 {
-        let call = world.submit(client, object(MAP, ""), "put", mebibyte_item(key));
+/// Calls a method of the map with the arguments for 0, 1 and so on. Returns the first call that gets no answer
+/// within a second, and its number.
+fn call_until_one_waits(
+    world: &mut World,
+    client: ClientId,
+    method: &str,
+    arguments: fn(i64) -> Vec<Value>,
+) -> (Submitted, i64) {
+    for number in 0..100 {
+        let call = world.submit(client, object(MAP, ""), method, arguments(number));
         for _ in 0..50 {
             if world.result(call).is_none() {
                 world.run_for(SECOND / 50);
@@ -87,7 +94,7 @@ fn put_until_a_call_waits(world: &mut World, client: ClientId) -> (Submitted, i6
         }
         match world.result(call) {
             Some(result) => assert!(result.is_ok(), "{result:?}"),
-            None => return (call, key),
+            None => return (call, number),
         }
     }
     panic!("no call waits");
@@ -99,7 +106,7 @@ fn calls_wait_before_the_changes_behind_hanging_workers_outgrow_the_disks() {
         let mut world = hosting_replicas(seed);
         (0..3).for_each(|node| world.pause_worker(node, true));
         let client = world.client();
-        let (waiting, stored) = put_until_a_call_waits(&mut world, client);
+        let (waiting, stored) = call_until_one_waits(&mut world, client, "put", mebibyte_item);
         assert!((37..64).contains(&stored), "seed {seed}: {stored} MiB were stored");
 
         (0..3).for_each(|node| world.pause_worker(node, false));
@@ -115,6 +122,48 @@ fn calls_wait_before_the_changes_behind_hanging_workers_outgrow_the_disks() {
         let size = world.call(client, object(MAP, ""), "size", vec![]);
         assert_eq!(size.unwrap(), Value::Int(stored + 1), "seed {seed}");
         recover_and_check(&mut world);
+    }
+}
+
+#[test]
+fn tiny_items_behind_hanging_workers_count_with_their_rows() {
+    fn batch(number: i64) -> Vec<Value> {
+        let keys = (number + 1) * 10_000..(number + 2) * 10_000;
+        vec![Value::Map(keys.map(|key| (Value::Int(key), Value::None)).collect())]
+    }
+    for seed in seeds(1) {
+        let mut world = hosting_replicas(seed);
+        for node in 0..3 {
+            world.measure_disk_of_size(node, 64 << 20, 64 << 20);
+            world.pause_worker(node, true);
+        }
+        world.run_for(SECOND / 2);
+        let client = world.client();
+        // These cause the checkpoint that waits.
+        assert!((0..4).all(|_| put_mebibyte(&mut world, client, 0)), "seed {seed}");
+        let (_, batches) = call_until_one_waits(&mut world, client, "update", batch);
+        assert!((8..30).contains(&batches), "seed {seed}: {batches} batches were stored");
+    }
+}
+
+#[test]
+fn no_timeout_passes_while_the_log_waits_for_hanging_workers() {
+    for seed in seeds(2) {
+        let mut world = hosting_replicas(seed);
+        (0..3).for_each(|node| world.pause_worker(node, true));
+        let consumer = world.client();
+        let producer = world.client();
+        let timeout = vec![Value::Bool(true), Value::Int(8)];
+        let get = world.submit(consumer, object(QUEUE, ""), "get", timeout.clone());
+        call_until_one_waits(&mut world, producer, "put", mebibyte_item);
+        world.submit(producer, object(QUEUE, ""), "put", vec![Value::Int(7)]);
+        world.run_for(9 * SECOND);
+        assert!(world.result(get).is_none(), "seed {seed}");
+
+        (0..3).for_each(|node| world.pause_worker(node, false));
+        assert_eq!(world.wait_for_result(get).unwrap(), Value::Int(7), "seed {seed}");
+        let expired = world.call(consumer, object(QUEUE, ""), "get", timeout);
+        assert!(matches!(expired, Err(Error::Raised(_))), "seed {seed}: {expired:?}");
     }
 }
 

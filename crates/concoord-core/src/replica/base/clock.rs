@@ -5,7 +5,8 @@
 //!    is what the clocks of the voters agree on (`agreed_time`).
 //! 3. **Log time** drives the timers and timeouts of objects. Only a leader advances it, by the
 //!    local time that passes, and each entry carries it to the other replicas. So it stands still
-//!    while there is no leader, and a client does not lose a lock to an election.
+//!    while there is no leader, and a client does not lose a lock to an election. It also stands still
+//!    while small disks make the log wait for a worker, since no lease can be renewed then.
 //!
 //! A leader continues log time where its state machine is. An entry must therefore bring it to the
 //! other replicas from time to time while a timer is set; otherwise a new leader would start far
@@ -34,6 +35,7 @@ pub(crate) struct Clock {
     /// When the first turn was.
     started: Option<Duration>,
     leading: Leading,
+    is_log_time_held: bool,
     /// The log time for which an entry was last proposed, and when that was.
     woken: Option<(u64, Duration)>,
 }
@@ -59,8 +61,8 @@ impl Clock {
     pub(crate) fn advance(&mut self, now: Duration, wall_ms: u64, pause: Duration) -> bool {
         let passed = now.saturating_sub(self.now);
         let was_paused = passed > pause;
-        if was_paused {
-            // Log time stands still during the pause.
+        if was_paused || self.is_log_time_held {
+            // Log time has stood still.
             self.leading.since += passed;
         }
         self.now += passed;
@@ -157,15 +159,22 @@ impl Clock {
         Times { time_ms: self.agreed_ms().unwrap_or(0), clock_ms: self.leading.log_time(self.now) }
     }
 
+    /// Stops the log time of a leader, or lets it continue.
+    pub(crate) const fn hold_log_time(&mut self, is_held: bool) {
+        self.is_log_time_held = is_held;
+    }
+
     /// Moves the log time of a leader forward at once.
     pub(crate) fn advance_log_time(&mut self, time: Duration) {
         self.leading.start_ms = self.leading.start_ms.saturating_add(millis(time));
     }
 
-    /// Returns the local time at which this leader's log time reaches `log_ms`; `None` if it has.
+    /// Returns the local time at which this leader's log time reaches `log_ms`; `None` if it has,
+    /// or while it is held.
     pub(crate) fn local_time_of(&self, log_ms: u64) -> Option<Duration> {
         let remaining_ms = log_ms.saturating_sub(self.leading.log_time(self.now));
-        (remaining_ms > 0).then(|| self.now.saturating_add(Duration::from_millis(remaining_ms)))
+        (remaining_ms > 0 && !self.is_log_time_held)
+            .then(|| self.now.saturating_add(Duration::from_millis(remaining_ms)))
     }
 
     /// Whether this leader must propose an entry that brings log time to the objects. `timer` is

@@ -72,10 +72,12 @@ pub(super) struct Checkpoints {
     open: VecDeque<Open>,
     /// The state machine's changes of incomplete ones.
     carried: Changes,
-    /// The bytes of pages that `carried` will take.
+    /// The bytes of pages for `carried`, as of the last failed one.
     carried_bytes: usize,
     /// The same for the worker's changes of incomplete ones.
     unsaved_hosted_bytes: usize,
+    /// The log of incomplete ones, on disk.
+    unsaved_log_bytes: usize,
     /// The index of the last incomplete one.
     abandoned: Option<u64>,
     /// The complete ones that wait for the store, in order.
@@ -122,6 +124,8 @@ struct Open {
     kind: CheckpointKind,
     /// The log since the one before.
     log: LogSize,
+    /// The number of items in containers.
+    items: u64,
 }
 
 struct Complete {
@@ -218,8 +222,19 @@ impl Checkpoints {
         self.schedule =
             Schedule { largest_record: self.schedule.largest_record, ..Schedule::default() };
         let (number, has_worker) = (parts.machine.next_number(), parts.machine.has_worker());
+        let items = parts.machine.items();
         let (state, changes) = parts.machine.checkpoint(index);
-        self.open.push_back(Open { number, index, term, state, changes, has_worker, kind, log });
+        self.open.push_back(Open {
+            number,
+            index,
+            term,
+            state,
+            changes,
+            has_worker,
+            kind,
+            log,
+            items,
+        });
         if has_worker {
             self.has_asked_worker = true;
             if kind == CheckpointKind::Compared {
@@ -256,7 +271,13 @@ impl Checkpoints {
         while let Some(open) = self.take_open(number) {
             self.carried.merge(open.changes);
             self.abandoned = Some(open.index);
+            self.unsaved_log_bytes += open.log.disk_bytes;
         }
+    }
+
+    /// Gives up the checkpoints up to that number, which the worker could not save.
+    pub(super) fn fail(&mut self, number: u64) {
+        self.abandon(number);
         self.carried_bytes = self.carried.page_bytes();
     }
 
@@ -304,6 +325,7 @@ impl Checkpoints {
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
         self.carried_bytes = 0;
         self.unsaved_hosted_bytes = 0;
+        self.unsaved_log_bytes = 0;
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
         let mut bytes: usize = changes.sizes().sum();
         let mut log_bytes = open.log.disk_bytes;
@@ -440,8 +462,10 @@ impl Checkpoints {
             stored_index: self.stored(),
             bytes_since_stored: self.bytes_since_stored(),
             unstored_bytes: self.unstored_bytes(),
-            unsaved_bytes: self.carried_bytes + self.unsaved_hosted_bytes,
+            unsaved_page_bytes: self.carried_bytes + self.unsaved_hosted_bytes,
+            unsaved_log_bytes: self.unsaved_log_bytes,
             log_behind_worker: self.log_behind_worker(),
+            items_before_log: self.open.front().map(|open| open.items),
             may_save_large_record: self.may_save_large_record(),
             is_failing,
         }

@@ -17,18 +17,20 @@
 //!    by more than that size. So the log and the changes that are under way fit into the margin.
 //! 5. No checkpoint ends while a method hangs, and a later one gets all changes at once. Once the log or these
 //!    changes need half of the free space, at the leader or at too many others, the leader proposes only the
-//!    verdict on that method. Calls wait, and none is refused.
+//!    verdict on that method. Calls wait, and none is refused. Log time stands still, so no lease ends.
 //! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since one of
 //!    them must change the object. So additions are refused once the unsaved changes exceed a third of the free
-//!    space. The WAL needs another third for them, and the last one is for the log of further calls.
+//!    space. The WAL needs another third for them, and the last one is for the log of further calls. Calls that
+//!    replace data fill only the log, so the refusal also begins once the log is twice as large as the free space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use concoord_protocol::quota::{DiskStatus, Refusing};
 use concoord_protocol::view::ReplicaId;
+use concoord_store::ROW_BYTES;
 
-use super::{LogSize, PROPOSAL_TIMEOUT, StoreState};
+use super::{PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
 use crate::machine::TABLE;
 use crate::peer::PeerMessage;
@@ -119,8 +121,8 @@ impl Disks {
         self.own.map(|space| status(space, store))
     }
 
-    fn check_log(&mut self, log: LogSize, facts: Facts<'_>, actions: &mut Actions) {
-        let bytes = (log.disk_bytes as u64).max(SPACE_PER_CHANGED_BYTE * log.entry_bytes as u64);
+    fn check_log(&mut self, store: StoreState<'_>, facts: Facts<'_>, actions: &mut Actions) {
+        let bytes = space_behind_worker(store, facts);
         let is_own_long = self.own.is_some_and(|space| bytes > space.free / 2);
         self.is_own_log_growing = self.own.is_some_and(|space| bytes > space.free / 4);
         if is_own_long && let Some(leader) = facts.serving_leader().filter(|it| *it != facts.id()) {
@@ -142,7 +144,7 @@ impl Disks {
     ) -> Option<Command> {
         let now = facts.now();
         let present = facts.machine.state().quotas.disks;
-        self.check_log(store.log_behind_worker, facts, actions);
+        self.check_log(store, facts, actions);
         let own = self.status(store).map(|it| it.needs).unwrap_or_default();
         self.own_needs = own;
         self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
@@ -175,6 +177,15 @@ impl Disks {
     }
 }
 
+/// Returns the larger of two sizes: the log that waits for the worker, and the space that its changes need.
+fn space_behind_worker(store: StoreState<'_>, facts: Facts<'_>) -> u64 {
+    let log = store.log_behind_worker;
+    // A few bytes of an entry can add an item.
+    let new_items = store.items_before_log.map_or(0, |it| facts.machine.items().saturating_sub(it));
+    let changed = log.entry_bytes as u64 + new_items * ROW_BYTES as u64;
+    (log.disk_bytes as u64).max(SPACE_PER_CHANGED_BYTE * changed)
+}
+
 fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
     let summaries = store.summaries;
     let unstored = store.unstored_bytes as u64;
@@ -187,15 +198,21 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
     let third = space.margin.unwrap_or_else(|| MARGIN_MAX.min(space.size / 8 * 3)) / 3;
     let left = space.left.saturating_sub(2 * unstored + clearing.saturating_sub(third));
     let copyable = (left.saturating_sub(2 * third) as f64 / pages_per_byte) as u64;
-    let has_space_for_unsaved = !store.is_failing || store.unsaved_bytes as u64 <= space.free / 3;
+    let has_margin = third > 0;
+    let mut room = left.saturating_sub(3 * third);
+    if store.is_failing {
+        let for_pages = (space.free / 3).saturating_sub(store.unsaved_page_bytes as u64);
+        let for_log = space.free.saturating_sub(store.unsaved_log_bytes as u64 / 2);
+        room = room.min(for_pages).min(for_log);
+    }
     DiskStatus {
         size: space.size,
         free: space.free,
-        room: if has_space_for_unsaved { left.saturating_sub(3 * third) } else { 0 },
+        room,
         copyable: Some(copyable.max(SMALL_COPY_BYTES)).filter(|bytes| *bytes < stored),
         needs: if left < 2 * third {
             Refusing::Writes
-        } else if left < 3 * third || !has_space_for_unsaved {
+        } else if room == 0 && has_margin {
             Refusing::Additions
         } else {
             Refusing::Nothing

@@ -231,7 +231,12 @@ impl World {
 
     /// Tells a replica that its disk of 1 GiB has so many bytes free.
     pub(crate) fn measure_disk(&mut self, node: usize, free: u64) {
-        let space = DiskSpace { size: 1 << 30, free, store: 0, left: free, margin: None };
+        self.measure_disk_of_size(node, 1 << 30, free);
+    }
+
+    /// As [`World::measure_disk`]. A small disk has a smaller margin.
+    pub(crate) fn measure_disk_of_size(&mut self, node: usize, size: u64, free: u64) {
+        let space = DiskSpace { size, free, store: 0, left: free, margin: None };
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::DiskSpace(space)));
     }

@@ -281,8 +281,8 @@ impl Records {
         })
     }
 
-    /// Estimates the pages for the changes that no checkpoint has taken. These omit large objects, which only
-    /// a forked process writes.
+    /// Estimates the pages for the changes that no checkpoint has taken. That omits the records which only a
+    /// forked process writes.
     pub(crate) fn page_bytes(&self) -> usize {
         self.0.with(|state| state.overlay.changes().0.values().map(Changes::page_bytes).sum())
     }
