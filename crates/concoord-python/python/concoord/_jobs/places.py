@@ -343,7 +343,9 @@ def _entering(place: _Place, lenders: list[Lender]) -> Iterator[None]:
 
 def _block_of(caller: FrameType) -> int | None:
     """Identify a `with` block by its frame. An `ExitStack` or a wrapper leaves in another frame."""
-    return id(caller) if {"__enter__", "__aenter__"}.isdisjoint(caller.f_code.co_names) else None
+    # From Python 3.15 on, an `ExitStack` looks the method up by a text.
+    names = *caller.f_code.co_names, *caller.f_code.co_consts
+    return id(caller) if {"__enter__", "__aenter__"}.isdisjoint(names) else None
 
 
 def _must_release(semaphore: object) -> bool:
