@@ -70,13 +70,7 @@ pub fn check_bank(
     for (nth, account) in accounts.iter().enumerate() {
         account.booked.iter().for_each(|number| bookings.entry(*number).or_default().push(nth));
     }
-    for (line, transaction) in history.iter().enumerate() {
-        if let (Request::Read, Outcome::Committed(balances)) =
-            (transaction.request, &transaction.outcome)
-        {
-            check_read(line, balances, total)?;
-        }
-    }
+    check_reads(history, total)?;
     for (line, transaction) in history.iter().enumerate() {
         let Request::Transfer { number, from, to, amount } = transaction.request else { continue };
         let accounts = bookings.remove(&number).unwrap_or_default();
@@ -103,11 +97,24 @@ pub fn check_bank(
     Ok(())
 }
 
-fn check_read(line: usize, balances: &[i64], expected: i64) -> Result<(), Anomaly> {
-    let total = balances.iter().sum();
-    if total != expected {
-        return Err(Anomaly::WrongTotal { line, total });
+/// A wrong total is reported before any negative balance, so the anomaly of a broken bank does not depend on timing.
+fn check_reads(history: &[BankTransaction], expected: i64) -> Result<(), Anomaly> {
+    let mut reads = Vec::new();
+    for (line, transaction) in history.iter().enumerate() {
+        if let (Request::Read, Outcome::Committed(balances)) =
+            (transaction.request, &transaction.outcome)
+        {
+            let total = balances.iter().sum();
+            if total != expected {
+                return Err(Anomaly::WrongTotal { line, total });
+            }
+            reads.push((line, balances));
+        }
     }
-    let negative = balances.iter().position(|balance| *balance < 0);
-    negative.map_or(Ok(()), |account| Err(Anomaly::NegativeRead { line, account }))
+    for (line, balances) in reads {
+        if let Some(account) = balances.iter().position(|balance| *balance < 0) {
+            return Err(Anomaly::NegativeRead { line, account });
+        }
+    }
+    Ok(())
 }
