@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import urllib.request
 from typing import TYPE_CHECKING
 
 import faulty
+import pytest
+from parcels import Parcel
 from support.cluster import Cluster
 from support.dev import CONCOORD
+from support.paths import CLASSES
 from support.waiting import until
 
 import concoord
 import concoord.testing
+from concoord.object import Map
 from concoord.proxy.lock import Lock
 
 if TYPE_CHECKING:
@@ -71,3 +76,35 @@ def test_state_that_cannot_be_saved_is_reported_and_delays_a_join(tmp_path: Path
         joiner._await_serving()
         until(lambda: metric() == "concoord_snapshot_failing 0")
         assert "can't be saved" not in status()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("saved_mib", [0, 100])
+def test_replica_catches_up_with_a_long_log_that_cannot_be_saved(tmp_path, saved_mib):
+    shutil.copy(CLASSES / "parcels.py", tmp_path)
+    with Cluster(tmp_path, "--data-dir=data{n}", "-oparcels.Parcel", size=3) as cluster:
+        cluster.environment.clear()
+        cluster.serve(range(3))
+        db = cluster.enter_context(concoord.open(cluster.bootstrap))
+        items = db.get(Map, "items")
+        lagging = cluster.leader()
+        cluster.kill(lagging)
+        for key in range(saved_mib):
+            items.put(key, bytes(1 << 20))
+        db.get(Parcel, "unsaved").pack_generator()
+        for key in range(200):
+            items.put(key, bytes([key]) * (1 << 20))
+            db.get(Parcel, key).pack(key)
+
+        cluster.serve([lagging])
+        cluster.until(lambda: all(it.get("ready") for it in cluster.status()["members"]))
+        other = 3 - lagging - cluster.leader()
+        cluster.kill(other)
+        db.get(Parcel, "unsaved").pack(1)
+        cluster.ask("members", "lead", cluster.addresses[lagging])
+        for key in range(200):
+            assert items.get(key) == bytes([key]) * (1 << 20)
+            assert db.get(Parcel, key).look() == bytes(key)
+        cluster.serve([other])
+        cluster.compare()

@@ -12,8 +12,8 @@
 //!
 //! The log itself is in memory (`memory`). A durable replica also persists it, and holds back the
 //! messages that depend on data which is not persisted yet (`persistence`).
-//! `snapshot_offers` describes how a follower that lags behind the log gets a snapshot, and
-//! `elections` when a replica campaigns.
+//! `disk_log` describes how a follower gets entries that are no longer in memory, `snapshot_offers`
+//! how one that lags behind the log gets a snapshot, and `elections` when a replica campaigns.
 //!
 //! A witness stores the log and hosts no objects. Replicas with objects can't install a snapshot from
 //! it. They need its log to catch up, so a witness keeps all entries that one of them lacks.
@@ -42,6 +42,7 @@
 //! - `election_partition.txt`: the leader is cut off
 //! - `join.txt`: a new replica gets a snapshot and the log
 
+mod disk_log;
 mod elections;
 mod envelope;
 mod large_probes;
@@ -359,6 +360,8 @@ impl Consensus {
         if self.may_campaign() || !self.node.raft.promotable() {
             self.node.tick();
         }
+        // This may send an offer to a witness, so it must come before the offers are withdrawn.
+        self.tick_disk_log();
         // Only a leader sends snapshots, to peers that lag behind its log.
         if !self.is_leader() || !self.has_peer_behind_log() {
             self.node.mut_store().withdraw(Audience::Replicas);
@@ -457,7 +460,7 @@ impl Consensus {
         self.unapplied_bytes
     }
 
-    /// Returns the content of that entry, if it is still in the log.
+    /// Returns the content of that entry, if it is still in memory.
     pub(crate) fn entry(&self, index: u64) -> Option<&[u8]> {
         self.node.store().entry(index).map(|entry| &*entry.data)
     }
@@ -731,6 +734,7 @@ impl Consensus {
         // message.
         let mut messages = ready.take_messages();
         messages.append(&mut ready.take_persisted_messages());
+        messages.retain(|message| self.admit_probe(message));
         let mut gone = Vec::new();
         let messages = messages
             .into_iter()
@@ -830,13 +834,13 @@ impl Consensus {
 
     /// Returns the index after which this leader must keep the log, so that the peer that lags most
     /// can continue from it. A peer that gets a snapshot needs the log after the snapshot. Peers
-    /// that need earlier entries than the log contains are ignored: they get a snapshot.
+    /// that need earlier entries than those in memory are ignored.
     fn needed_after(&self) -> Option<u64> {
         if !self.is_leader() {
             return None;
         }
         let me = self.node.raft.id;
-        let start = self.node.store().start();
+        let start = self.node.store().memory_start();
         let peers = self.node.raft.prs().iter().filter(|(id, _)| **id != me);
         peers
             .map(|(_, peer)| match peer.state {

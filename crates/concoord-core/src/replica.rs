@@ -81,7 +81,7 @@ use self::requests::{Capacity, Requests};
 use self::snapshots::{Snapshots, StoreDigest};
 use self::upgrades::{Stage, Upgrades};
 use crate::error::FatalError;
-use crate::format::durable::Persist;
+use crate::format::durable::{Persist, Record};
 use crate::format::entry::Command;
 pub use crate::machine::Hosting;
 use crate::peer::{CheckpointMessage, PeerMessage, StepReport};
@@ -236,6 +236,7 @@ impl Replica {
             Event::Saved(index, result) => {
                 snapshots.handle_saved(index, result, &mut base.capturing(actions));
             }
+            Event::LogRead(records) => self.handle_log_read(records),
             Event::Leave => self.plan(PlannedChange::Stop),
         }
     }
@@ -549,6 +550,12 @@ impl Replica {
         }
     }
 
+    fn handle_log_read(&mut self, records: Result<Vec<Record>, ExternalError>) {
+        if let Err(error) = self.base.consensus.handle_disk_read(records) {
+            self.actions.note(Level::WARN, error.to_string());
+        }
+    }
+
     fn tick(&mut self) {
         let Self { base, actions, requests, health, copies, upgrades, .. } = self;
         base.clock.tick();
@@ -686,6 +693,7 @@ impl Replica {
         }
         if self.base.phase() != Phase::Stopped {
             self.advance();
+            self.actions.extend(self.base.consensus.take_disk_read().map(Action::ReadLog));
             self.health.watch_steps(self.base.facts());
         }
         if self.peers.take_may_have_changed() && self.base.phase() != Phase::Stopped {

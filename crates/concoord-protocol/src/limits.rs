@@ -279,9 +279,9 @@ pub const CHECKPOINT_ENTRY_BYTES: usize = 16 << 20;
 /// Bytes of changed records that wait for the store, from which on a replica takes no more calls.
 pub const UNSTORED_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum bytes of log that a replica keeps after the last checkpoint. All uncommitted entries
-/// fit, and all entries up to the next checkpoint. Beyond this size, a replica that lags must wait
-/// for the next one.
+/// Maximum bytes of log in memory after the last checkpoint. All uncommitted entries fit, and all
+/// entries up to the next checkpoint. Beyond this size, a replica that lags gets the log from the
+/// leader's disk, or waits for the next checkpoint.
 pub const CHECKPOINT_LOG_BYTES_MAX: usize = 128 << 20;
 
 /// Bytes that wait to be persisted, from which on a replica accepts no more log entries. This is

@@ -155,6 +155,11 @@ impl Storage {
         self.send(ToLogWriter::Save(snapshot));
     }
 
+    /// Reads the segment with the persisted entry at that index. [`StorageEvent::Read`] answers.
+    pub fn read(&self, index: u64) {
+        self.send(ToLogWriter::Read(index));
+    }
+
     /// Returns the next event. This function is cancel-safe.
     pub async fn next(&mut self) -> StorageEvent {
         match self.events.recv().await {

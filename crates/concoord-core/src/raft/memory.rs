@@ -6,15 +6,18 @@ use concoord_protocol::limits::{CHECKPOINT_LOG_BYTES_MAX, LOG_BYTES_MAX, LOG_HEL
 use raft_rs::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft_rs::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
+use super::disk_log::DiskLog;
 use super::snapshot_offers::{Audience, SnapshotOffers};
 
-/// The entries after `start`, and the state that the library needs to start.
+/// The entries after `memory_start`, and the state that the library needs to start.
 #[derive(Default)]
 pub(super) struct MemoryLog {
     entries: VecDeque<Entry>,
     /// Index and term of the last deleted entry, or of the snapshot that the log starts after.
-    start: (u64, u64),
+    memory_start: (u64, u64),
     bytes: usize,
+    /// The deleted entries that peers can still get.
+    pub(super) disk: DiskLog,
     pub(super) hard_state: HardState,
     pub(super) members: ConfState,
     /// The snapshots for peers that lag behind the log.
@@ -32,7 +35,7 @@ impl MemoryLog {
     /// Creates an empty log that starts after the entry with this index and term.
     pub(super) fn after(index: u64, term: u64, members: ConfState) -> Self {
         let hard_state = HardState { term, commit: index, ..HardState::default() };
-        Self { start: (index, term), hard_state, members, ..Self::default() }
+        Self { memory_start: (index, term), hard_state, members, ..Self::default() }
     }
 
     pub(super) fn append(&mut self, entries: &[Entry]) {
@@ -60,7 +63,8 @@ impl MemoryLog {
         let metadata = snapshot.get_metadata();
         self.entries.clear();
         self.bytes = 0;
-        self.start = (metadata.index, metadata.term);
+        self.disk.clear();
+        self.memory_start = (metadata.index, metadata.term);
         self.hard_state.commit = metadata.index;
         self.members = metadata.get_conf_state().clone();
         self.withdraw(Audience::Replicas);
@@ -71,7 +75,8 @@ impl MemoryLog {
     /// this size is left. It keeps
     /// - the entries after `needed`, for a peer that lags, and those after the current snapshot, up
     ///   to [`LOG_HELD_BYTES_MAX`] or the limit of `catching_up`,
-    /// - the entries after the last checkpoint, up to [`CHECKPOINT_LOG_BYTES_MAX`].
+    /// - the entries after the last checkpoint, up to [`CHECKPOINT_LOG_BYTES_MAX`]. Beyond it, only
+    ///   a durable replica still has them, in its [`DiskLog`].
     pub(super) fn trim(&mut self, applied: u64, needed: Option<u64>) {
         if self.bytes <= LOG_BYTES_MAX {
             return;
@@ -86,10 +91,11 @@ impl MemoryLog {
             to = self.checkpoint_index.map_or(to, |checkpoint| checkpoint.min(to));
         }
         // Delete more than necessary, so that this is not repeated with each new entry.
-        while self.bytes > LOG_BYTES_MAX / 2 && self.start.0 < to {
+        while self.bytes > LOG_BYTES_MAX / 2 && self.memory_start.0 < to {
             let Some(gone) = self.entries.pop_front() else { return };
             self.bytes -= size(&gone);
-            self.start = (gone.index, gone.term);
+            self.disk.keep_term(self.memory_start.0, self.memory_start.1);
+            self.memory_start = (gone.index, gone.term);
         }
     }
 
@@ -102,9 +108,18 @@ impl MemoryLog {
         }
     }
 
-    /// Returns the index that the log starts after.
-    pub(super) const fn start(&self) -> u64 {
-        self.start.0
+    /// Returns the index that the log starts after, including the entries that are only on disk.
+    pub(super) fn start(&self) -> u64 {
+        self.disk.start().unwrap_or(self.memory_start.0)
+    }
+
+    /// Returns the index that the entries in memory start after.
+    pub(super) const fn memory_start(&self) -> u64 {
+        self.memory_start.0
+    }
+
+    pub(super) fn is_only_on_disk(&self, index: u64) -> bool {
+        self.start() < index && index <= self.memory_start()
     }
 
     /// Returns the bytes of all entries.
@@ -117,22 +132,37 @@ impl MemoryLog {
         self.entries.iter().rev().take_while(move |entry| entry.index > index)
     }
 
-    /// Returns that entry, if the log contains it.
+    /// Returns that entry, if it is in memory.
     pub(super) fn entry(&self, index: u64) -> Option<&Entry> {
         self.entries.get(self.at(index)?)
     }
 
     pub(super) fn last_index(&self) -> u64 {
-        self.entries.back().map_or(self.start.0, |entry| entry.index)
+        self.entries.back().map_or(self.memory_start.0, |entry| entry.index)
     }
 
     fn at(&self, index: u64) -> Option<usize> {
-        usize::try_from(index.checked_sub(self.start.0 + 1)?).ok()
+        usize::try_from(index.checked_sub(self.memory_start.0 + 1)?).ok()
     }
 }
 
 fn size(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + size_of::<Entry>()
+}
+
+/// Copies the first entries, up to that size.
+fn first_entries<'a>(all: impl Iterator<Item = &'a Entry>, bytes_max: u64) -> Vec<Entry> {
+    let mut bytes = 0;
+    let mut entries = Vec::new();
+    for entry in all {
+        bytes += size(entry) as u64;
+        // The library needs at least one entry, however large that is.
+        if bytes > bytes_max && !entries.is_empty() {
+            break;
+        }
+        entries.push(entry.clone());
+    }
+    entries
 }
 
 impl Storage for MemoryLog {
@@ -147,32 +177,29 @@ impl Storage for MemoryLog {
         bytes_max: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> raft_rs::Result<Vec<Entry>> {
+        let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
+        // Only appends ask for entries this old, and an append may be empty.
+        if self.is_only_on_disk(low) {
+            let entries = self.disk.entries_from(low).iter();
+            return Ok(first_entries(entries.take_while(|entry| entry.index < high), bytes_max));
+        }
         let compacted = Error::Store(StorageError::Compacted);
         let (Some(from), Some(to)) = (self.at(low), self.at(high)) else { return Err(compacted) };
-        let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
-        let mut bytes = 0;
-        let mut entries = Vec::new();
-        for entry in self.entries.range(from..to) {
-            bytes += size(entry) as u64;
-            // The library needs at least one entry, however large that is.
-            if bytes > bytes_max && !entries.is_empty() {
-                break;
-            }
-            entries.push(entry.clone());
-        }
-        Ok(entries)
+        Ok(first_entries(self.entries.range(from..to), bytes_max))
     }
 
     fn term(&self, index: u64) -> raft_rs::Result<u64> {
-        if index == self.start.0 {
-            return Ok(self.start.1);
+        if index == self.memory_start.0 {
+            return Ok(self.memory_start.1);
         }
-        let at = self.at(index).ok_or(Error::Store(StorageError::Compacted))?;
+        let Some(at) = self.at(index) else {
+            return self.disk.term(index).ok_or(Error::Store(StorageError::Compacted));
+        };
         self.entries.get(at).map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft_rs::Result<u64> {
-        Ok(self.start.0 + 1)
+        Ok(self.start() + 1)
     }
 
     fn last_index(&self) -> raft_rs::Result<u64> {
@@ -180,7 +207,7 @@ impl Storage for MemoryLog {
     }
 
     fn snapshot(&self, index_min: u64, to: u64) -> raft_rs::Result<Snapshot> {
-        let offered = self.offers.get(to, index_min.max(self.start.0));
+        let offered = self.offers.get(to, index_min.max(self.start()));
         offered.ok_or(Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }
 }

@@ -55,7 +55,7 @@ struct Offer {
 }
 
 impl SnapshotOffers {
-    fn audience(&self, peer: u64) -> Audience {
+    pub(super) fn audience(&self, peer: u64) -> Audience {
         if self.witnesses.contains(&peer) { Audience::Witnesses } else { Audience::Replicas }
     }
 
@@ -163,9 +163,9 @@ impl Consensus {
         self.node.mut_store().checkpoint_index = index;
     }
 
-    /// Whether the log contains all entries after that index.
+    /// Whether all entries after that index are in memory.
     pub(crate) fn has_log_after(&self, index: u64) -> bool {
-        (self.node.store().start()..=self.last_index()).contains(&index)
+        (self.node.store().memory_start()..=self.last_index()).contains(&index)
     }
 
     /// Returns the bytes of the log in memory.

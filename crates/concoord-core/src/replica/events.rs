@@ -23,7 +23,7 @@ use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
 use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
 
 use crate::error::FatalError;
-use crate::format::durable::{Persist, Snapshot};
+use crate::format::durable::{Persist, Record, Snapshot};
 use crate::peer::{PeerMessage, StepReport};
 use crate::reconcile::{FinishedJob, Job, PartialCheckpoint};
 
@@ -206,6 +206,8 @@ pub enum Event {
     Persisted(u64),
     /// The snapshot of [`Action::Save`] at this index is persisted, or the reason why it can't be.
     Saved(u64, Result<(), ExternalError>),
+    /// The answer to [`Action::ReadLog`].
+    LogRead(Result<Vec<Record>, ExternalError>),
     /// The replica must stop. It transfers leadership, leaves the cluster unless it is durable, and
     /// then returns [`Action::Stop`].
     Leave,
@@ -254,6 +256,9 @@ pub enum Action {
     /// Persist this snapshot, and confirm it with [`Event::Saved`]. Then the log that it replaces
     /// may be deleted. Other data may be persisted meanwhile.
     Save(Snapshot),
+    /// Read the segment of the log with the persisted entry at this index. Answer with its records,
+    /// as [`Event::LogRead`].
+    ReadLog(u64),
     /// Pass this to the store. It works in order, in a thread of its own.
     Store(StoreAction),
     /// Watch this process, which belongs to that peer, if it runs on the same host. Report its end

@@ -233,7 +233,9 @@ impl Snapshots {
         if version1::has_dumps(parts.machine) {
             return self.keep_fallback_log(parts);
         }
-        parts.consensus.keep_after(self.checkpoints.indexes().next());
+        let index = self.checkpoints.indexes().next();
+        parts.consensus.keep_after(index);
+        parts.consensus.keep_on_disk_after(index.filter(|_| parts.config.member.durable));
     }
 }
 
@@ -615,7 +617,10 @@ impl Snapshots {
 
     /// Whether a peer can continue from the checkpoint at that index.
     fn is_usable(&self, index: u64, parts: &Capturing<'_>) -> bool {
-        index >= self.required_index && parts.consensus.has_log_after(index)
+        // Rely on the disk only while checkpoints fail: a complete one deletes that log, perhaps
+        // during the transfer.
+        let log_stays_on_disk = self.failure.is_some() && parts.consensus.start() <= index;
+        index >= self.required_index && (parts.consensus.has_log_after(index) || log_stays_on_disk)
     }
 
     /// A peer asks for a snapshot. Returns whether it has waited too long for a new one.

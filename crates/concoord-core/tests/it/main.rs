@@ -31,6 +31,7 @@ mod small_disks;
 mod store_faults;
 mod structure;
 mod transfer;
+mod unsaved_logs;
 mod upgrade_faults;
 mod witness_clusters;
 mod worker_failures;

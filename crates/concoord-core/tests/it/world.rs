@@ -532,6 +532,7 @@ impl World {
             }
             Action::Persist(persist) => self.persist(node, persist),
             Action::Save(snapshot) => self.save(node, &snapshot),
+            Action::ReadLog(index) => self.read_log(node, index),
             Action::Store(action) => self.ask_store(node, action),
             Action::Backup(connection, _, snapshot) => {
                 self.check_backup(node, connection, snapshot);

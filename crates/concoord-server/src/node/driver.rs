@@ -271,6 +271,9 @@ impl Driver {
             StorageEvent::Saved(index, result) => {
                 self.inbox.post(Event::Saved(index, result.map_err(Into::into)));
             }
+            StorageEvent::Read(records) => {
+                self.inbox.post(Event::LogRead(records.map_err(Into::into)));
+            }
             StorageEvent::Full(reason) => {
                 self.with_history(History::make_room);
                 tracing::error!("{reason}; this replica confirms no entries until there is space");

@@ -8,12 +8,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use concoord_core::format::durable::{Persist, Record, Snapshot};
-use concoord_core::format::wal::{Next, WalWriter};
+use concoord_core::format::wal::{Next, Scan, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
-use super::file_io::{Buffer, Segment, is_full};
+use super::file_io::{Buffer, Segment, is_full, read_segment};
 use super::identity_file::Identity;
 use super::messages::{
     ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
@@ -172,6 +172,7 @@ impl LogWriter {
         match message {
             ToLogWriter::Persist(persist) => self.pending.push_back(persist),
             ToLogWriter::Save(snapshot) => self.saves.push(snapshot),
+            ToLogWriter::Read(index) => self.report(StorageEvent::Read(self.read(index))),
             ToLogWriter::Created(segment) => {
                 self.spare = Some(segment);
                 self.is_creating = false;
@@ -191,6 +192,15 @@ impl LogWriter {
             ToLogWriter::Stop => return Ok(true),
         }
         Ok(false)
+    }
+
+    /// Reads the segment with that entry. In this thread, no write changes it meanwhile.
+    fn read(&self, index: u64) -> Result<Vec<Record>, String> {
+        let number = self.writer.segment_with(index).ok_or("no segment has the entry")?;
+        let mut buffer = Buffer::default();
+        read_segment(&self.folder.segment(number), &mut buffer)
+            .map_err(|error| format!("log-{number}: {error}"))?;
+        Scan::records(self.identity.wal, number, buffer.filled()).map_err(|error| error.to_string())
     }
 
     /// Writes the pending requests, until one has to wait for a segment or a snapshot.

@@ -1,6 +1,6 @@
 //! What the threads of the storage send to each other, and to the replica.
 
-use concoord_core::format::durable::{Persist, Snapshot};
+use concoord_core::format::durable::{Persist, Record, Snapshot};
 
 use super::file_io::Segment;
 
@@ -11,6 +11,8 @@ pub enum StorageEvent {
     Persisted(u64),
     /// The snapshot at that index is persisted, or the reason why not. It can be requested again.
     Saved(u64, Result<(), String>),
+    /// The records of the segment that was to be read, or the reason why there are none.
+    Read(Result<Vec<Record>, String>),
     /// The disk is full, or file descriptors or memory have run out. The operation is tried again
     /// every second. The reason is a sentence for operators.
     Full(String),
@@ -26,6 +28,8 @@ pub enum StorageEvent {
 pub(super) enum ToLogWriter {
     Persist(Persist),
     Save(Snapshot),
+    /// Read the segment with the entry at this index.
+    Read(u64),
     /// The requested segment exists.
     Created(ReadySegment),
     /// The snapshot at this index is persisted. A [`Persist`] waits for it.

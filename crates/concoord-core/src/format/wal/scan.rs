@@ -141,6 +141,14 @@ impl Scan {
         Ok(())
     }
 
+    /// Returns the records of a single segment. Later records may have made some of them void.
+    ///
+    /// # Errors
+    /// If the segment is damaged.
+    pub fn records(folder: Folder, number: u64, bytes: &[u8]) -> Result<Vec<Record>, ScanError> {
+        Ok(Self::new(folder).batches(number, bytes)?.records)
+    }
+
     /// Returns the log, after all segments were read.
     #[must_use]
     pub fn finish(mut self) -> Log {

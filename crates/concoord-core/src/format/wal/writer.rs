@@ -108,6 +108,13 @@ impl WalWriter {
         self.segments.list.len() > 1
     }
 
+    /// Returns the number of the segment with the entry at that index. The entry must still be on disk.
+    #[must_use]
+    pub fn segment_with(&self, index: u64) -> Option<u64> {
+        let segment = self.segments.list.iter().find(|segment| segment.last >= index)?;
+        Some(segment.number)
+    }
+
     /// Makes the next batch need a new segment.
     pub const fn end_segment(&mut self) {
         self.size = self.at.offset;

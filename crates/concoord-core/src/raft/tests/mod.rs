@@ -301,3 +301,72 @@ fn committed_entry_stays_in_the_log_until_it_is_applied() {
     assert_eq!(committed, entries);
     assert!(trio.0[0].start() > GENESIS + 1, "applied entries are deleted later");
 }
+
+/// Runs a heartbeat of the leader, and delivers all messages, or all but those to the third voter.
+fn exchange(trio: &mut Trio, reaches_third: bool) {
+    (0..5).for_each(|_| trio.0[0].tick());
+    loop {
+        let mut messages: Vec<Envelope> = (0..3).flat_map(|at| trio.output(at).0).collect();
+        messages.retain(|message| reaches_third || message.to() != ReplicaId(3));
+        if messages.is_empty() {
+            return;
+        }
+        trio.deliver(messages);
+    }
+}
+
+#[test]
+fn peer_gets_the_entries_on_disk_that_belong_to_the_log_and_lost_ones_again() {
+    let mut trio = Trio::new();
+    trio.0[0].keep_on_disk_after(Some(GENESIS));
+    let first = trio.0[0].last_index() + 1;
+    for number in 0..3 {
+        assert!(trio.0[0].propose(vec![number]));
+    }
+    exchange(&mut trio, false);
+    while trio.0[0].has_log_after(first + 2) {
+        assert!(trio.0[0].propose(vec![0; 1 << 20]));
+        exchange(&mut trio, false);
+    }
+    trio.0[0].unreachable(ReplicaId(3));
+    exchange(&mut trio, true);
+
+    assert_eq!(trio.0[0].take_disk_read(), Some(first));
+    assert_eq!(trio.0[0].take_disk_read(), None, "one read at a time");
+    trio.0[0].handle_disk_read(Ok(vec![])).unwrap_err();
+    assert_eq!(trio.0[0].take_disk_read(), None, "a pause follows a failure");
+    for _ in 0..10 {
+        assert!(trio.0[0].propose(vec![]));
+    }
+    let (appends, _) = trio.output(0);
+    assert!(appends.iter().filter(|append| append.to() == ReplicaId(3)).count() <= 1);
+    trio.deliver(appends);
+    (0..11).for_each(|_| exchange(&mut trio, true));
+    assert_eq!(trio.0[0].take_disk_read(), Some(first));
+
+    let term = trio.0[0].term();
+    let entry = |index, term, data: u8| Record {
+        kind: RecordKind::Entry,
+        index,
+        term,
+        payload: vec![data].into(),
+    };
+    let segment = vec![
+        Record { kind: RecordKind::HardState, ..entry(first, term, 8) },
+        entry(first, term - 1, 9),
+        entry(first + 1, term - 1, 9),
+        entry(first, term, 0),
+        entry(first + 1, term, 1),
+    ];
+    trio.0[0].handle_disk_read(Ok(segment)).unwrap();
+    exchange(&mut trio, false);
+    (0..2).for_each(|_| exchange(&mut trio, true));
+    assert_eq!(trio.0[2].entry(first), Some(&[0][..]));
+    assert_eq!(trio.0[2].entry(first + 1), Some(&[1][..]));
+
+    assert_eq!(trio.0[0].take_disk_read(), Some(first + 2));
+    assert!(trio.0[0].node.store().disk.entries_from(first).is_empty(), "the peer has them");
+    trio.0[0].handle_disk_read(Ok(vec![entry(first + 2, term, 2)])).unwrap();
+    exchange(&mut trio, true);
+    assert_eq!(trio.0[2].entry(first + 2), Some(&[2][..]));
+}

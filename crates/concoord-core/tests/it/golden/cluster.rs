@@ -358,6 +358,7 @@ impl Cluster {
             Action::Contacts(_) => self.dial(at),
             Action::Persist(persist) => self.persist(at, persist),
             Action::Save(snapshot) => self.save(at, snapshot),
+            Action::ReadLog(_) => unreachable!("these logs fit into memory"),
             Action::Store(action) => self.ask_store(at, action),
             Action::Worker(action) => self.ask_worker(at, action),
             Action::WatchProcess(id, process) => {

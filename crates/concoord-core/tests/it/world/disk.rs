@@ -483,6 +483,19 @@ impl World {
         }
     }
 
+    /// Reads the segment with that entry. Some reads fail, and some take long.
+    pub(super) fn read_log(&mut self, node: usize, index: u64) {
+        let disk = &self.nodes[node].disk;
+        let number = disk.writer.as_ref().and_then(|writer| writer.segment_with(index)).unwrap();
+        let records = Scan::records(disk.folder.unwrap(), number, &disk.segments[&number].bytes);
+        let records = records.unwrap();
+        let result = if self.random.chance(2) { Err("too many files".into()) } else { Ok(records) };
+        let time = if self.random.chance(2) { 500_000 } else { 500 };
+        self.record("log read from disk");
+        let incarnation = self.nodes[node].incarnation;
+        self.schedule(self.now + time, SimEvent::Input(node, incarnation, Event::LogRead(result)));
+    }
+
     pub(super) fn save(&mut self, node: usize, snapshot: &Snapshot) {
         let when = self.now + 500 + self.random.below(50_000);
         let saving = &mut self.nodes[node].disk.saving;

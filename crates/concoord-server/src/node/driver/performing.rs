@@ -49,6 +49,7 @@ impl Driver {
                 disk.storage().persist(persist);
             }
             Action::Save(snapshot) => disk.storage().save(snapshot),
+            Action::ReadLog(index) => disk.storage().read(index),
             Action::Store(action) => {
                 self.with_history(History::flush);
                 self.store.request(action);

@@ -104,6 +104,7 @@ fn serve(folder: &Path, requests: &mut dyn Iterator<Item = Request>) -> bool {
                 StorageEvent::Failed(_) => return false,
                 StorageEvent::Full(_) | StorageEvent::SpaceAvailable => {}
                 StorageEvent::Persisted(_) | StorageEvent::Saved(..) => break,
+                StorageEvent::Read(_) => unreachable!("nothing is read"),
             }
         }
     }

@@ -156,6 +156,24 @@ fn persisted_records_are_there_after_a_restart() {
 }
 
 #[test]
+fn segment_with_the_last_version_of_an_entry_is_read() {
+    let folder = used();
+    let (mut storage, _) = open(folder.path());
+    let large = Record { term: 2, ..entry_of(3, SEGMENT_BYTES as usize) };
+    persist(&mut storage, plain(1, vec![large.clone()]));
+    let mut read = |index| {
+        storage.read(index);
+        let StorageEvent::Read(records) = next(&mut storage) else { panic!("not read") };
+        records
+    };
+    assert_eq!(read(2).unwrap(), [hard_state(1), entry(1), entry(2), entry(3)]);
+    assert!(read(3).unwrap().ends_with(&[large]));
+    read(4).unwrap_err();
+    change(&folder.path().join("log-1"), 4096 + 20);
+    assert!(read(2).unwrap_err().contains("the log is damaged"));
+}
+
+#[test]
 fn simultaneous_requests_are_answered_in_order() {
     let folder = tempfile::tempdir().unwrap();
     let (mut storage, _) = open(folder.path());
