@@ -48,7 +48,7 @@ groups:
         expr: concoord_disk_room_bytes / concoord_disk_size_bytes < 0.1 or concoord_disk_free_bytes < 80e6
         for: 1m
         annotations:
-          summary: "The disk of {{ $labels.instance }} is nearly full: delete data or other files, or enlarge it"
+          summary: "The disk of {{ $labels.instance }} is nearly full: delete data or other files, enlarge it, or remove a value that can't be saved"
       - alert: ConcoordNoRecentBackup
         expr: time() - max(max_over_time(concoord_last_backup_timestamp_seconds[1d])) > 3600 unless count(concoord_archive_interval_seconds)
         for: 26h

@@ -1,5 +1,6 @@
 """Three replicas on small disks refuse data in time, and keep serving."""
 
+import base64
 import contextlib
 import itertools
 import shutil
@@ -11,6 +12,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import httpx
 import pytest
 from parcels import Parcel
 from support.cluster import Cluster
@@ -206,59 +208,76 @@ def test_container_that_grows_while_a_method_hangs_fits(depot, leader_mib, count
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_container_that_grows_while_an_object_cannot_be_saved_fits(depot):
+def test_etcd_lease_outlives_a_longer_wait_for_a_hanging_method(depot):
+    def ask(path, **fields):
+        return httpx.post(f"http://{depot.host}:23790/v3/{path}", json=fields, timeout=60).json()
+
+    def renew():
+        # A renewal that waits too long gets an error, as in etcd.
+        if answer := ask("lease/keepalive", ID=lease).get("result"):
+            assert answer["TTL"] == str(seconds)
+            renewals.append(time.monotonic())
+        return answer
+
+    def write_until_the_verdict():
+        while not hanging.done():
+            items.put(1, bytes(MIB))
+
+    def has_key():
+        answer = ask("kv/range", key=key)
+        assert "header" in answer
+        return "kvs" in answer
+
+    depot.options += ("--etcd={host}:2379{n}", "--etcd-anonymous")
+    depot.open(512, "--apply-timeout=20s")
+    items = Map(session=depot.session)
+    seconds = 8
+    key = base64.b64encode(b"leased").decode()
+    lease = ask("lease/grant", TTL=seconds)["ID"]
+    ask("kv/put", key=key, lease=lease)
+    renewals = []
+    with ThreadPoolExecutor() as pool:
+        hanging = pool.submit(depot.parcel().hang)
+        writer = pool.submit(write_until_the_verdict)
+        while not hanging.done():
+            renew()
+            time.sleep(0.5)
+        depot.until(renew)
+        writer.result()
+    assert isinstance(hanging.exception(), ObjectCrashedError)
+    assert max(later - earlier for earlier, later in itertools.pairwise(renewals)) > seconds
+    assert has_key()
+    depot.until(lambda: not has_key())
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(("count", "size"), [(500, 2100), (5, 200_000)])
+def test_room_ends_while_the_changes_beside_an_unsaved_object_still_fit(depot, count, size):
     depot.open(512)
     depot.parcel().pack_generator()
     items = Map(session=depot.session)
     batches = 0
-    while add_batch(items, 500, 2100):
+    while depot.metrics(0)["concoord_disk_room_bytes"] > 0:
+        assert add_batch(items, count, size)
         batches += 1
     assert batches > 32
     depot.parcel().pack(1)
-    check_that_backlog_fits(depot, items, 500 * batches)
+    check_that_backlog_fits(depot, items, count * batches)
+    depot.until(lambda: depot.metrics(0)["concoord_disk_room_bytes"] > 200 * MIB)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_replaced_values_count_once_while_an_object_cannot_be_saved(depot):
+@pytest.mark.parametrize(("writes", "keys"), [(196, 196), (400, 1)])
+def test_writes_beside_an_unsaved_object_are_taken_as_in_release_2_2(depot, writes, keys):
     depot.open(512)
     depot.parcel().pack_generator()
     items = Map(session=depot.session)
-    for turn in range(150):
-        items.put(1, bytes(MIB))
-        depot.parcel("replaced").pack(bytes(MIB // 2))
-        depot.parcel(str(turn)).pack(1)
+    for number in range(writes):
+        items.put(number % keys, bytes(MIB))
     depot.parcel().pack(1)
-    check_that_backlog_fits(depot, items, 1)
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300)
-def test_replacing_is_refused_before_its_log_fills_the_disks(depot):
-    depot.open(512)
-    depot.parcel().pack_generator()
-    items = Map(session=depot.session)
-    replacements = 0
-    while succeeds(items.put, 1, bytes(2 * MIB)):
-        replacements += 1
-    assert replacements > 128
-    depot.parcel().pack(1)
-    check_that_backlog_fits(depot, items, 1)
-
-
-@pytest.mark.long
-@pytest.mark.timeout(300)
-def test_uploads_fit_that_arrive_while_an_object_cannot_be_saved(depot):
-    depot.open(512)
-    depot.parcel().pack_generator()
-    uploads = 0
-    while succeeds(depot.parcel(str(uploads)).pack, bytes(500_000)):
-        uploads += 1
-    assert uploads > 64
-    depot.parcel().pack(1)
-    depot.until(depot.takes_data)
-    assert depot.parcel(str(uploads - 1)).look() == bytes(500_000)
-    depot.compare()
+    check_that_backlog_fits(depot, items, keys)
 
 
 @pytest.mark.long
@@ -283,6 +302,8 @@ def test_more_space_revives_a_cluster_whose_log_has_filled_the_disks(depot):
                 depot.resize_disk(n, 2048)
         writer.result()
     depot.parcel().pack(1)
+    # This checkpoint may take longer than one command waits for a backup.
+    depot.until(lambda: not depot.run("snapshot", "save", "all", "-b", depot.bootstrap).returncode)
     check_that_backlog_fits(depot, items, 500 * sum(accepted))
 
 
@@ -381,16 +402,6 @@ def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     depot.until(lambda: not depot.takes_data())
 
 
-@pytest.mark.long
-@pytest.mark.timeout(300)
-def test_disks_without_a_margin_refuse_nothing(depot):
-    depot.open(512, "--disk-margin=0")
-    depot.parcel().pack_generator()
-    items = Map(session=depot.session)
-    assert all(add_batch(items, 500, 2100) for _ in range(110))
-    assert all(disk["room"] == 0 for disk in depot.status()["disks"].values())
-
-
 def test_margin_can_be_chosen(depot):
     depot.open(512, "--disk-margin=1GiB")
     depot.until(lambda: not depot.takes_data())
@@ -445,7 +456,7 @@ def test_leader_whose_disk_is_filled_hands_over(depot):
         depot.parcel(str(number)).pack(bytes(MIB))
         longest = max(longest, time.monotonic() - start)
     print(f"the longest call took {longest:.2f} s")
-    depot.until(lambda: "its disk has no room, unlike another: transferring" in depot.log(0))
+    depot.until(lambda: "its disk is full, unlike another: transferring" in depot.log(0))
     assert "has not confirmed a write" not in depot.log(0).partition("transferring")[0]
 
 

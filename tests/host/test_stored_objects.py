@@ -386,15 +386,6 @@ def test_object_that_cannot_be_saved_is_named_and_loses_nothing(how: str) -> Non
         assert objects_in(worker.checkpoint()) == {"", "good", "bad"}
 
 
-def test_failed_checkpoints_report_each_unsaved_record_once() -> None:
-    with WorkerProcess(ACCOUNT) as worker:
-        worker.apply(call("bad", "spoil", "dump"))
-        for name, unsaved_objects in [("one", 1), ("one", 1), ("two", 2)]:
-            worker.apply(call(name, "keep", bytes(100_000)))
-            assert "can't be pickled" in str(worker.checkpoint().error)
-            assert worker.unsaved_bytes // 100_000 == unsaved_objects
-
-
 @pytest.mark.heavy
 def test_record_that_cannot_be_loaded_stops_a_replica_of_version_3(accounts: WorkerProcess) -> None:
     accounts.store.write({ACCOUNT: {b"o5": (1, b"nonsense")}})

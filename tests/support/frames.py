@@ -485,8 +485,6 @@ class Reader:
             return ("restored", self.result(lambda: None))
         if kind == 6:
             return ("checkpoint due",)
-        if kind == 10:
-            return ("unsaved", self.varint())
         return ("normalized", self.snapshot_number(), self.result(lambda: None))
 
     def changes(self):
@@ -614,7 +612,6 @@ class WorkerProcess:
         self.version = version
         self.store = Store()
         self.is_checkpoint_due = False
-        self.unsaved_bytes = 0
         self.exit_code = 0
         self.notes: list[tuple[int, Noted]] | None = None
         """The notes of all steps so far. Only if this is a list, the worker takes any."""
@@ -682,9 +679,6 @@ class WorkerProcess:
         assert not reader.data
         if answer == ("checkpoint due",):
             self.is_checkpoint_due = True
-            return self.answer_without_state()
-        if answer[0] == "unsaved":
-            self.unsaved_bytes = answer[1]
             return self.answer_without_state()
         return answer
 

@@ -561,7 +561,6 @@ impl Journal {
                 Ok(None)
             }
             FromWorker::CheckpointDue => Ok(Some(Event::CheckpointDue)),
-            FromWorker::UnsavedChanges(bytes) => Ok(Some(Event::UnsavedChanges(bytes))),
             FromWorker::Slow(number) => Ok(self.hold(number)),
             FromWorker::Report(report) => {
                 self.record.borrow_mut().learn_run_times(&report);

@@ -215,7 +215,6 @@ impl Replica {
             Event::CheckpointCrashed(number) => self.handle_checkpoint_crash(number),
             Event::CheckpointWanted(index) => snapshots.want_checkpoint(index, base.facts()),
             Event::CheckpointDue => snapshots.worker_is_due(base.facts()),
-            Event::UnsavedChanges(bytes) => snapshots.set_unsaved_hosted_bytes(bytes),
             Event::Stored(at, summaries) => self.handle_stored(at, summaries),
             Event::DiskSpace(space) => snapshots.disks_mut().set_space(space),
             Event::View(snapshot) => snapshots.handle_view(snapshot, &mut base.capturing(actions)),

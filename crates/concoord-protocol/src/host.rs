@@ -104,7 +104,7 @@ impl fmt::Display for HostFault {
             Self::SlowDisk(time) => {
                 write!(f, "its disk is slower than the others: a write takes {}", Rounded(*time))
             }
-            Self::FullDisk => f.write_str("its disk has no room, unlike another"),
+            Self::FullDisk => f.write_str("its disk is full, unlike another"),
             Self::LogBehind(time) => write!(f, "its log is {} behind", Rounded(*time)),
             Self::SlowLink(from, time) => {
                 write!(f, "its link from {from} is slow: data arrives {} late", Rounded(*time))

@@ -65,7 +65,8 @@ pub struct DiskStatus {
     pub size: u64,
     /// Its free space, with the replica's reserve.
     pub free: u64,
-    /// By how much the store may grow until this disk needs a refusal.
+    /// By how much the store may grow until this disk needs a refusal. While checkpoints fail, it also
+    /// shrinks with the log, which causes no refusal.
     pub room: u64,
     /// The records that a migration has the space to copy; `None` if all of them fit.
     pub copyable: Option<u64>,

@@ -11,12 +11,6 @@ use crate::table::Tables;
 /// Approximate memory of a changed record, besides its key and value.
 const RECORD_BYTES: usize = 160;
 
-/// Approximate size of a row in the store, besides its key and value.
-pub const ROW_BYTES: usize = 32;
-
-/// A row may leave as much of a page unused as it takes itself, but no more than this.
-const UNUSED_BYTES_MAX: usize = 4096;
-
 /// A value with its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versioned {
@@ -69,23 +63,6 @@ impl Changes {
     /// Returns the changed records in order; `None` for a deleted one.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, Option<&Versioned>)> {
         self.records.iter().map(|(key, record)| (key, record.as_ref()))
-    }
-
-    /// Returns the approximate memory of each changed record.
-    pub fn sizes(&self) -> impl Iterator<Item = usize> {
-        self.lengths().map(|length| RECORD_BYTES + length)
-    }
-
-    /// Estimates how many bytes of pages the changed records take in a store.
-    #[must_use]
-    pub fn page_bytes(&self) -> usize {
-        let rows = self.lengths().map(|length| ROW_BYTES + length);
-        rows.map(|row| row + row.min(UNUSED_BYTES_MAX)).sum()
-    }
-
-    /// Returns the length of each changed record's key and value.
-    fn lengths(&self) -> impl Iterator<Item = usize> {
-        self.iter().map(|(key, record)| key.len() + record.map_or(0, |record| record.value.len()))
     }
 }
 
@@ -150,7 +127,9 @@ impl NamedChanges {
 
     /// Returns the approximate memory of each changed record.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
-        self.0.values().flat_map(Changes::sizes)
+        self.0.values().flat_map(Changes::iter).map(|(key, record)| {
+            RECORD_BYTES + key.len() + record.map_or(0, |record| record.value.len())
+        })
     }
 }
 

@@ -35,7 +35,7 @@ mod table;
 mod tracker;
 
 pub use self::backend::StoreError;
-pub use self::changes::{Changes, Checkpoint, NamedChanges, ROW_BYTES, Versioned};
+pub use self::changes::{Changes, Checkpoint, NamedChanges, Versioned};
 pub use self::key_range::KeyRange;
 pub use self::memory::Memory;
 pub use self::overlay::{Overlay, Replaced, Skipped, Source};

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use concoord::{REFUSED, Status};
 use concoord_protocol::address::Address;
+use concoord_protocol::quota::Refusing;
 use concoord_protocol::view::{Cause, Member, RemovalReason, Removed, Role, View};
 use concoord_server::date::is_recent;
 use concoord_server::observe::escape;
@@ -66,9 +67,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             fields.insert("history".into(), history_status::to_json(&histories));
         }
         let lines = [
-            quotas
-                .as_ref()
-                .map(|it| quota::to_line(it, disks.iter().any(|(_, disk)| disk.room == 0))),
+            quotas.as_ref().map(|it| {
+                quota::to_line(it, disks.iter().any(|(_, disk)| disk.needs != Refusing::Nothing))
+            }),
             history_status::to_line(&histories),
             disk_status::to_line(&disks),
             archive_status::to_line(&archives),

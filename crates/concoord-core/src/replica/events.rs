@@ -178,8 +178,6 @@ pub enum Event {
     CheckpointCrashed(u64),
     /// The worker asks for a checkpoint, since many hosted objects have changed.
     CheckpointDue,
-    /// A checkpoint is incomplete. The changes that the worker keeps will take so many bytes of pages.
-    UnsavedChanges(usize),
     /// The store has the checkpoint of [`StoreAction::Commit`], which has this index and term.
     Stored((u64, u64), Summaries),
     /// The space on the disk. A durable replica gets this before each [`Event::Stored`], and each second.

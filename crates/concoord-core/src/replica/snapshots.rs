@@ -296,11 +296,6 @@ impl Snapshots {
         }
     }
 
-    /// The changes that the worker keeps from incomplete checkpoints will take so many bytes of pages.
-    pub(crate) const fn set_unsaved_hosted_bytes(&mut self, bytes: usize) {
-        self.checkpoints.set_unsaved_hosted_bytes(bytes);
-    }
-
     /// Requests a checkpoint at that index or a later one. It would only prolong the pause of an upgrade.
     pub(crate) fn want_checkpoint(&mut self, index: u64, facts: Facts<'_>) {
         if self.failure.is_none() && !facts.machine.state().is_paused() {
@@ -371,7 +366,7 @@ impl Snapshots {
     }
 
     fn fail(&mut self, number: u64, reason: &ExternalError, parts: &mut Capturing<'_>) {
-        self.checkpoints.fail(number);
+        self.checkpoints.abandon(number);
         self.set_failure(Some(reason), parts);
         self.refuse_backups(reason, parts);
         parts.actions.note(Level::ERROR, format!("the state can't be saved: {reason}"));

@@ -27,9 +27,7 @@ pub(crate) struct StoreState<'a> {
     pub(crate) bytes_since_stored: Option<usize>,
     /// The bytes of the complete checkpoints that the store has yet to write.
     pub(crate) unstored_bytes: usize,
-    /// The bytes of pages for the changes that failed checkpoints have left to the next complete one.
-    pub(crate) unsaved_page_bytes: usize,
-    /// The bytes of their log.
+    /// The bytes of log on disk that incomplete checkpoints have left to the next complete one.
     pub(crate) unsaved_log_bytes: usize,
     /// The log after the first checkpoint that waits for the worker.
     pub(crate) log_behind_worker: LogSize,

@@ -140,7 +140,7 @@ fn tiny_items_behind_hanging_workers_count_with_their_rows() {
         world.run_for(SECOND / 2);
         let client = world.client();
         // These cause the checkpoint that waits.
-        assert!((0..4).all(|_| put_mebibyte(&mut world, client, 0)), "seed {seed}");
+        (0..4).for_each(|_| put_mebibyte(&mut world, client, 0));
         let (_, batches) = call_until_one_waits(&mut world, client, "update", batch);
         assert!((8..30).contains(&batches), "seed {seed}: {batches} batches were stored");
     }
@@ -167,40 +167,18 @@ fn no_timeout_passes_while_the_log_waits_for_hanging_workers() {
     }
 }
 
-/// Returns whether the cluster has accepted it.
-fn put_mebibyte(world: &mut World, client: ClientId, key: i64) -> bool {
-    let result = world.call(client, object(MAP, ""), "put", mebibyte_item(key));
-    assert!(matches!(result, Ok(_) | Err(Error::Raised(_))), "{result:?}");
+fn put_mebibyte(world: &mut World, client: ClientId, key: i64) {
+    world.call(client, object(MAP, ""), "put", mebibyte_item(key)).unwrap();
     world.run_for(SECOND / 50);
-    result.is_ok()
 }
 
 #[test]
-fn data_is_refused_while_unsaved_changes_would_not_fit_the_disks() {
-    for seed in seeds(2) {
-        let mut world = hosting_replicas(seed);
-        world.has_unsaved_object = true;
-        let client = world.client();
-        let stored = (0..150).take_while(|key| put_mebibyte(&mut world, client, *key)).count();
-        assert!((99..130).contains(&stored), "seed {seed}: {stored} MiB were stored");
-
-        world.has_unsaved_object = false;
-        world.run_for(40 * SECOND);
-        assert!(put_mebibyte(&mut world, client, -1), "seed {seed}");
-        let size = world.call(client, object(MAP, ""), "size", vec![]);
-        assert_eq!(size.unwrap(), Value::Int(stored as i64 + 1), "seed {seed}");
-        recover_and_check(&mut world);
-    }
-}
-
-#[test]
-fn unsaved_item_counts_once_however_often_it_is_replaced() {
-    for seed in seeds(1) {
-        let mut world = hosting_replicas(seed);
-        world.has_unsaved_object = true;
-        let client = world.client();
-        assert!((0..130).all(|turn| put_mebibyte(&mut world, client, turn % 3)), "seed {seed}");
-    }
+fn nothing_is_refused_because_an_object_cannot_be_saved() {
+    let mut world = hosting_replicas(0);
+    world.has_unsaved_object = true;
+    let client = world.client();
+    (0..130).for_each(|key| put_mebibyte(&mut world, client, key));
+    assert_eq!(world.call(client, object(MAP, ""), "size", vec![]).unwrap(), Value::Int(130));
 }
 
 #[test]

@@ -526,8 +526,6 @@ pub enum FromWorker {
     Report(Box<WorkerReport>),
     /// It has applied a [`ToWorker::Patch`].
     Patched,
-    /// A checkpoint is incomplete. The changes that the worker keeps will take so many bytes of pages.
-    UnsavedChanges(usize),
 }
 
 /// A snapshot that the worker has written to its pipe.

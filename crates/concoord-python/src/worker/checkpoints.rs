@@ -88,19 +88,15 @@ impl Checkpoints {
         self.growth.reset();
         connection.send(&FromWorker::Checkpointed(id, Ok(())));
         if let Some(ended) = ended {
-            self.end(driver, connection, &ended);
+            self.end(driver, &ended);
             connection.send(&saving::answer(id, ended));
         }
         Ok(())
     }
 
     /// Ends the open checkpoint.
-    pub(super) fn end(&mut self, driver: &Driver, connection: &mut Connection, ended: &Ended) {
+    pub(super) fn end(&mut self, driver: &Driver, ended: &Ended) {
         self.open = None;
-        let objects = driver.objects();
-        self.saver.end(objects, ended.as_ref().err());
-        if ended.is_err() {
-            connection.send(&FromWorker::UnsavedChanges(objects.records().page_bytes()));
-        }
+        self.saver.end(driver.objects(), ended.as_ref().err());
     }
 }

@@ -391,7 +391,7 @@ impl<'py> Service<'py> {
             if self.checkpoints.open() == Some(id)
                 && let Holder::Driver(driver) = &self.holder
             {
-                self.checkpoints.end(driver, &mut self.connection, &ended);
+                self.checkpoints.end(driver, &ended);
             }
             self.connection.send(&saving::answer(id, ended));
         }

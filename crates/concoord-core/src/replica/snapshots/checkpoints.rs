@@ -72,10 +72,6 @@ pub(super) struct Checkpoints {
     open: VecDeque<Open>,
     /// The state machine's changes of incomplete ones.
     carried: Changes,
-    /// The bytes of pages for `carried`, as of the last failed one.
-    carried_bytes: usize,
-    /// The same for the worker's changes of incomplete ones.
-    unsaved_hosted_bytes: usize,
     /// The log of incomplete ones, on disk.
     unsaved_log_bytes: usize,
     /// The index of the last incomplete one.
@@ -275,17 +271,6 @@ impl Checkpoints {
         }
     }
 
-    /// Gives up the checkpoints up to that number, which the worker could not save.
-    pub(super) fn fail(&mut self, number: u64) {
-        self.abandon(number);
-        self.carried_bytes = self.carried.page_bytes();
-    }
-
-    /// The changes that the worker keeps from incomplete checkpoints will take so many bytes of pages.
-    pub(super) const fn set_unsaved_hosted_bytes(&mut self, bytes: usize) {
-        self.unsaved_hosted_bytes = bytes;
-    }
-
     /// Returns the index of the checkpoint with that number. The last incomplete one stands for all
     /// that the worker has ended.
     pub(super) fn index_of(&self, number: u64) -> Option<u64> {
@@ -323,8 +308,6 @@ impl Checkpoints {
             && !open.state.late.is_empty();
         tables.insert(TABLE.into(), self.table.clone());
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
-        self.carried_bytes = 0;
-        self.unsaved_hosted_bytes = 0;
         self.unsaved_log_bytes = 0;
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
         let mut bytes: usize = changes.sizes().sum();
@@ -462,7 +445,6 @@ impl Checkpoints {
             stored_index: self.stored(),
             bytes_since_stored: self.bytes_since_stored(),
             unstored_bytes: self.unstored_bytes(),
-            unsaved_page_bytes: self.carried_bytes + self.unsaved_hosted_bytes,
             unsaved_log_bytes: self.unsaved_log_bytes,
             log_behind_worker: self.log_behind_worker(),
             items_before_log: self.open.front().map(|open| open.items),

@@ -19,16 +19,13 @@
 //!    changes need half of the free space, at the leader or at too many others, the leader proposes only the
 //!    verdict on that method. Calls wait, and none is refused. Log time stands still, so no lease ends.
 //! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since one of
-//!    them must change the object. So additions are refused once the unsaved changes exceed a third of the free
-//!    space. The WAL needs another third for them, and the last one is for the log of further calls. Calls that
-//!    replace data fill only the log, so the refusal also begins once the log is twice as large as the free space.
+//!    them must change the object. They go on, and the *room* in the status warns of the growing log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use concoord_protocol::quota::{DiskStatus, Refusing};
 use concoord_protocol::view::ReplicaId;
-use concoord_store::ROW_BYTES;
 
 use super::{PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
@@ -50,6 +47,9 @@ const SMALL_COPY_BYTES: u64 = 4 << 20;
 
 /// A page of the store. Deleting a record rewrites one, however large the record is.
 const PAGE_BYTES: u64 = 4096;
+
+/// Approximate size of a row in the store, besides its key and value.
+const ROW_BYTES: u64 = 32;
 
 /// While the store writes a checkpoint, a changed byte may take two bytes of pages in the WAL and two in the store.
 const SPACE_PER_CHANGED_BYTE: u64 = 4;
@@ -182,7 +182,7 @@ fn space_behind_worker(store: StoreState<'_>, facts: Facts<'_>) -> u64 {
     let log = store.log_behind_worker;
     // A few bytes of an entry can add an item.
     let new_items = store.items_before_log.map_or(0, |it| facts.machine.items().saturating_sub(it));
-    let changed = log.entry_bytes as u64 + new_items * ROW_BYTES as u64;
+    let changed = log.entry_bytes as u64 + new_items * ROW_BYTES;
     (log.disk_bytes as u64).max(SPACE_PER_CHANGED_BYTE * changed)
 }
 
@@ -198,12 +198,11 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
     let third = space.margin.unwrap_or_else(|| MARGIN_MAX.min(space.size / 8 * 3)) / 3;
     let left = space.left.saturating_sub(2 * unstored + clearing.saturating_sub(third));
     let copyable = (left.saturating_sub(2 * third) as f64 / pages_per_byte) as u64;
-    let has_margin = third > 0;
     let mut room = left.saturating_sub(3 * third);
     if store.is_failing {
-        let for_pages = (space.free / 3).saturating_sub(store.unsaved_page_bytes as u64);
-        let for_log = space.free.saturating_sub(store.unsaved_log_bytes as u64 / 2);
-        room = room.min(for_pages).min(for_log);
+        // This only warns. The log may be far larger than its changes, which then still fit.
+        let for_changes = SPACE_PER_CHANGED_BYTE * store.unsaved_log_bytes as u64;
+        room = room.min(space.free.saturating_sub(for_changes));
     }
     DiskStatus {
         size: space.size,
@@ -212,7 +211,7 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
         copyable: Some(copyable.max(SMALL_COPY_BYTES)).filter(|bytes| *bytes < stored),
         needs: if left < 2 * third {
             Refusing::Writes
-        } else if room == 0 && has_margin {
+        } else if left < 3 * third {
             Refusing::Additions
         } else {
             Refusing::Nothing

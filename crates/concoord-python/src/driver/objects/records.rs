@@ -8,9 +8,7 @@ use bytes::Bytes;
 use concoord_os::PolledSocket;
 use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
-use concoord_store::{
-    Changes, KeyRange, NamedChanges, Overlay, Replaced, Skipped, Source, Versioned,
-};
+use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Skipped, Source, Versioned};
 use foldhash::HashMap;
 use postcard::ser_flavors::Size;
 
@@ -279,12 +277,6 @@ impl Records {
             postcard::to_io(changes, to).map_err(|_| io::ErrorKind::BrokenPipe)?;
             postcard::serialize_with_flavor(changes, Size::default()).map_err(io::Error::other)
         })
-    }
-
-    /// Estimates the pages for the changes that no checkpoint has taken. That omits the records which only a
-    /// forked process writes.
-    pub(crate) fn page_bytes(&self) -> usize {
-        self.0.with(|state| state.overlay.changes().0.values().map(Changes::page_bytes).sum())
     }
 
     /// See [`Overlay::patch_to`].
