@@ -35,7 +35,9 @@ pub(crate) fn ask<'a>(
 /// Describes the longest history. Returns `None` if no member has answered.
 pub(crate) fn to_line(histories: &Histories) -> Option<String> {
     let kept = || histories.values().flatten();
-    let Some(longest) = kept().min_by_key(|it| it.complete_from) else {
+    // A replica reports zeros until it has read its history.
+    let is_unread = |it: &HistoryUsage| it.bytes == 0 && it.complete_since_ms == 0;
+    let Some(longest) = kept().min_by_key(|it| (is_unread(it), it.complete_from)) else {
         return (!histories.is_empty()).then(|| "history: off".into());
     };
     let (since, bytes, limit) = (utc(longest.complete_since_ms), longest.bytes, longest.limit);

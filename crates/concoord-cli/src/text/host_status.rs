@@ -15,6 +15,9 @@ use crate::member_statuses::Answered;
 use crate::options::cluster::with_address;
 use crate::replica_connection::ReplicaConnection;
 
+/// The start of a ready member's reason while its checkpoints fail, in all releases.
+const UNSAVED_WARNING: &str = "the state can't be saved";
+
 /// The members that have answered, each with its report.
 pub(crate) type Hosts<'a> = Vec<(&'a Address, HostReport)>;
 
@@ -145,5 +148,10 @@ fn findings_of<'a>((member, _, answer): &Answered<'a>, hosts: &Hosts<'_>) -> Vec
                 | HostFault::FailedWorker(_)
         ),
     };
-    reports.flat_map(|(_, report)| &report.faults).map(finding).collect()
+    let mut findings = Vec::from_iter(reports.flat_map(|(_, report)| &report.faults).map(finding));
+    if status.reason.starts_with(UNSAVED_WARNING) {
+        let text = format!("its log grows without a limit, since {}", status.reason);
+        findings.push(Finding { address, cause: "unsaved_state", text, is_grave: false });
+    }
+    findings
 }

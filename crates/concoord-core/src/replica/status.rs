@@ -152,10 +152,24 @@ impl Replica {
         // A witness has no state to compare.
         let digest = if self.base.is_witness() { 0 } else { self.base.machine.digest() };
         let mut status = Status { digest, ..self.status_without_digest() };
-        if let Some(reason) = self.snapshot_failure().filter(|_| status.ready) {
-            status.reason = format!("the state can't be saved: {reason}");
+        if status.ready {
+            status.reason = self.warnings().join("; ");
         }
         status
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(reason) = self.snapshot_failure() {
+            warnings.push(format!("the state can't be saved: {reason}"));
+        }
+        if self.base.consensus.is_leader() && self.snapshots.disks().is_log_too_long() {
+            let cause = "the disks have no room for more log";
+            warnings.push(format!(
+                "writes and timeouts wait until a slow method or save ends: {cause}"
+            ));
+        }
+        warnings
     }
 
     /// Returns the status without the digest of the objects, and without the warning of a replica

@@ -108,6 +108,7 @@ fn calls_wait_before_the_changes_behind_hanging_workers_outgrow_the_disks() {
         let client = world.client();
         let (waiting, stored) = call_until_one_waits(&mut world, client, "put", mebibyte_item);
         assert!((37..64).contains(&stored), "seed {seed}: {stored} MiB were stored");
+        assert!(world.reason(world.leader()).contains("writes and timeouts wait"), "seed {seed}");
 
         (0..3).for_each(|node| world.pause_worker(node, false));
         // The stores may have the first checkpoint, or all changes.
