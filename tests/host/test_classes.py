@@ -109,7 +109,9 @@ class Classes(Site):
         self.kill(0)
         before = len(self.log(0))
         self.start(0, *options)
-        return [line for line in self.log(0)[before:].splitlines() if "WARN" in line]
+        warnings = [line for line in self.log(0)[before:].splitlines() if "WARN" in line]
+        # On a busy machine, the new worker takes seconds to start, which the replica reports.
+        return [line for line in warnings if not line.endswith(" s behind")]
 
 
 @pytest.fixture
