@@ -21,6 +21,7 @@ from timekeeper import Timekeeper
 
 import concoord
 import concoord.testing
+from concoord.object import schedule as hosted_schedule
 from concoord.proxy import Lock
 from concoord.proxy.schedule import Schedule
 
@@ -236,6 +237,16 @@ def test_reset_brings_the_time_back_after_all_clocks_were_ahead(tmp_path):
         history = hosts.ask("objects", "history", "Timekeeper", "--json", "--since", "1h")
         assert json.dumps("after") in history
         hosts.compare()
+
+
+def test_rule_is_set_again_after_a_reset_if_its_due_time_passes_on_the_way(monkeypatch):
+    now_ms = 1_800_000_000_000
+    monkeypatch.setattr(hosted_schedule, "_now_ms", lambda: now_ms)
+    monkeypatch.setattr(hosted_schedule, "_rewound_ms", lambda: DAY * 1000)
+    schedule = hosted_schedule.Schedule()
+    schedule.rule = {"every": 1}
+    schedule.due_ms = now_ms + DAY * 1000
+    assert not schedule.define({"every": 1}, now_ms)
 
 
 def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path):

@@ -176,14 +176,16 @@ class Schedule:
                 raise
         if self.rule is not None and not replace:
             return True
-        if _rewound_ms() and _now_ms() < first_due_ms < self.due_ms:
+        may_predate_reset = _rewound_ms() > 0 and first_due_ms < self.due_ms
+        if may_predate_reset and _now_ms() < first_due_ms:
             # These due times were set before a `concoord clock reset`.
             self._end_attempt(has_failed=False)
             self.backlog, self.new_rule_due_ms = [], None
             self.retry_at_ms = self.attempts = self.failures = 0
         # Another timetable for the same rule comes from newer time zone data.
         elif (rule, task, timetable) == (self.rule, self.task, self.timetable):
-            return True
+            # Only a due time that has not passed on its way here shows whether ours is too late.
+            return not may_predate_reset
         known = [each for each, _ in earlier or ()]
         is_incomplete = task is not None and any(it not in known for it in self.untimed_rules())
         if is_incomplete or self._is_past(first_due_ms):
