@@ -134,7 +134,10 @@ impl Consensus {
 
         let disk = &mut self.node.mut_store().disk;
         disk.parts.retain(|part| unconfirmed.iter().any(|index| part_from(part, *index).is_some()));
-        let index = missing.filter(|_| matches!(disk.reading, Reading::Nothing))?;
+        if !matches!(disk.reading, Reading::Nothing) {
+            return None;
+        }
+        let index = missing?;
         disk.reading = Reading::From(index);
         Some(index)
     }

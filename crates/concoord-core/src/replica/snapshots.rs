@@ -235,7 +235,9 @@ impl Snapshots {
         }
         let index = self.checkpoints.indexes().next();
         parts.consensus.keep_after(index);
-        parts.consensus.keep_on_disk_after(index.filter(|_| parts.config.member.durable));
+        if parts.config.member.durable {
+            parts.consensus.keep_on_disk_after(index);
+        }
     }
 }
 
