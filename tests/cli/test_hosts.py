@@ -247,6 +247,8 @@ def test_rule_is_set_again_after_a_reset_if_its_due_time_passes_on_the_way(monke
     schedule.rule = {"every": 1}
     schedule.due_ms = now_ms + DAY * 1000
     assert not schedule.define({"every": 1}, now_ms)
+    schedule.due_ms = now_ms + 1000
+    assert schedule.define({"every": 1}, now_ms - 5000)
 
 
 def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path):

@@ -185,7 +185,9 @@ class Schedule:
         # Another timetable for the same rule comes from newer time zone data.
         elif (rule, task, timetable) == (self.rule, self.task, self.timetable):
             # Only a due time that has not passed on its way here shows whether ours is too late.
-            return not may_predate_reset
+            # If ours comes within a minute, the period may be shorter than the client's round trip.
+            is_soon = self.due_ms < _now_ms() + 60_000
+            return is_soon or not may_predate_reset
         known = [each for each, _ in earlier or ()]
         is_incomplete = task is not None and any(it not in known for it in self.untimed_rules())
         if is_incomplete or self._is_past(first_due_ms):
