@@ -154,7 +154,9 @@ def test_each_pattern_is_equal_or_refused_or_named_and_repaired(monkeypatch, tmp
 
 
 def test_different_answer_is_named_and_repaired(monkeypatch):
-    with Cluster(2, "seats.Seats", options=OFTEN) as cluster, Seats(cluster.address) as booking:
+    # A comparison of the contents might find the difference before that of the answers.
+    rarely = ["--compare-every", "1h"]
+    with Cluster(2, "seats.Seats", options=rarely) as cluster, Seats(cluster.address) as booking:
         leader, diverging = cluster.replicas
         monkeypatch.setenv("SEATS", "5")
         diverging.restart()
