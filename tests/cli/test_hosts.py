@@ -21,6 +21,7 @@ from timekeeper import Timekeeper
 
 import concoord
 import concoord.testing
+from concoord._schedules.rules import StoredRule
 from concoord.object import schedule as hosted_schedule
 from concoord.proxy import Lock
 from concoord.proxy.schedule import Schedule
@@ -251,7 +252,13 @@ def test_rule_is_set_again_after_a_reset_if_its_due_time_passes_on_the_way(monke
     assert schedule.define({"every": 1}, now_ms - 5000)
 
 
-def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path):
+def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path, monkeypatch):
+    def after_on_a_slow_link(rule, time_ms):
+        time.sleep(0.02)
+        return after(rule, time_ms)
+
+    after = StoredRule.after
+    monkeypatch.setattr(StoredRule, "after", after_on_a_slow_link)
     clock = tmp_path / "clock"
     with Hosts(tmp_path / "hosts", size=1, interval=None) as hosts:
         hosts.environment["CONCOORD_TEST_CLOCK"] = str(clock)
@@ -260,14 +267,17 @@ def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path):
         for name in "same", "other":
             Schedule(session=hosts.session, name=name, every=1).take().complete()
         Schedule(session=hosts.session, name="same").take().release()
+        Schedule(session=hosts.session, name="rapid", every=0.001).take().complete()
         clock.write_text("0")
         hosts.restart()
         hosts.until(hosts.faults)
         hosts.ask("clock", "reset")
-        for name, every in ("same", 1), ("other", 2):
+        for name, every in ("same", 1), ("other", 2), ("rapid", 0.001):
             schedule = Schedule(session=hosts.session, name=name, every=every)
             assert schedule.next_due().timestamp() == pytest.approx(time.time(), abs=600)
             schedule.take().complete()
+            schedule.pause()
+            schedule.resume()
 
 
 def test_cut_link_is_named_and_allows_no_force_solo():

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import abc
 import contextlib
+import itertools
 import logging
 import os
 import secrets
@@ -33,7 +34,7 @@ from concoord.object.schedule import TIME_MAX_MS, no_runs_error
 
 if TYPE_CHECKING:
     import datetime
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Iterator
     from concurrent.futures import Future
 
     from concoord._concoord import Client
@@ -68,6 +69,16 @@ class NotAwaitedError(TypeError):
 
 class TimeLimitError(Exception):
     """A job was cancelled at its time limit. That counts as a death, and not as an exception."""
+
+
+def _leads_ms() -> Iterator[int]:
+    """Yield how far ahead each attempt chooses a first due time.
+
+    The schedule may refuse one that has passed, and a period may be shorter than the round trip.
+    """
+    yield from (0, 0)
+    yield from (2**power for power in range(16))
+    yield from itertools.repeat(60_000)
 
 
 class ScheduleCalls(abc.ABC, Generic[Nothing]):
@@ -123,16 +134,18 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         status = await self.call(self.client, "status")
         if task is not None:
             self._require("paused" in status, "a rule with a task")
-        # Repeat if the schedule has changed between the calls.
+        leads_ms = _leads_ms()
+        # Repeat if the schedule has changed between the calls, or the due time has passed.
         while replace or status["rule"] is None:
             now_ms = await self.call(self.client, "now")
-            arguments = vars(rule), rule.after(now_ms)
+            start_ms = now_ms + next(leads_ms)
+            arguments = vars(rule), rule.after(start_ms)
             new: dict[str, Any] = {"replace": replace} if "paused" in status else {}
             if task is None:
                 is_defined = await self.call(self.client, "define", *arguments, **new)
             else:
                 new["earlier"] = await self._earlier_timetables(status)
-                is_defined = await self._define_task(arguments, task, rule.timetable(now_ms), new)
+                is_defined = await self._define_task(arguments, task, rule.timetable(start_ms), new)
             if is_defined:
                 if status["rule"] not in (None, vars(rule)):
                     self._report_change(status, rule, now_ms)
@@ -183,10 +196,11 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
 
     async def resume(self) -> None:
         """Continue with the next due time from now on."""
+        leads_ms = _leads_ms()
         is_resumed = False
         while not is_resumed:
             rule = await self._stored_rule("resume")
-            due_ms = rule.after(await self.call(self.client, "now"))
+            due_ms = rule.after(await self.call(self.client, "now") + next(leads_ms))
             is_resumed = await self.call(self.client, "resume", vars(rule), due_ms)
 
     async def _stored_rule(self, action: str) -> StoredRule:
