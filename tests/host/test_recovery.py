@@ -69,7 +69,7 @@ def test_state_that_cannot_be_saved_is_reported_and_delays_a_join(tmp_path: Path
         joiner._launch()
         until(lambda: metric() == "concoord_snapshot_failing 1")
         assert "the state can't be saved" in status()
-        assert f"FAULT  {leader.address}: its log grows without a limit" in status()
+        assert f"FAULT  {leader.address}: its log can't shrink" in status()
         until(lambda: leader.log.count("the state can't be saved") >= 2)
         assert leader.log.count("the state can't be saved") < 8
 

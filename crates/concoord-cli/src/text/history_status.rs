@@ -9,6 +9,7 @@ use concoord_protocol::history_query::HistoryUsage;
 use concoord_protocol::quota::Size;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
+use concoord_server::date::wall_ms;
 use serde_json::{Value as Json, json};
 
 use crate::options::cluster::with_address;
@@ -35,12 +36,10 @@ pub(crate) fn ask<'a>(
 /// Describes the longest history. Returns `None` if no member has answered.
 pub(crate) fn to_line(histories: &Histories) -> Option<String> {
     let kept = || histories.values().flatten();
-    // A replica reports zeros until it has read its history.
-    let is_unread = |it: &HistoryUsage| it.bytes == 0 && it.complete_since_ms == 0;
     let Some(longest) = kept().min_by_key(|it| (is_unread(it), it.complete_from)) else {
         return (!histories.is_empty()).then(|| "history: off".into());
     };
-    let (since, bytes, limit) = (utc(longest.complete_since_ms), longest.bytes, longest.limit);
+    let (since, bytes, limit) = (complete_since(longest), longest.bytes, longest.limit);
     let off = match histories.len() - kept().count() {
         0 => String::new(),
         off => format!("; off at {off} of {} replicas", histories.len()),
@@ -52,11 +51,43 @@ pub(crate) fn to_line(histories: &Histories) -> Option<String> {
 pub(crate) fn to_json(histories: &Histories) -> Json {
     let of = |it: HistoryUsage| {
         json!({
-            "complete_since": utc(it.complete_since_ms),
+            "complete_since": complete_since(&it),
             "bytes": it.bytes,
             "limit": it.limit,
             "failures": it.failures,
         })
     };
     histories.iter().map(|(address, it)| (address.to_string(), Json::from(it.map(of)))).collect()
+}
+
+/// A replica reports zeros until it has read its history.
+const fn is_unread(usage: &HistoryUsage) -> bool {
+    usage.bytes == 0 && usage.complete_since_ms == 0
+}
+
+/// An unread history is only known to be complete from now on.
+fn complete_since(usage: &HistoryUsage) -> String {
+    utc(if is_unread(usage) { wall_ms() } else { usage.complete_since_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_protocol::history::Position;
+
+    use super::*;
+
+    #[test]
+    fn unread_history_is_not_complete_since_1970() {
+        let address = Address::from(([127, 0, 0, 1], 14_000));
+        let usage = HistoryUsage {
+            limit: 1 << 20,
+            bytes: 0,
+            complete_from: Position::default(),
+            complete_since_ms: 0,
+            failures: 0,
+        };
+        let histories = Histories::from([(address, Some(usage))]);
+        assert!(to_line(&histories).unwrap().starts_with("history: complete since 2"));
+        assert!(!to_json(&histories).to_string().contains("1970-"));
+    }
 }

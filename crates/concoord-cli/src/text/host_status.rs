@@ -150,7 +150,7 @@ fn findings_of<'a>((member, _, answer): &Answered<'a>, hosts: &Hosts<'_>) -> Vec
     };
     let mut findings = Vec::from_iter(reports.flat_map(|(_, report)| &report.faults).map(finding));
     if status.reason.starts_with(UNSAVED_WARNING) {
-        let text = format!("its log grows without a limit, since {}", status.reason);
+        let text = format!("its log can't shrink, since {}", status.reason);
         findings.push(Finding { address, cause: "unsaved_state", text, is_grave: false });
     }
     findings
