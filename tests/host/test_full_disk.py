@@ -155,6 +155,21 @@ def open_with_leader(depot, leader_mib, *options):
 @pytest.mark.parametrize("leader_mib", [512, 8192])
 def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib):
     open_with_leader(depot, leader_mib, "--apply-timeout=15s")
+    replace_value_behind_a_hanging_method(depot)
+    depot.check_locks()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_small_backlog_causes_no_refusal_while_the_stores_catch_up(depot):
+    depot.open(512, "--apply-timeout=15s", "--backlog-limit=50MiB")
+    items = replace_value_behind_a_hanging_method(depot)
+    for _ in range(50):
+        items.put(1, bytes(MIB))
+    check_that_backlog_fits(depot, items, 1)
+
+
+def replace_value_behind_a_hanging_method(depot):
     items = Map(session=depot.session)
     with ThreadPoolExecutor() as pool:
         hanging = pool.submit(depot.parcel().hang)
@@ -162,10 +177,7 @@ def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib)
         while not hanging.done():
             items.put(1, bytes(MIB))
     assert isinstance(hanging.exception(), ObjectCrashedError)
-    # Nor is a write refused while the stores catch up.
-    for _ in range(50):
-        items.put(1, bytes(MIB))
-    check_that_backlog_fits(depot, items, 1)
+    return items
 
 
 def add_batch(items, count, size):
@@ -187,14 +199,13 @@ def check_that_backlog_fits(depot, items, size):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("leader_mib", [512, 8192])
 @pytest.mark.parametrize(("count", "size"), [(500, 2100), (5, 200_000)])
-def test_container_that_grows_while_a_method_hangs_fits(depot, leader_mib, count, size):
+def test_container_that_grows_while_a_method_hangs_fits(depot, count, size):
     def write_until_the_verdict():
         while not hanging.done():
             accepted.append(add_batch(items, count, size))
 
-    open_with_leader(depot, leader_mib, "--apply-timeout=15s")
+    depot.open(512, "--apply-timeout=15s", "--backlog-limit=50MiB")
     items = Map(session=depot.session)
     accepted = []
     with ThreadPoolExecutor(9) as pool:
@@ -204,6 +215,19 @@ def test_container_that_grows_while_a_method_hangs_fits(depot, leader_mib, count
     assert isinstance(hanging.exception(), ObjectCrashedError)
     check_that_backlog_fits(depot, items, count * len(accepted))
     assert all(accepted)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_writes_behind_a_hanging_method_are_taken_as_in_release_2_2(depot):
+    depot.open(512, "--apply-timeout=40s")
+    with ThreadPoolExecutor() as pool, concoord.Session(depot.bootstrap, timeout=8) as impatient:
+        items = Map(session=impatient)
+        hanging = pool.submit(depot.parcel().hang)
+        for number in range(100):
+            items.put(number, bytes(MIB))
+        assert not hanging.done()
+    check_that_backlog_fits(depot, Map(session=depot.session), 100)
 
 
 @pytest.mark.long
@@ -229,7 +253,7 @@ def test_etcd_lease_outlives_a_longer_wait_for_a_hanging_method(depot):
         return "kvs" in answer
 
     depot.options += ("--etcd={host}:2379{n}", "--etcd-anonymous")
-    depot.open(512, "--apply-timeout=20s")
+    depot.open(512, "--apply-timeout=20s", "--backlog-limit=50MiB")
     items = Map(session=depot.session)
     seconds = 8
     key = base64.b64encode(b"leased").decode()

@@ -69,7 +69,7 @@ use tracing::Level;
 
 use self::base::{Actions, Base, Exit, Phase, RejoinReason};
 pub use self::events::{
-    Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, NamedStep, QuotaConfig,
+    Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, NamedStep, QuotaConfig, Rejoin,
     SavedChanges, StopReason, StoreAction, WorkerAction,
 };
 use self::health::{
@@ -914,7 +914,7 @@ impl Replica {
         self.base.set_phase(Phase::Stopped);
         self.actions.push(match exit {
             Exit::Stop(reason) => Action::Stop(reason),
-            Exit::Restart(bootstrap, reason) => Action::Restart(bootstrap, reason),
+            Exit::Restart(rejoin, reason) => Action::Restart(rejoin, reason),
         });
     }
 }

@@ -146,6 +146,10 @@ pub(crate) struct Options {
     /// With 0, this disk never makes the cluster refuse data.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk_margin: Option<u64>,
+    /// How much log may wait for a slow method or save before all writes wait [default and maximum
+    /// with -w: a third of the free disk]
+    #[arg(long, value_parser = quota, value_name = "SIZE")]
+    backlog_limit: Option<u64>,
     /// How much a new cluster may store [default: half of the free disk; without -w, of the memory]
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     quota: Option<u64>,
@@ -183,7 +187,7 @@ pub(crate) struct Options {
         requires = "boot",
         conflicts_with_all = [
             "learner", "python", "packages", "apply_timeout", "slow_call", "cache", "session_timeout", "dead_timeout",
-            "compare_every",
+            "compare_every", "backlog_limit",
             "peer_death", "fence_cmd", "quota", "memory_quota", "history",
             "history_keep"
         ]
@@ -541,6 +545,8 @@ fn configure(
     config.history_keep = options.history_keep.map(|keep| keep.checked("--history-keep"));
     config.disk_margin = options.disk_margin;
     warn_if_tiny("--disk-margin", options.disk_margin, "the disk can fill up");
+    config.backlog_limit = options.backlog_limit;
+    warn_if_tiny("--backlog-limit", options.backlog_limit, "writes wait during each save");
     config.quotas = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     warn_of_tiny_quotas(config.quotas);
     config.learner = options.learner;

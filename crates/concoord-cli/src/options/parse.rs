@@ -76,7 +76,7 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
     size.map(|size| size.as_u64()).map_err(|_| "write a size, such as 128MiB or 2GB".into())
 }
 
-/// Parses the value of `--quota`, `--memory-quota` or `--events`.
+/// Parses the value of `--quota`, `--memory-quota`, `--backlog-limit` or `--events`.
 pub(crate) fn quota(text: &str) -> Result<u64, String> {
     let is_valid = |bytes: &u64| i64::try_from(*bytes).is_ok_and(i64::is_positive);
     Some(size(text)?).filter(is_valid).ok_or_else(|| "write a size above 0 and below 8EiB".into())

@@ -37,6 +37,8 @@ pub struct Config {
     /// The sorted addresses of the replicas that found a cluster together, including this one. If
     /// both lists are empty, the replica creates a cluster alone.
     pub founders: Vec<Address>,
+    /// See [`Rejoin::greeted_by`].
+    pub greeted_by: Option<ClusterId>,
     /// The backup that a new cluster starts from, if any.
     pub restore: Option<Snapshot>,
     /// The seed of all random numbers of this replica.
@@ -59,6 +61,8 @@ pub struct Config {
     pub removes_durable: bool,
     /// Bytes of log on disk after which the state is saved, at the latest.
     pub snapshot_bytes: usize,
+    /// Bytes of log on disk that may wait for the worker. Little free space lowers this limit.
+    pub backlog_limit: Option<u64>,
     /// How long the disk may take for a write. Beyond it a leader transfers leadership to a replica
     /// with a faster disk.
     pub disk_timeout: Duration,
@@ -76,6 +80,23 @@ pub struct Config {
     pub quotas: QuotaConfig,
     /// Whether the replica returns [`Action::History`]. Otherwise it computes no records.
     pub keeps_history: bool,
+}
+
+/// How a replica finds its cluster after [`Action::Restart`], besides its original configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rejoin {
+    /// The addresses to join through.
+    pub addresses: Vec<Address>,
+    /// The cluster whose greeting the replica follows. It also asks the other members that greet it,
+    /// since the first one may stop.
+    pub greeted_by: Option<ClusterId>,
+}
+
+impl Rejoin {
+    /// Joins through the members of that view.
+    pub(crate) fn through(view: &View) -> Self {
+        Self { addresses: view.addresses(), greeted_by: None }
+    }
 }
 
 /// How a replica chooses the first quotas of its cluster.
@@ -290,10 +311,9 @@ pub enum Action {
     Serving,
     /// A log message for operators.
     Note(tracing::Level, String),
-    /// Start this replica again with a new id, so that it joins through these addresses. Its state
-    /// is useless. Without addresses, use the original configuration. Close all connections of
+    /// Start this replica again with a new id. Its state is useless. Close all connections of
     /// clients. The text is the reason, for operators.
-    Restart(Vec<Address>, String),
+    Restart(Rejoin, String),
     /// Stop the process: `Ok` if the replica was asked to stop, `Err` if it can't continue.
     Stop(Result<StopReason, FatalError>),
 }

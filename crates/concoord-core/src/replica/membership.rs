@@ -82,7 +82,7 @@ use self::notices::Notices;
 use self::persisted_views::PersistedViews;
 use crate::peer::{HealthProblem, PeerMessage};
 use crate::replica::base::{Actions, Exit, Facts, Phase};
-use crate::replica::events::{Action, StopReason};
+use crate::replica::events::{Action, Rejoin, StopReason};
 use crate::replica::peer_problems::{LoggedProblems, PeerProblem};
 use crate::replica::readiness::{NotReady, ReportedProblems};
 use crate::replica::witness;
@@ -320,7 +320,7 @@ impl Membership {
         let own = facts.view();
         if own.is_provisional() && view.cluster != own.cluster {
             return Some(Exit::Restart(
-                view.addresses(),
+                Rejoin::through(view),
                 "another cluster is established; joining it".into(),
             ));
         }
@@ -365,7 +365,7 @@ impl Membership {
         // A provisional cluster may never be established. So a founder restarts with its `-b` list,
         // not with the addresses of that cluster.
         Some(Exit::Restart(
-            if view.is_provisional() { Vec::new() } else { view.addresses() },
+            if view.is_provisional() { Rejoin::default() } else { Rejoin::through(view) },
             reason,
         ))
     }

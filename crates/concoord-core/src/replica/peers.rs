@@ -39,7 +39,7 @@ pub(crate) use self::joining::JoiningCode;
 use crate::error::FatalError;
 use crate::peer::PeerMessage;
 use crate::replica::base::{Actions, Exit, Facts, Phase};
-use crate::replica::events::{Action, Config, Contact};
+use crate::replica::events::{Action, Config, Contact, Rejoin};
 use crate::replica::peer_problems::{LoggedProblems, PeerProblem};
 use crate::replica::readiness::NotReady;
 
@@ -114,7 +114,8 @@ impl Peers {
         let address = &member.address;
         self.founding.record_versions(member, facts);
         if founding::must_abandon(hello, facts) {
-            let exit = Exit::Restart(Vec::new(), "another replica founds the cluster".into());
+            let exit =
+                Exit::Restart(Rejoin::default(), "another replica founds the cluster".into());
             return (Welcome::NotYet(NotReady::Founding.to_string()), Some(exit));
         }
         let joins = self.contacts.cluster();
@@ -135,7 +136,9 @@ impl Peers {
                 let reason = format!(
                     "{address} greets this replica as a former member; joining its cluster"
                 );
-                return (welcome, Some(Exit::Restart(vec![address.clone()], reason)));
+                let greeted_by = view_id.map(|theirs| theirs.cluster);
+                let rejoin = Rejoin { addresses: vec![address.clone()], greeted_by };
+                return (welcome, Some(Exit::Restart(rejoin, reason)));
             }
             Welcome::NotYet(_)
             | Welcome::Denied(_)
@@ -148,13 +151,14 @@ impl Peers {
         (welcome, None)
     }
 
-    /// Whether this joining replica can't tell yet if the peer belongs to the cluster of `-b`. A
-    /// member of another cluster may have had its address.
+    /// Whether this joining replica can't tell yet if the peer belongs to the cluster of `-b`, or to
+    /// the one that has greeted it. A member of another cluster may have had its address.
     fn must_ask_bootstrap_first(&self, hello: &PeerHello, facts: Facts<'_>) -> bool {
+        let is_foreign = facts.config.greeted_by.is_some() && !is_of_greeting_cluster(hello, facts);
         facts.phase == Phase::Joining
             && self.contacts.cluster().is_none()
             && !self.contacts.is_bootstrap(&hello.member.address)
-            && facts.clock.uptime_ms() < BOOTSTRAP_HEAD_START_MS
+            && (is_foreign || facts.clock.uptime_ms() < BOOTSTRAP_HEAD_START_MS)
     }
 
     /// This replica has accepted that hello.
@@ -240,7 +244,7 @@ impl Peers {
                 return None;
             } else if joins.is_some_and(|joins| joins.creator.is_some()) {
                 let reason = "another cluster is established; joining it";
-                return Some(Exit::Restart(view.addresses(), reason.into()));
+                return Some(Exit::Restart(Rejoin::through(view), reason.into()));
             } else {
                 return Some(Exit::Stop(Err(FatalError::OtherCluster(address.clone()))));
             }
@@ -258,7 +262,8 @@ impl Peers {
             return false;
         }
         let Some(view) = facts.joined_view() else {
-            return facts.phase == Phase::Joining && hello.purpose == Purpose::Stream;
+            let may_ask = hello.purpose == Purpose::Stream || is_of_greeting_cluster(hello, facts);
+            return facts.phase == Phase::Joining && may_ask;
         };
         hello.view_id.is_some_and(|theirs| theirs.is_ahead_of(&view.id()))
             && view.member(hello.member.id).is_none()
@@ -377,4 +382,9 @@ impl Peers {
     pub(crate) const fn code(&self) -> &JoiningCode {
         &self.code
     }
+}
+
+/// Whether the peer is a member of the cluster whose greeting this replica follows.
+fn is_of_greeting_cluster(hello: &PeerHello, facts: Facts<'_>) -> bool {
+    hello.view_id.is_some_and(|theirs| Some(theirs.cluster) == facts.config.greeted_by)
 }

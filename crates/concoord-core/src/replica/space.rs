@@ -29,21 +29,10 @@ pub(crate) struct StoreState<'a> {
     pub(crate) unstored_bytes: usize,
     /// The bytes of log on disk that incomplete checkpoints have left to the next complete one.
     pub(crate) unsaved_log_bytes: usize,
-    /// The log after the first checkpoint that waits for the worker.
-    pub(crate) log_behind_worker: LogSize,
-    /// The number of items in containers at that checkpoint; `None` if none waits.
-    pub(crate) items_before_log: Option<u64>,
+    /// The bytes of log on disk after the first checkpoint that waits for the worker.
+    pub(crate) backlog_bytes: usize,
     /// Whether a checkpoint is under way that may contain a large record.
     pub(crate) may_save_large_record: bool,
     /// Whether the worker has failed at its last checkpoint.
     pub(crate) is_failing: bool,
-}
-
-/// The size of a part of the log.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct LogSize {
-    /// The memory of the entries, which stands for the size of their changes.
-    pub(crate) entry_bytes: usize,
-    /// The blocks that they take on the disk.
-    pub(crate) disk_bytes: usize,
 }

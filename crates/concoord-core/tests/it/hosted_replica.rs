@@ -269,6 +269,8 @@ fn config(durable: bool) -> Config {
         greeting: Duration::ZERO,
         quotas: QuotaConfig::UNLIMITED,
         keeps_history: false,
+        greeted_by: None,
+        backlog_limit: None,
     }
 }
 

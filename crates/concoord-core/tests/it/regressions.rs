@@ -298,6 +298,77 @@ fn restarted_first_replica_waits_for_greetings_late_in_a_run() {
     }
 }
 
+/// The member whose greeting a first replica follows is killed, and returns with only that replica in `-b`.
+#[test]
+fn restarted_first_replica_joins_although_its_greeter_is_gone() {
+    for seed in seeds(20) {
+        let mut world = World::new(seed);
+        world.same_host = true;
+        cluster(&mut world, 3);
+        world.crash(0, End::Killed);
+        world.run_for(5 * SECOND);
+        world.partition(0, 2);
+        world.start(0, vec![]);
+        let first_id = world.id(0);
+        world.wait_for(20 * SECOND, |world| world.id(0) != first_id);
+        world.crash(1, End::Killed);
+        world.run_for(3 * SECOND);
+        world.start(1, vec![world.address(0)]);
+        world.heal();
+        for node in [0, 1] {
+            world.wait_for(20 * SECOND, |world| world.role(2, node) == Some(Role::Voter));
+        }
+    }
+}
+
+/// Two clusters have had a member at the address of the first replica, and both greet it.
+#[test]
+fn restarted_first_replica_stays_with_the_cluster_that_has_greeted_it_first() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        (world.same_host, world.expects_split_brain) = (true, true);
+        cluster(&mut world, 3);
+        let elsewhere = world.add_node();
+        world.start(elsewhere, vec![]);
+        world.crash(0, End::Killed);
+        world.run_for(5 * SECOND);
+        world.start(0, vec![world.address(elsewhere)]);
+        world.wait_for(20 * SECOND, |world| world.role(elsewhere, 0) == Some(Role::Voter));
+        world.run_for(SECOND);
+        world.crash(0, End::Killed);
+        world.run_for(5 * SECOND);
+
+        world.partition(0, 2);
+        world.partition(0, elsewhere);
+        world.start(0, vec![]);
+        let first_id = world.id(0);
+        world.wait_for(20 * SECOND, |world| world.id(0) != first_id);
+        world.crash(1, End::Killed);
+        world.heal();
+        world.partition(0, 2);
+        world.run_for(5 * SECOND);
+        assert_eq!(world.role(elsewhere, 0), None, "seed {seed}");
+        world.heal();
+        world.wait_for(20 * SECOND, |world| world.role(2, 0) == Some(Role::Voter));
+    }
+}
+
+/// A replica with `-b` waits for that cluster, however long another one greets it.
+#[test]
+fn replica_that_names_a_cluster_joins_no_greeter() {
+    for seed in seeds(5) {
+        let mut world = World::new(seed);
+        world.same_host = true;
+        cluster(&mut world, 2);
+        let elsewhere = world.add_node();
+        world.crash(1, End::Killed);
+        world.run_for(SECOND);
+        world.start(1, vec![world.address(elsewhere)]);
+        world.run_for(10 * SECOND);
+        assert_eq!(world.role(0, 1), None, "seed {seed}");
+    }
+}
+
 /// A cluster greets the address of a killed member, where a replica for another cluster starts.
 #[test]
 fn joining_replica_prefers_its_bootstrap_to_an_earlier_greeting() {

@@ -2,6 +2,7 @@
 
 use concoord::Error;
 use concoord_protocol::value::Value;
+use concoord_protocol::view::Role;
 use concoord_store::StoreError;
 
 use crate::sim::{SECOND, any_end, cluster, recover_and_check, seeds};
@@ -57,19 +58,24 @@ fn data_is_refused_exactly_while_no_running_quorum_has_space() {
     }
 }
 
-/// The disks have 300 MiB free, but with odd seeds the leader has far more.
-fn hosting_replicas(seed: u64) -> World {
+/// The disks have 300 MiB free. All replicas have that limit, but with odd seeds the leader has none.
+fn hosting_replicas(seed: u64, backlog_limit: u64) -> World {
     let mut world = World::new(seed ^ 0xD15C_1000);
     world.durable = true;
     world.hosted = true;
     world.same_host = false;
     world.removes_durable = false;
-    cluster(&mut world, 3);
-    for node in 0..3 {
-        let is_roomy = world.leads(node) && seed % 2 == 1;
-        world.measure_disk(node, if is_roomy { 8 * MUCH } else { 300 << 20 });
+    for _ in 0..3 {
+        let node = world.add_node();
+        if node > 0 || seed.is_multiple_of(2) {
+            world.set_backlog_limit(node, backlog_limit);
+        }
+        world.start(node, if node == 0 { vec![] } else { vec![world.address(0)] });
+        world.wait_for(20 * SECOND, |world| world.role(node, node) == Some(Role::Voter));
+        world.measure_disk(node, 300 << 20);
     }
-    world.run_for(SECOND / 2);
+    world.run_for(SECOND);
+    assert!(world.leads(0), "seed {seed}");
     world
 }
 
@@ -77,16 +83,10 @@ fn mebibyte_item(key: i64) -> Vec<Value> {
     vec![Value::Int(key), Value::Bytes(vec![0; 1 << 20])]
 }
 
-/// Calls a method of the map with the arguments for 0, 1 and so on. Returns the first call that gets no answer
-/// within a second, and its number.
-fn call_until_one_waits(
-    world: &mut World,
-    client: ClientId,
-    method: &str,
-    arguments: fn(i64) -> Vec<Value>,
-) -> (Submitted, i64) {
-    for number in 0..100 {
-        let call = world.submit(client, object(MAP, ""), method, arguments(number));
+/// Puts items of 1 MiB into the map. Returns the first call that gets no answer within a second, and its number.
+fn put_until_one_waits(world: &mut World, client: ClientId) -> (Submitted, i64) {
+    for number in 0..200 {
+        let call = world.submit(client, object(MAP, ""), "put", mebibyte_item(number));
         for _ in 0..50 {
             if world.result(call).is_none() {
                 world.run_for(SECOND / 50);
@@ -101,12 +101,12 @@ fn call_until_one_waits(
 }
 
 #[test]
-fn calls_wait_before_the_changes_behind_hanging_workers_outgrow_the_disks() {
+fn calls_wait_once_the_backlog_of_hanging_workers_exceeds_its_limit() {
     for seed in seeds(4) {
-        let mut world = hosting_replicas(seed);
+        let mut world = hosting_replicas(seed, 37 << 20);
         (0..3).for_each(|node| world.pause_worker(node, true));
         let client = world.client();
-        let (waiting, stored) = call_until_one_waits(&mut world, client, "put", mebibyte_item);
+        let (waiting, stored) = put_until_one_waits(&mut world, client);
         assert!((37..64).contains(&stored), "seed {seed}: {stored} MiB were stored");
         assert!(world.reason(world.leader()).contains("writes and timeouts wait"), "seed {seed}");
 
@@ -126,37 +126,32 @@ fn calls_wait_before_the_changes_behind_hanging_workers_outgrow_the_disks() {
     }
 }
 
+/// The simulated disks don't fill, so half of their free space stays 40 MiB.
 #[test]
-fn tiny_items_behind_hanging_workers_count_with_their_rows() {
-    fn batch(number: i64) -> Vec<Value> {
-        let keys = (number + 1) * 10_000..(number + 2) * 10_000;
-        vec![Value::Map(keys.map(|key| (Value::Int(key), Value::None)).collect())]
-    }
-    for seed in seeds(1) {
-        let mut world = hosting_replicas(seed);
+fn backlog_may_take_half_of_the_free_space() {
+    for seed in seeds(2) {
+        let mut world = hosting_replicas(seed, MUCH);
         for node in 0..3 {
-            world.measure_disk_of_size(node, 64 << 20, 64 << 20);
+            world.measure_disk_of_size(node, 80 << 20, 80 << 20);
             world.pause_worker(node, true);
         }
         world.run_for(SECOND / 2);
         let client = world.client();
-        // These cause the checkpoint that waits.
-        (0..4).for_each(|_| put_mebibyte(&mut world, client, 0));
-        let (_, batches) = call_until_one_waits(&mut world, client, "update", batch);
-        assert!((8..30).contains(&batches), "seed {seed}: {batches} batches were stored");
+        let (_, stored) = put_until_one_waits(&mut world, client);
+        assert!((40..52).contains(&stored), "seed {seed}: {stored} MiB were stored");
     }
 }
 
 #[test]
 fn no_timeout_passes_while_the_log_waits_for_hanging_workers() {
     for seed in seeds(2) {
-        let mut world = hosting_replicas(seed);
+        let mut world = hosting_replicas(seed, 37 << 20);
         (0..3).for_each(|node| world.pause_worker(node, true));
         let consumer = world.client();
         let producer = world.client();
         let timeout = vec![Value::Bool(true), Value::Int(8)];
         let get = world.submit(consumer, object(QUEUE, ""), "get", timeout.clone());
-        call_until_one_waits(&mut world, producer, "put", mebibyte_item);
+        put_until_one_waits(&mut world, producer);
         world.submit(producer, object(QUEUE, ""), "put", vec![Value::Int(7)]);
         world.run_for(9 * SECOND);
         assert!(world.result(get).is_none(), "seed {seed}");
@@ -175,7 +170,7 @@ fn put_mebibyte(world: &mut World, client: ClientId, key: i64) {
 
 #[test]
 fn nothing_is_refused_because_an_object_cannot_be_saved() {
-    let mut world = hosting_replicas(0);
+    let mut world = hosting_replicas(0, u64::MAX);
     world.has_unsaved_object = true;
     let client = world.client();
     (0..130).for_each(|key| put_mebibyte(&mut world, client, key));

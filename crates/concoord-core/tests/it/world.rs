@@ -112,6 +112,7 @@ struct Node {
     served: bool,
     /// Whether the replica is started with `--learner`.
     learner: bool,
+    backlog_limit: Option<u64>,
     /// The protocol versions of the installed release.
     versions: Versions,
     was_asked_to_stop: bool,
@@ -508,12 +509,12 @@ impl World {
                 self.close_connections(node, End::Killed);
                 self.report_death(node);
             }
-            Action::Restart(bootstrap, reason) => {
-                self.trace(node, || format!("restart {bootstrap:?} {reason:?}"));
+            Action::Restart(rejoin, reason) => {
+                self.trace(node, || format!("restart {rejoin:?} {reason:?}"));
                 self.break_streams(node);
                 self.close_connections(node, End::Killed);
-                self.nodes[node].disk.discard(bootstrap.clone());
-                self.start(node, bootstrap);
+                self.nodes[node].disk.discard(rejoin.addresses.clone());
+                self.start_incarnation(node, rejoin);
             }
             Action::Drain(connection) => {
                 self.record("replies delayed");

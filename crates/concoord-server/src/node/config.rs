@@ -93,6 +93,8 @@ pub struct ReplicaConfig {
     pub is_public: Option<watch::Receiver<bool>>,
     /// The space on the disk that new data may not take. The default depends on its size.
     pub disk_margin: Option<u64>,
+    /// The log that may wait for a slow method or save. Little free space lowers this limit.
+    pub backlog_limit: Option<u64>,
     /// The quotas for a cluster that has none. The others follow from this host.
     pub quotas: ChosenQuotas,
     /// Whether it refuses a data folder whose cluster has other members.
@@ -278,6 +280,7 @@ impl ReplicaConfig {
             archive: None,
             is_public: None,
             disk_margin: None,
+            backlog_limit: None,
             quotas: ChosenQuotas::default(),
             stays_alone: false,
             learner: false,

@@ -17,8 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use concoord_core::replica::{Action, Event, Replica};
-use concoord_protocol::address::Address;
+use concoord_core::replica::{Action, Event, Rejoin, Replica};
 use concoord_protocol::code::Code;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
@@ -119,12 +118,12 @@ pub(super) async fn run_incarnations(
     let endpoint = Endpoint::open(listener.into(), &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
-    let mut bootstrap = config.bootstrap.clone();
+    let mut rejoin = Rejoin { addresses: config.bootstrap.clone(), greeted_by: None };
     // Only the first incarnation restores the backup. Later ones join an existing cluster.
     let mut restore = config.restore.take();
     loop {
         let mut driver = tokio::select! {
-            driver = Driver::start(&endpoint, &config, &mut disk, bootstrap, restore.take()) => driver?,
+            driver = Driver::start(&endpoint, &config, &mut disk, rejoin, restore.take()) => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
         let end = driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await;
@@ -134,11 +133,12 @@ pub(super) async fn run_incarnations(
                 driver.monitor.close().await;
                 return reason.map_err(RunError::Stopped);
             }
-            End::Restart(addresses, reason) => {
+            End::Restart(Rejoin { addresses, greeted_by }, reason) => {
                 drop(driver);
                 tracing::warn!("this replica restarts as a new member: {reason}");
                 disk.discard(&addresses)?;
-                bootstrap = [addresses, config.bootstrap.clone()].concat();
+                let addresses = [addresses, config.bootstrap.clone()].concat();
+                rejoin = Rejoin { addresses, greeted_by };
             }
         }
     }
@@ -148,8 +148,8 @@ pub(super) async fn run_incarnations(
 enum End {
     /// The process is done: `Ok` if the replica was stopped, `Err` if it can't continue.
     Stop(Result<String, String>),
-    /// The replica discards its state and joins the cluster again through these addresses.
-    Restart(Vec<Address>, String),
+    /// The replica discards its state and joins the cluster again.
+    Restart(Rejoin, String),
 }
 
 /// One incarnation of the replica. A new one begins when the replica has to join again.

@@ -6,7 +6,7 @@
 //! 3. **Log time** drives the timers and timeouts of objects. Only a leader advances it, by the
 //!    local time that passes, and each entry carries it to the other replicas. So it stands still
 //!    while there is no leader, and a client does not lose a lock to an election. It also stands still
-//!    while small disks make the log wait for a worker, since no lease can be renewed then.
+//!    while the log waits for a worker with too large a backlog, since no lease can be renewed then.
 //!
 //! A leader continues log time where its state machine is. An entry must therefore bring it to the
 //! other replicas from time to time while a timer is set; otherwise a new leader would start far

@@ -3,10 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use concoord_protocol::address::Address;
-
 use crate::error::FatalError;
-use crate::replica::events::StopReason;
+use crate::replica::events::{Rejoin, StopReason};
 use crate::replica::readiness::NotReady;
 
 /// Where a replica is in its life cycle.
@@ -49,7 +47,7 @@ pub(crate) enum Exit {
     /// See [`Action::Stop`](crate::replica::Action::Stop).
     Stop(Result<StopReason, FatalError>),
     /// See [`Action::Restart`](crate::replica::Action::Restart).
-    Restart(Vec<Address>, String),
+    Restart(Rejoin, String),
 }
 
 /// Why a replica leaves in order to join again, with the state of the others.

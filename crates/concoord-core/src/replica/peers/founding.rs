@@ -48,6 +48,7 @@ use concoord_protocol::view::{Member, View, ViewId};
 use tracing::Level;
 
 use crate::replica::base::{Actions, Exit, Facts};
+use crate::replica::events::Rejoin;
 use crate::replica::readiness::list;
 
 /// How long a founder waits for all other founders, which may have data, before a majority is
@@ -180,7 +181,7 @@ impl Founding {
             self.joining_for += facts.config.tick;
             if self.joining_for >= WAIT {
                 let reason = "the creator of the new cluster has not added this replica";
-                return Some(Exit::Restart(Vec::new(), reason.into()));
+                return Some(Exit::Restart(Rejoin::default(), reason.into()));
             }
         } else if self.ticks % REMINDER_TICKS == FIRST_REMINDER_TICK {
             let text = if is_empty_founder(joins, facts) {

@@ -56,7 +56,7 @@ use crate::machine::{CapturedState, Machine, StepResult, TABLE};
 use crate::reconcile::WrittenKeys;
 use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, StoreAction, WorkerAction};
-use crate::replica::space::{LogSize, StoreState};
+use crate::replica::space::StoreState;
 
 /// A checkpoint that is not applied within this time is proposed again.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -118,10 +118,8 @@ struct Open {
     changes: Changes,
     has_worker: bool,
     kind: CheckpointKind,
-    /// The log since the one before.
-    log: LogSize,
-    /// The number of items in containers.
-    items: u64,
+    /// The log since the one before, on disk.
+    log_bytes: usize,
 }
 
 struct Complete {
@@ -156,12 +154,6 @@ struct Schedule {
     largest_record: Option<usize>,
     is_wanted: bool,
     proposed: Option<Duration>,
-}
-
-impl Schedule {
-    const fn log(&self) -> LogSize {
-        LogSize { entry_bytes: self.bytes, disk_bytes: self.disk_bytes }
-    }
 }
 
 /// When checkpoints are made.
@@ -214,11 +206,10 @@ impl Checkpoints {
         kind: CheckpointKind,
         parts: &mut Capturing<'_>,
     ) {
-        let log = self.schedule.log();
+        let log_bytes = self.schedule.disk_bytes;
         self.schedule =
             Schedule { largest_record: self.schedule.largest_record, ..Schedule::default() };
         let (number, has_worker) = (parts.machine.next_number(), parts.machine.has_worker());
-        let items = parts.machine.items();
         let (state, changes) = parts.machine.checkpoint(index);
         self.open.push_back(Open {
             number,
@@ -228,8 +219,7 @@ impl Checkpoints {
             changes,
             has_worker,
             kind,
-            log,
-            items,
+            log_bytes,
         });
         if has_worker {
             self.has_asked_worker = true;
@@ -267,7 +257,7 @@ impl Checkpoints {
         while let Some(open) = self.take_open(number) {
             self.carried.merge(open.changes);
             self.abandoned = Some(open.index);
-            self.unsaved_log_bytes += open.log.disk_bytes;
+            self.unsaved_log_bytes += open.log_bytes;
         }
     }
 
@@ -311,7 +301,7 @@ impl Checkpoints {
         self.unsaved_log_bytes = 0;
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
         let mut bytes: usize = changes.sizes().sum();
-        let mut log_bytes = open.log.disk_bytes;
+        let mut log_bytes = open.log_bytes;
         let Open { index, term, kind, .. } = open;
         let answers = open.state.answers();
         let mut checkpoint =
@@ -446,8 +436,7 @@ impl Checkpoints {
             bytes_since_stored: self.bytes_since_stored(),
             unstored_bytes: self.unstored_bytes(),
             unsaved_log_bytes: self.unsaved_log_bytes,
-            log_behind_worker: self.log_behind_worker(),
-            items_before_log: self.open.front().map(|open| open.items),
+            backlog_bytes: self.backlog_bytes(),
             may_save_large_record: self.may_save_large_record(),
             is_failing,
         }
@@ -496,13 +485,9 @@ impl Checkpoints {
     }
 
     /// Returns the size of the log after the first checkpoint that waits for the worker.
-    fn log_behind_worker(&self) -> LogSize {
-        let mut sum = LogSize::default();
-        for log in self.open.iter().map(|open| open.log).chain([self.schedule.log()]).skip(1) {
-            sum.entry_bytes += log.entry_bytes;
-            sum.disk_bytes += log.disk_bytes;
-        }
-        sum
+    fn backlog_bytes(&self) -> usize {
+        let before_each = self.open.iter().map(|open| open.log_bytes);
+        before_each.chain([self.schedule.disk_bytes]).skip(1).sum()
     }
 
     /// Whether calls have made more changes than the disk should get at once.

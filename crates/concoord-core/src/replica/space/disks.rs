@@ -15,9 +15,10 @@
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
 //! 4. A replica with little free space asks for small checkpoints, and takes no entries while its store lags
 //!    by more than that size. So the log and the changes that are under way fit into the margin.
-//! 5. No checkpoint ends while a method hangs, and a later one gets all changes at once. Once the log or these
-//!    changes need half of the free space, at the leader or at too many others, the leader proposes only the
-//!    verdict on that method. Calls wait, and none is refused. Log time stands still, so no lease ends.
+//! 5. No checkpoint ends while a method hangs, so a *backlog* of log grows. Its limit is half of the space that
+//!    is still free, and so a third of what was free before. The operator may set a lower one. Beyond it, at the
+//!    leader or at too many others, the leader proposes only the verdict on that method. Calls wait, and none is
+//!    refused. Log time stands still, so no lease ends.
 //! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since one of
 //!    them must change the object. They go on, and the *room* in the status warns of the growing log.
 
@@ -47,9 +48,6 @@ const SMALL_COPY_BYTES: u64 = 4 << 20;
 
 /// A page of the store. Deleting a record rewrites one, however large the record is.
 const PAGE_BYTES: u64 = 4096;
-
-/// Approximate size of a row in the store, besides its key and value.
-const ROW_BYTES: u64 = 32;
 
 /// While the store writes a checkpoint, a changed byte may take two bytes of pages in the WAL and two in the store.
 const SPACE_PER_CHANGED_BYTE: u64 = 4;
@@ -101,7 +99,7 @@ impl Disks {
         self.is_log_too_long
     }
 
-    /// Whether the log that waits for this replica's worker is half as long as it may get.
+    /// Whether the log that waits for this replica's worker is too long, or half as long as the disk allows.
     pub(crate) const fn is_own_log_growing(&self) -> bool {
         self.is_own_log_growing
     }
@@ -122,9 +120,11 @@ impl Disks {
     }
 
     fn check_log(&mut self, store: StoreState<'_>, facts: Facts<'_>, actions: &mut Actions) {
-        let bytes = space_behind_worker(store, facts);
-        let is_own_long = self.own.is_some_and(|space| bytes > space.free / 2);
-        self.is_own_log_growing = self.own.is_some_and(|space| bytes > space.free / 4);
+        let backlog = store.backlog_bytes as u64;
+        let disk_limit = self.own.map_or(u64::MAX, |space| space.free / 2);
+        let limit = disk_limit.min(facts.config.backlog_limit.unwrap_or(u64::MAX));
+        let is_own_long = backlog > limit;
+        self.is_own_log_growing = is_own_long || backlog > disk_limit / 2;
         if is_own_long && let Some(leader) = facts.serving_leader().filter(|it| *it != facts.id()) {
             actions.send(leader, PeerMessage::LongLog);
         }
@@ -158,6 +158,10 @@ impl Disks {
             }
             return None;
         }
+        // The command would wait with the calls, and then refuse them for a need that has passed.
+        if self.is_log_too_long {
+            return None;
+        }
         let others = facts.view().voters().filter(|it| it.id != facts.id());
         let others = others.filter(|it| facts.is_reachable(it.id)).map(|voter| {
             // A witness does not know what the cluster refuses, so it reports only a lack of space.
@@ -175,15 +179,6 @@ impl Disks {
         self.proposed = Need { refusing: needed, at: now };
         Some(Command::Disks(needed))
     }
-}
-
-/// Returns the larger of two sizes: the log that waits for the worker, and the space that its changes need.
-fn space_behind_worker(store: StoreState<'_>, facts: Facts<'_>) -> u64 {
-    let log = store.log_behind_worker;
-    // A few bytes of an entry can add an item.
-    let new_items = store.items_before_log.map_or(0, |it| facts.machine.items().saturating_sub(it));
-    let changed = log.entry_bytes as u64 + new_items * ROW_BYTES;
-    (log.disk_bytes as u64).max(SPACE_PER_CHANGED_BYTE * changed)
 }
 
 fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {

@@ -245,6 +245,8 @@ impl Cluster {
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
             keeps_history: false,
+            greeted_by: None,
+            backlog_limit: None,
         };
         node.replica = Some(match recovered {
             Some(recovered) => Replica::recover(config, hosting, recovered).unwrap(),
@@ -378,11 +380,11 @@ impl Cluster {
                 self.print(format_args!("{at} stops: {reason}"));
                 self.kill(at);
             }
-            Action::Restart(bootstrap, reason) => {
+            Action::Restart(rejoin, reason) => {
                 self.print(format_args!("{at} starts again: {reason}"));
                 self.end_process(at);
                 self.node(at).disk = Disk::default();
-                self.start_process(at, bootstrap);
+                self.start_process(at, rejoin.addresses);
             }
             Action::Disconnect(connection) => {
                 let user = self.user(connection);

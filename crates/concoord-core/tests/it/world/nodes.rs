@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_core::error::{FatalError, RestoreError};
-use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Replica};
+use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Rejoin, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::{COMPARE_INTERVAL, DEAD_TIMEOUT};
 use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
@@ -38,6 +38,7 @@ impl World {
             disk: Disk::default(),
             served: false,
             learner: false,
+            backlog_limit: None,
             versions: self.release,
             was_asked_to_stop: false,
             stopped: None,
@@ -52,7 +53,12 @@ impl World {
         newcomer
     }
 
-    pub(crate) fn start(&mut self, node: usize, mut bootstrap: Vec<Address>) {
+    pub(crate) fn start(&mut self, node: usize, bootstrap: Vec<Address>) {
+        self.start_incarnation(node, Rejoin { addresses: bootstrap, greeted_by: None });
+    }
+
+    pub(super) fn start_incarnation(&mut self, node: usize, rejoin: Rejoin) {
+        let Rejoin { addresses: mut bootstrap, greeted_by } = rejoin;
         self.trace(node, || format!("start {bootstrap:?}"));
         let mut id = ReplicaId(self.random.number() | 1);
         let seed = self.random.number();
@@ -90,7 +96,8 @@ impl World {
             ..Member::new(id, slot.address.clone())
         };
         let hosting = self.new_objects(node);
-        let config = self.config(member, bootstrap, seed);
+        let backlog_limit = self.nodes[node].backlog_limit;
+        let config = Config { greeted_by, backlog_limit, ..self.config(member, bootstrap, seed) };
         let slot = &mut self.nodes[node];
         slot.replica = Some(match recovered {
             Some(recovered) => match Replica::recover(config, hosting, recovered) {
@@ -159,6 +166,8 @@ impl World {
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
             keeps_history,
+            greeted_by: None,
+            backlog_limit: None,
         };
         if !self.has_default_timeouts {
             return config;
@@ -230,6 +239,11 @@ impl World {
     /// Starts replicas on that node with `--learner` from now on.
     pub(crate) fn set_learner(&mut self, node: usize) {
         self.nodes[node].learner = true;
+    }
+
+    /// From now on, the node starts its replicas with `--backlog-limit`.
+    pub(crate) fn set_backlog_limit(&mut self, node: usize, bytes: u64) {
+        self.nodes[node].backlog_limit = Some(bytes);
     }
 
     /// Installs another release on a stopped node.

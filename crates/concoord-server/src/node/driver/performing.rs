@@ -71,7 +71,7 @@ impl Driver {
             Action::Note(level, text) => log(level, &text),
             Action::Drain(connection) => self.clients.drain(connection),
             Action::Disconnect(connection) => self.clients.disconnect(connection),
-            Action::Restart(bootstrap, reason) => return Some(End::Restart(bootstrap, reason)),
+            Action::Restart(rejoin, reason) => return Some(End::Restart(rejoin, reason)),
             Action::Stop(Ok(reason)) => return Some(End::Stop(Ok(reason.to_string()))),
             Action::Stop(Err(error)) => return Some(End::Stop(Err(error.to_string()))),
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use concoord_core::format::durable::{Recovered, Snapshot};
-use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Replica};
+use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Rejoin, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use concoord_protocol::view::Member;
@@ -49,7 +49,7 @@ impl Driver {
         endpoint: &Endpoint,
         config: &ReplicaConfig,
         disk: &mut Disk,
-        mut bootstrap: Vec<Address>,
+        Rejoin { addresses: mut bootstrap, greeted_by }: Rejoin,
         backup: Option<Backup>,
     ) -> Result<Self, RunError> {
         let process = own_process().filter(|_| !config.hides_process);
@@ -75,8 +75,8 @@ impl Driver {
             bootstrap.extend_from_slice(&config.founders);
         }
         let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
-        let keeps_history = history.is_some();
-        let core = Config { bootstrap, restore, keeps_history, ..core_config(config, member)? };
+        let core = Config { keeps_history: history.is_some(), ..core_config(config, member)? };
+        let core = Config { bootstrap, greeted_by, restore, ..core };
         let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
         // This comes before the first tick, at which it might continue without the others.
         check_stays_alone(config, disk, &replica)?;
@@ -249,6 +249,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         member,
         bootstrap: Vec::new(),
         founders: config.founders.clone(),
+        greeted_by: None,
         restore: None,
         seed: random()?,
         tick: TICK,
@@ -258,6 +259,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         dead_timeout: config.dead_timeout,
         removes_durable: config.removes_durable,
         snapshot_bytes: config.snapshot_bytes,
+        backlog_limit: config.backlog_limit,
         disk_timeout: DISK_TIMEOUT,
         worker_timeout: config.object.worker.diagnosis_timeout(),
         compare_interval: config.compare_interval,
