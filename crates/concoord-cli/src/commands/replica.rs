@@ -146,8 +146,8 @@ pub(crate) struct Options {
     /// With 0, this disk never makes the cluster refuse data.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk_margin: Option<u64>,
-    /// How much log may wait for a slow method or save before all writes wait [default and maximum
-    /// with -w: a third of the free disk]
+    /// How much log may wait for a slow method or save before all writes wait [default: with -w,
+    /// a third of the free disk, which is also the maximum]
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     backlog_limit: Option<u64>,
     /// How much a new cluster may store [default: half of the free disk; without -w, of the memory]

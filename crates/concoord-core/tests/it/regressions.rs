@@ -353,7 +353,7 @@ fn restarted_first_replica_stays_with_the_cluster_that_has_greeted_it_first() {
     }
 }
 
-/// A replica with `-b` waits for that cluster, however long another one greets it.
+/// A replica with `-b` does not ask to join another cluster that greets it.
 #[test]
 fn replica_that_names_a_cluster_joins_no_greeter() {
     for seed in seeds(5) {
