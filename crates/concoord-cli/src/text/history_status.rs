@@ -39,7 +39,9 @@ pub(crate) fn to_line(histories: &Histories) -> Option<String> {
     let Some(longest) = kept().min_by_key(|it| (is_unread(it), it.complete_from)) else {
         return (!histories.is_empty()).then(|| "history: off".into());
     };
-    let (since, bytes, limit) = (complete_since(longest), longest.bytes, longest.limit);
+    let since = complete_since(longest);
+    let bytes = longest.bytes;
+    let limit = longest.limit;
     let off = match histories.len() - kept().count() {
         0 => String::new(),
         off => format!("; off at {off} of {} replicas", histories.len()),
