@@ -77,7 +77,7 @@ use self::health::{
 };
 use self::membership::Membership;
 use self::peers::Peers;
-use self::requests::{Capacity, Requests};
+use self::requests::{Capacity, QueueProgress, Requests};
 use self::snapshots::{Snapshots, StoreDigest};
 use self::upgrades::{Stage, Upgrades};
 use crate::error::FatalError;
@@ -731,6 +731,17 @@ impl Replica {
         if is_full { Capacity::Verdicts } else { Capacity::Any }
     }
 
+    /// Passes the queued commands and reads to the consensus, or to the leader.
+    fn submit_requests(&mut self) {
+        let capacity = self.capacity();
+        let bytes_max = self.snapshots.unfinished_bytes_max();
+        let parts = &mut self.base.proposing(&mut self.actions);
+        if self.requests.propose(capacity, bytes_max, parts) == QueueProgress::CallsMoved {
+            self.snapshots.disks_mut().note_calls_moved();
+        }
+        self.requests.request_read_index(parts);
+    }
+
     fn advance_snapshots(&mut self) {
         // Other replicas must not install a state that this one is about to discard.
         let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
@@ -752,10 +763,7 @@ impl Replica {
                 return;
             }
             self.release_keep_alives();
-            let capacity = self.capacity();
-            let parts = &mut self.base.proposing(&mut self.actions);
-            self.requests.propose(capacity, self.snapshots.unfinished_bytes_max(), parts);
-            self.requests.request_read_index(parts);
+            self.submit_requests();
             while let Some(output) = self.base.consensus.next_output() {
                 // The disk works while this replica sends and applies.
                 if let Some(persist) = output.persist {

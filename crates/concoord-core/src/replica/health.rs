@@ -44,6 +44,7 @@ use crate::raft::Candidacy;
 use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
 use crate::replica::events::{Action, NamedStep};
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
+use crate::replica::space::disks::OwnNeeds;
 use crate::replica::witness;
 
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
@@ -82,7 +83,7 @@ pub(crate) struct Health {
     fitness: Fitness,
     surroundings: Surroundings,
     /// What the disk has no space for.
-    disk_needs: Refusing,
+    disk_needs: OwnNeeds,
     /// The members that get a pulse in the next turn. Only a turn knows the time.
     pulses_due: Vec<ReplicaId>,
     rate: CallRate,
@@ -190,7 +191,7 @@ impl Health {
     /// Compares this host with the others. Call it at each tick.
     pub(crate) fn compare_hosts(
         &mut self,
-        disk_needs: Refusing,
+        disk_needs: OwnNeeds,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
@@ -203,7 +204,9 @@ impl Health {
     }
 
     fn disk_state(&self, now: Duration) -> DiskState {
-        DiskState { writing: self.unpersisted.age(now), needs: self.disk_needs }
+        // Replicas store the same changes at different times. To avoid a needless handover, judge this disk
+        // without unstored changes, and the others with them.
+        DiskState { writing: self.unpersisted.age(now), needs: self.disk_needs.measured }
     }
 
     /// The disk has confirmed a write, and the consensus knows that.
@@ -250,7 +253,7 @@ impl Health {
             leader: if facts.has_serving_leader() { facts.serving_leader() } else { None },
             committed: facts.consensus.commit_index(),
             write_time: self.fitness.write_time(self.disk_state(facts.now())),
-            disk_needs: self.disk_needs,
+            disk_needs: self.disk_needs.expected,
             worker: if has_worker { Some(self.fitness.worker_pulse(facts)) } else { None },
             agreed_ms: facts.clock.agreed_host_ms(),
         }
@@ -261,7 +264,7 @@ impl Health {
         let failed = age.filter(|age| *age < FAILURE_MEMORY).map(HostFault::FailedWorker);
         let mut unfit = self.fitness.fault().cloned();
         // Equal disks pass this mark to and fro with their checkpoints, so it must not move the role.
-        if self.disk_needs == Refusing::Additions && fitness::has_disk_with_room(facts) {
+        if self.disk_needs.measured == Refusing::Additions && fitness::has_disk_with_room(facts) {
             unfit.get_or_insert(HostFault::FullDisk);
         }
         HostReport {

@@ -25,7 +25,7 @@ impl Replica {
                 is_worker_stuck: health.is_worker_stuck(),
                 stored_index: snapshots.stored_index(),
                 unstored_index: snapshots.unstored_index(),
-                is_disk_nearly_full: snapshots.disks().own_needs() > Refusing::Nothing,
+                is_disk_nearly_full: snapshots.disks().own_needs().expected > Refusing::Nothing,
                 cannot_save: snapshots.failure().is_some(),
                 is_writing: snapshots.is_writing(),
             };

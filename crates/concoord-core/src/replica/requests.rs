@@ -72,7 +72,7 @@ use self::events::waiting::ReaderId;
 use self::gate::Gate;
 use self::pending::{PendingRequests, RequestKey};
 use self::proposal_queue::ProposalQueue;
-pub(crate) use self::proposing::Capacity;
+pub(crate) use self::proposing::{Capacity, QueueProgress};
 use self::reads::delegation::{ClientRead, DelegatedRead, Delegation};
 use self::reads::hosted::HostedReads;
 use self::reads::{ReadKind, Reads};

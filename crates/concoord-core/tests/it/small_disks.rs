@@ -58,9 +58,12 @@ fn data_is_refused_exactly_while_no_running_quorum_has_space() {
     }
 }
 
-/// The disks have 300 MiB free. All replicas have that limit, but with odd seeds the leader has none.
 fn hosting_replicas(seed: u64, backlog_limit: u64) -> World {
-    let mut world = World::new(seed ^ 0xD15C_1000);
+    start_replicas(World::new(seed ^ 0xD15C_1000), seed, backlog_limit)
+}
+
+/// The disks have 300 MiB free. All replicas have that limit, but with odd seeds the leader has none.
+fn start_replicas(mut world: World, seed: u64, backlog_limit: u64) -> World {
     world.durable = true;
     world.hosted = true;
     world.same_host = false;
@@ -140,6 +143,58 @@ fn backlog_may_take_half_of_the_free_space() {
         let (_, stored) = put_until_one_waits(&mut world, client);
         assert!((40..52).contains(&stored), "seed {seed}: {stored} MiB were stored");
     }
+}
+
+/// A comparison is a checkpoint, so the stores would get the backlog before the waiting calls are logged.
+#[test]
+fn backlog_causes_no_comparison_while_no_worker_is_ahead() {
+    for seed in seeds(2) {
+        let mut world = World::new(seed ^ 0xD15C_2000);
+        world.has_default_timeouts = true;
+        let mut world = start_replicas(world, seed, 37 << 20);
+        let comparisons = |world: &World| world.counts().get("worker compared").copied();
+        let before = comparisons(&world);
+        (0..3).for_each(|node| world.pause_worker(node, true));
+        let client = world.client();
+        let (waiting, _) = put_until_one_waits(&mut world, client);
+        (0..3).for_each(|node| world.pause_worker(node, false));
+        world.wait_for_result(waiting).unwrap();
+        assert_eq!(comparisons(&world), before, "seed {seed}");
+    }
+}
+
+#[test]
+fn call_that_has_waited_for_the_backlog_is_logged_before_a_refusal() {
+    for seed in seeds(4) {
+        let mut world = hosting_replicas(seed, 37 << 20);
+        (0..3).for_each(|node| world.pause_worker(node, true));
+        let client = world.client();
+        let (waiting, stored) = put_until_one_waits(&mut world, client);
+        (0..3).for_each(|node| world.measure_disk(node, 200 << 20));
+        let time = world.random.below(SECOND);
+        world.run_for(time);
+        (0..3).for_each(|node| world.pause_worker(node, false));
+        let result = world.wait_for_result(waiting);
+        assert!(result.is_ok(), "seed {seed}: {result:?}");
+
+        world.run_for(SECOND);
+        let later = world.call(client, object(MAP, ""), "put", mebibyte_item(stored + 1));
+        assert!(format!("{later:?}").contains("QuotaError"), "seed {seed}: {later:?}");
+    }
+}
+
+#[test]
+fn leader_keeps_its_role_while_its_store_writes_the_backlog() {
+    let mut world = hosting_replicas(0, 80 << 20);
+    (0..3).for_each(|node| world.pause_worker(node, true));
+    let client = world.client();
+    let (waiting, _) = put_until_one_waits(&mut world, client);
+    let term = world.term();
+    world.store_delays.insert(0, SECOND / 2);
+    (0..3).for_each(|node| world.pause_worker(node, false));
+    world.wait_for_result(waiting).unwrap();
+    world.run_for(3 * SECOND);
+    assert_eq!(world.term(), term, "{}", world.dump());
 }
 
 #[test]

@@ -28,6 +28,14 @@ pub(crate) enum Capacity {
     Verdicts,
 }
 
+/// What an attempt to empty the queue has done for its calls.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum QueueProgress {
+    /// The first ones are proposed or left to the leader, or the queue has none.
+    CallsMoved,
+    CallsWait,
+}
+
 impl Requests {
     /// Proposes the queued commands, or forwards them to the leader. A leader keeps about `bytes_max`
     /// of them under way.
@@ -36,7 +44,7 @@ impl Requests {
         capacity: Capacity,
         bytes_max: usize,
         parts: &mut Proposing<'_>,
-    ) {
+    ) -> QueueProgress {
         self.collects_until = None;
         self.pass_gate(bytes_max, parts);
         match parts.leader {
@@ -46,11 +54,13 @@ impl Requests {
                     parts.actions.send(leader, PeerMessage::Forward(commands));
                 }
                 self.gate.queue_forwarded();
+                QueueProgress::CallsMoved
             }
             Leader::Unknown => {
                 // All open requests stay in `pending`, and are submitted again when there is a leader.
                 self.clear_queue();
                 self.leader = None;
+                QueueProgress::CallsWait
             }
         }
     }
@@ -88,12 +98,17 @@ impl Requests {
     }
 
     /// Proposes the queue as few entries.
-    fn propose_entries(&mut self, capacity: Capacity, bytes_max: usize, parts: &mut Proposing<'_>) {
+    fn propose_entries(
+        &mut self,
+        capacity: Capacity,
+        bytes_max: usize,
+        parts: &mut Proposing<'_>,
+    ) -> QueueProgress {
         // Propose nothing while a change of the members is pending. Otherwise an entry after the
         // removal of a third voter could be committed with the vote of that one. If the leader then
         // dies, the other remaining voter continues alone, without that entry.
         if parts.consensus.is_changing() {
-            return;
+            return QueueProgress::CallsWait;
         }
         let state = parts.machine.state();
         let since = parts.clock.now().saturating_sub(parts.config.session_timeout);
@@ -107,7 +122,7 @@ impl Requests {
             && !self.queue.fills_entry()
         {
             self.collects_until = Some(self.proposed_at + BATCH_DELAY_MAX);
-            return;
+            return QueueProgress::CallsWait;
         }
         let times = parts.clock.entry_times(parts.consensus.term(), state.clock_ms);
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
@@ -160,6 +175,8 @@ impl Requests {
                 gate.large_calls.insert(call.id());
             }
         });
+        let has_moved = capacity == Capacity::Any && (proposed > 0 || empties_queue);
+        if has_moved { QueueProgress::CallsMoved } else { QueueProgress::CallsWait }
     }
 
     /// Takes the commands that may be forwarded now from the queue. They keep their order, so the

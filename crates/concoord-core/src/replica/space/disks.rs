@@ -18,7 +18,8 @@
 //! 5. No checkpoint ends while a method hangs, so a *backlog* of log grows. Its limit is half of the space that
 //!    is still free, and so a third of what was free before. The operator may set a lower one. Beyond it, at the
 //!    leader or at too many others, the leader proposes only the verdict on that method. Calls wait, and none is
-//!    refused. Log time stands still, so no lease ends.
+//!    refused. Log time stands still, so no lease ends. While the stores write the backlog, the disks may look
+//!    full. So the first calls in the leader's queue are logged before a new refusal.
 //! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since one of
 //!    them must change the object. They go on, and the *room* in the status warns of the growing log.
 
@@ -67,9 +68,32 @@ pub(crate) struct Disks {
     proposed: Need,
     /// When other members have last reported that their log is too long.
     long_logs: BTreeMap<ReplicaId, Duration>,
-    is_log_too_long: bool,
+    admission: Admission,
     is_own_log_growing: bool,
-    own_needs: Refusing,
+    own_needs: OwnNeeds,
+    /// Whether calls have moved on since the last tick that could propose a refusal. No further ones may go
+    /// first, or a refusal might never be logged.
+    have_calls_gone_first: bool,
+}
+
+/// What the disk of this replica has no space for.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct OwnNeeds {
+    /// With an estimate for the changes that the store has yet to write.
+    pub(crate) expected: Refusing,
+    /// Without those changes.
+    pub(crate) measured: Refusing,
+}
+
+/// Whether the backlog lets a leader propose calls.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Admission {
+    #[default]
+    Open,
+    /// The log is too long, so calls wait.
+    Closed,
+    /// It was too long, and the calls that have waited are next.
+    Reopening,
 }
 
 /// The refusal that a replica has asked for, and when.
@@ -96,7 +120,15 @@ impl Disks {
 
     /// Whether a leader must keep the rest of the disks for verdicts.
     pub(crate) const fn is_log_too_long(&self) -> bool {
-        self.is_log_too_long
+        matches!(self.admission, Admission::Closed)
+    }
+
+    /// The first calls have left the queue, or it has none.
+    pub(crate) const fn note_calls_moved(&mut self) {
+        if matches!(self.admission, Admission::Reopening) {
+            self.admission = Admission::Open;
+            self.have_calls_gone_first = true;
+        }
     }
 
     /// Whether the log that waits for this replica's worker is too long, or half as long as the disk allows.
@@ -104,8 +136,7 @@ impl Disks {
         self.is_own_log_growing
     }
 
-    /// Returns what the disk of this replica has no space for.
-    pub(crate) const fn own_needs(&self) -> Refusing {
+    pub(crate) const fn own_needs(&self) -> OwnNeeds {
         self.own_needs
     }
 
@@ -117,6 +148,10 @@ impl Disks {
 
     pub(crate) fn status(&self, store: StoreState<'_>) -> Option<DiskStatus> {
         self.own.map(|space| status(space, store))
+    }
+
+    fn needs(&self, store: StoreState<'_>) -> Refusing {
+        self.status(store).map(|it| it.needs).unwrap_or_default()
     }
 
     fn check_log(&mut self, store: StoreState<'_>, facts: Facts<'_>, actions: &mut Actions) {
@@ -131,8 +166,14 @@ impl Disks {
         self.long_logs.retain(|_, at| facts.now() < *at + REPORT_INTERVAL);
         let has_room =
             |id| id == facts.id() || facts.is_reachable(id) && !self.long_logs.contains_key(&id);
-        self.is_log_too_long =
-            is_own_long || !self.long_logs.is_empty() && !facts.view().has_quorum(has_room);
+        if is_own_long || !self.long_logs.is_empty() && !facts.view().has_quorum(has_room) {
+            self.admission = Admission::Closed;
+        } else if self.have_calls_gone_first {
+            self.have_calls_gone_first = false;
+            self.admission = Admission::Open;
+        } else if self.admission == Admission::Closed {
+            self.admission = Admission::Reopening;
+        }
     }
 
     /// Returns the command that a leader must propose, if any. Call it at each tick from version 3 on.
@@ -145,8 +186,9 @@ impl Disks {
         let now = facts.now();
         let present = facts.machine.state().quotas.disks;
         self.check_log(store, facts, actions);
-        let own = self.status(store).map(|it| it.needs).unwrap_or_default();
-        self.own_needs = own;
+        let own = self.needs(store);
+        let measured = self.needs(StoreState { unstored_bytes: 0, ..store });
+        self.own_needs = OwnNeeds { expected: own, measured };
         self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {
             let is_due =
@@ -158,10 +200,6 @@ impl Disks {
             }
             return None;
         }
-        // The command would wait with the calls, and then refuse them for a need that has passed.
-        if self.is_log_too_long {
-            return None;
-        }
         let others = facts.view().voters().filter(|it| it.id != facts.id());
         let others = others.filter(|it| facts.is_reachable(it.id)).map(|voter| {
             // A witness does not know what the cluster refuses, so it reports only a lack of space.
@@ -171,9 +209,14 @@ impl Disks {
         let mut needs = Vec::from_iter(others.chain([own]));
         needs.sort_unstable();
         let needed = *needs.get(facts.view().voters().count() / 2)?;
-        if needed == present
-            || self.proposed.refusing == needed && now < self.proposed.at + PROPOSAL_TIMEOUT
-        {
+        // The command would wait with the calls, and then refuse them for a need that has passed.
+        if self.is_log_too_long() {
+            return None;
+        }
+        let is_delayed = self.admission == Admission::Reopening && needed > present;
+        let is_pending =
+            self.proposed.refusing == needed && now < self.proposed.at + PROPOSAL_TIMEOUT;
+        if needed == present || is_delayed || is_pending {
             return None;
         }
         self.proposed = Need { refusing: needed, at: now };

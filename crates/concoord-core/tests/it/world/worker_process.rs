@@ -169,6 +169,7 @@ impl World {
             }
             ToWorker::Compared(number) => {
                 process.compared = Some(number);
+                self.record("worker compared");
                 None
             }
             ToWorker::Patch(piece) => {

@@ -365,8 +365,9 @@ impl Follower {
         }
         let cause = self.repair_cause(divergence, circumstances, facts);
         self.repair = cause.map(|cause| PlannedRepair { cause, since: None });
-        // Only a comparison shows whether the leader's worker is ahead.
+        // A comparison shows how far this worker lags. It costs a checkpoint of the whole backlog.
         let may_lag = circumstances.strain > Strain::Low
+            && self.source.is_some_and(|source| may_be_ahead(source, facts))
             && self.visit.is_none()
             && !self.is_last_offer_partial;
         let is_proposed = self.proposed_at.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT);
@@ -445,6 +446,13 @@ impl Follower {
             self.give_up(facts, actions);
         }
     }
+}
+
+/// Whether that member's worker may have finished a step that this replica's worker has not.
+fn may_be_ahead(member: ReplicaId, facts: Facts<'_>) -> bool {
+    let applied = facts.consensus.applied_index();
+    let worker = facts.pulses.of(member).and_then(|heard| heard.pulse.worker);
+    worker.is_none_or(|worker| !has_run_until(worker.finished.min(applied), facts))
 }
 
 /// Whether the worker has run all steps up to the entry at that index.
