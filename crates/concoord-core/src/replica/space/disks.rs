@@ -240,7 +240,8 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
     if store.is_failing {
         // This only warns. The log may be far larger than its changes, which then still fit.
         let for_changes = SPACE_PER_CHANGED_BYTE * store.unsaved_log_bytes as u64;
-        room = room.min(space.free.saturating_sub(for_changes));
+        // The log, the history and backups need space while the store writes those changes.
+        room = room.min(space.free.saturating_sub(for_changes + third));
     }
     DiskStatus {
         size: space.size,
