@@ -47,15 +47,22 @@ def builds_of(options: Namespace) -> list[Build]:
     compared = [builds.revision("now", None, options.program)]
     if options.revision:
         compared.append(builds.revision("before", options.revision, options.base_concoord))
-    elif options.compare_every:
-        compared.append(builds.revision("before", None, options.program))
     for build in compared:
         builds.install(build.python, "-m", "pip", "install", "--quiet", "pydantic")
     return compared
 
 
+def _with_comparisons(compared: list[Build], interval: str) -> list[Build]:
+    """Let this checkout compare its copies. The other build, by default the same, never does."""
+    now = compared[0]._replace(options=("--compare-every", interval))
+    before = compared[-1]._replace(name="before", options=("--compare-every", "1000h"))
+    return [now, before]
+
+
 def run(options: Namespace) -> Rows:
     compared = builds_of(options)
+    if options.compare_every:
+        compared = _with_comparisons(compared, options.compare_every)
     for count in options.objects:
         for name in options.classes:
             results: Rounds = {}
@@ -80,14 +87,10 @@ class Shop:
         """Start the replicas, and create the objects."""
         self.name, self._options = build.name, options
         self._classes = "-o", cls, "-o", "concoord.object.jobs.Jobs"
-        self._replica_options = self._classes[2:]
-        if options.compare_every:
-            interval = options.compare_every if build.name == "now" else "1000h"
-            self._replica_options += "--compare-every", interval
         self.cluster: Cluster = stack.enter_context(
             servers.replicas(build, cls, DURABLE, count=0, disk=options.folder)
         )
-        self.cluster.start(cls, options.replicas, *self._replica_options)
+        self.cluster.start(cls, options.replicas, *self._classes[2:])
         for start in range(0, count, PAGE):
             self.cluster.ask("call", "--json", "create_all", [start, min(start + PAGE, count)])
 
