@@ -71,8 +71,8 @@ pub(crate) struct Disks {
     admission: Admission,
     is_own_log_growing: bool,
     own_needs: OwnNeeds,
-    /// Whether calls have moved on since the last tick that could propose a refusal. No further ones may go
-    /// first, or a refusal might never be logged.
+    /// Whether waiting calls have had their turn before a refusal. Then the next tick with a short log may
+    /// propose it, even if the log was too long in between. Otherwise it might never be logged.
     have_calls_gone_first: bool,
 }
 
@@ -94,6 +94,8 @@ enum Admission {
     Closed,
     /// It was too long, and the calls that have waited are next.
     Reopening,
+    /// The same, and a refusal waits for them.
+    DelayingRefusal,
 }
 
 /// The refusal that a replica has asked for, and when.
@@ -125,9 +127,13 @@ impl Disks {
 
     /// The first calls have left the queue, or it has none.
     pub(crate) const fn note_calls_moved(&mut self) {
-        if matches!(self.admission, Admission::Reopening) {
-            self.admission = Admission::Open;
-            self.have_calls_gone_first = true;
+        match self.admission {
+            Admission::Open | Admission::Closed => {}
+            Admission::Reopening => self.admission = Admission::Open,
+            Admission::DelayingRefusal => {
+                self.admission = Admission::Open;
+                self.have_calls_gone_first = true;
+            }
         }
     }
 
@@ -213,10 +219,13 @@ impl Disks {
         if self.is_log_too_long() {
             return None;
         }
-        let is_delayed = self.admission == Admission::Reopening && needed > present;
+        if self.admission != Admission::Open && needed > present {
+            self.admission = Admission::DelayingRefusal;
+            return None;
+        }
         let is_pending =
             self.proposed.refusing == needed && now < self.proposed.at + PROPOSAL_TIMEOUT;
-        if needed == present || is_delayed || is_pending {
+        if needed == present || is_pending {
             return None;
         }
         self.proposed = Need { refusing: needed, at: now };
