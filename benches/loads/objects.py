@@ -53,7 +53,7 @@ def builds_of(options: Namespace) -> list[Build]:
 
 
 def _with_comparisons(compared: list[Build], interval: str) -> list[Build]:
-    """Let this checkout compare its copies. The other build, by default the same, never does."""
+    """Return this checkout with comparisons, and the other revision or this checkout without."""
     now = compared[0]._replace(options=("--compare-every", interval))
     before = compared[-1]._replace(name="before", options=("--compare-every", "1000h"))
     return [now, before]
