@@ -132,6 +132,8 @@ pub(crate) struct World {
     cut: BTreeSet<(usize, usize)>,
     /// Replicas that were told to stop.
     leaving: BTreeSet<ReplicaId>,
+    /// Replicas that may give up their state, since their migration has failed.
+    may_rejoin: BTreeSet<ReplicaId>,
     clients: Vec<Client>,
     connections: BTreeMap<ConnectionId, Connection>,
     list_clients: Vec<ListClient>,
@@ -261,6 +263,7 @@ impl World {
             dialling: BTreeSet::new(),
             cut: BTreeSet::new(),
             leaving: BTreeSet::new(),
+            may_rejoin: BTreeSet::new(),
             clients: Vec::new(),
             connections: BTreeMap::new(),
             list_clients: Vec::new(),

@@ -105,14 +105,18 @@ impl World {
         Some((latest, agreed))
     }
 
+    /// Whether that replica runs, is not paused, and is not about to leave.
+    fn is_dependable(&self, id: ReplicaId) -> bool {
+        let found = self.nodes.iter().position(|node| node.id == id && node.replica.is_some());
+        found.is_some_and(|at| !self.is_paused(at))
+            && !self.leaving.contains(&id)
+            && !self.may_rejoin.contains(&id)
+    }
+
     /// Whether the cluster can lose this replica now without losing acknowledged calls.
     pub(crate) fn can_lose(&self, node: usize) -> bool {
         let Some((view, agreed)) = self.view() else { return false };
         let id = self.nodes[node].id;
-        let awake = |id: ReplicaId| {
-            let found = self.nodes.iter().position(|node| node.id == id && node.replica.is_some());
-            found.is_some_and(|at| !self.is_paused(at)) && !self.leaving.contains(&id)
-        };
         let voters = view.voters().count();
         if view.role(id) != Some(Role::Voter) {
             // The leader may have logged its promotion. Then it is one more dead voter, which matters
@@ -126,9 +130,13 @@ impl World {
         if self.no_deaths_while_cut && !self.cut.is_empty() {
             return false;
         }
-        let left = view.voters().filter(|voter| voter.id != id && awake(voter.id)).count();
+        let left =
+            view.voters().filter(|voter| voter.id != id && self.is_dependable(voter.id)).count();
         // A witness can't continue without a replica that has the object.
-        if !view.voters_with_objects().any(|member| member.id != id && awake(member.id)) {
+        if !view
+            .voters_with_objects()
+            .any(|member| member.id != id && self.is_dependable(member.id))
+        {
             return false;
         }
         // The leader alone may have logged a membership change that is under way.
@@ -147,10 +155,6 @@ impl World {
     /// without it, since it can't prove that the node has committed nothing.
     pub(crate) fn can_lose_disk(&self, node: usize) -> bool {
         let Some((view, agreed)) = self.view() else { return false };
-        let well = |id: ReplicaId| {
-            let found = self.nodes.iter().position(|node| node.id == id && node.replica.is_some());
-            found.is_some_and(|at| !self.is_paused(at)) && !self.leaving.contains(&id)
-        };
         let id = self.nodes[node].id;
         let mut others = view.members.iter().filter(|(member, _)| member.id != id);
         let left = view.voters().filter(|voter| voter.id != id).count();
@@ -164,7 +168,7 @@ impl World {
             && view.voters_with_objects().any(|member| member.id != id)
             && !self.is_up(node)
             && self.is_fully_connected()
-            && others.all(|(member, role)| *role == Role::Voter && well(member.id))
+            && others.all(|(member, role)| *role == Role::Voter && self.is_dependable(member.id))
             && 2 * left > voters
     }
 

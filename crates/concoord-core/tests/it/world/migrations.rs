@@ -8,6 +8,7 @@ use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::message::HostedStep;
 use concoord_protocol::version::Version;
+use concoord_protocol::view::View;
 use concoord_store::{Follower, NamedChanges, StoreError, Table};
 
 use super::hosted_objects::{HostedObjects, StoredTable, TABLE};
@@ -231,11 +232,14 @@ impl World {
             if has_failed || next.is_committed && checkpoints.needs_another(next.checkpoint) {
                 self.fail_migration(node, &mut next);
             }
-        } else if self.random.chance(self.failed_migrations_percent) {
+        } else if self.random.chance(self.failed_migrations_percent)
+            && (self.is_complete() || !self.may_cost_the_quorum(node, &next))
+        {
             self.fail_migration(node, &mut next);
         } else {
             if next.stage != Stage::Dump {
-                next.catch_up(worker.process.objects.records.source()).unwrap();
+                let records = &mut self.nodes[node].worker.process.objects.records;
+                next.catch_up(records.source()).unwrap();
             }
             let id = next.migration.id;
             if next.stage == Stage::Background {
@@ -252,7 +256,17 @@ impl World {
         self.feed_worker(node);
     }
 
+    /// Up to version 3, a replica gives up its state if the migration of a committed upgrade fails. It takes
+    /// five voters to survive that and the loss of another one.
+    fn may_cost_the_quorum(&self, node: usize, next: &NextWorker) -> bool {
+        let is_fragile = |view: View| view.version <= Version::V3 && view.voters().count() < 5;
+        next.is_committed && self.view_of(node).is_some_and(is_fragile)
+    }
+
     fn fail_migration(&mut self, node: usize, next: &mut NextWorker) {
+        if self.may_cost_the_quorum(node, next) {
+            self.may_rejoin.insert(self.nodes[node].id);
+        }
         (next.draft, next.busy_until) = (None, self.now + self.migration_time());
         if next.stage == Stage::Pause {
             next.stage = Stage::Background;
