@@ -463,4 +463,6 @@ pub struct DiskSpace {
     pub left: u64,
     /// How much of that the operator wants to keep.
     pub margin: Option<u64>,
+    /// Whether the last attempt to write a checkpoint has failed for lack of space.
+    pub is_store_waiting: bool,
 }

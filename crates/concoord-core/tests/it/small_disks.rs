@@ -1,10 +1,13 @@
 //! Disks with little free space.
 
 use concoord::Error;
+use concoord_protocol::host::HostFault;
+use concoord_protocol::quota::Refusing;
 use concoord_protocol::value::Value;
 use concoord_protocol::view::Role;
 use concoord_store::StoreError;
 
+use crate::list::LIST;
 use crate::sim::{SECOND, any_end, cluster, recover_and_check, seeds};
 use crate::world::World;
 use crate::world::clients::{ClientId, Submitted, object};
@@ -103,17 +106,34 @@ fn put_until_one_waits(world: &mut World, client: ClientId) -> (Submitted, i64) 
     panic!("no call waits");
 }
 
+fn pause_workers(world: &mut World, is_paused: bool) {
+    (0..3).for_each(|node| world.pause_worker(node, is_paused));
+}
+
+/// All workers hang, and the backlog has reached its limit.
+struct Hang {
+    client: ClientId,
+    waiting: Submitted,
+    /// The number of puts that were answered.
+    stored: i64,
+}
+
+fn hang_until_a_call_waits(world: &mut World) -> Hang {
+    pause_workers(world, true);
+    let client = world.client();
+    let (waiting, stored) = put_until_one_waits(world, client);
+    Hang { client, waiting, stored }
+}
+
 #[test]
 fn calls_wait_once_the_backlog_of_hanging_workers_exceeds_its_limit() {
     for seed in seeds(4) {
         let mut world = hosting_replicas(seed, 37 << 20);
-        (0..3).for_each(|node| world.pause_worker(node, true));
-        let client = world.client();
-        let (waiting, stored) = put_until_one_waits(&mut world, client);
+        let Hang { client, waiting, stored } = hang_until_a_call_waits(&mut world);
         assert!((37..64).contains(&stored), "seed {seed}: {stored} MiB were stored");
         assert!(world.reason(world.leader()).contains("writes and timeouts wait"), "seed {seed}");
 
-        (0..3).for_each(|node| world.pause_worker(node, false));
+        pause_workers(&mut world, false);
         // The stores may have the first checkpoint, or all changes.
         let time = world.random.below(SECOND / 10);
         world.run_for(time);
@@ -147,61 +167,146 @@ fn backlog_may_take_half_of_the_free_space() {
 
 /// A comparison is a checkpoint, so the stores would get the backlog before the waiting calls are logged.
 #[test]
-fn backlog_causes_no_comparison_while_no_worker_is_ahead() {
+fn backlog_causes_a_comparison_only_if_another_worker_is_ahead() {
     for seed in seeds(2) {
         let mut world = World::new(seed ^ 0xD15C_2000);
         world.has_default_timeouts = true;
         let mut world = start_replicas(world, seed, 37 << 20);
         let comparisons = |world: &World| world.counts().get("worker compared").copied();
         let before = comparisons(&world);
-        (0..3).for_each(|node| world.pause_worker(node, true));
-        let client = world.client();
-        let (waiting, _) = put_until_one_waits(&mut world, client);
-        (0..3).for_each(|node| world.pause_worker(node, false));
+        let Hang { client, waiting, .. } = hang_until_a_call_waits(&mut world);
+        pause_workers(&mut world, false);
         world.wait_for_result(waiting).unwrap();
         assert_eq!(comparisons(&world), before, "seed {seed}");
+
+        world.pause_worker(1, true);
+        world.call(client, object(&LIST.class, ""), "append", vec![Value::Int(1)]).unwrap();
+        (0..50).for_each(|key| put_mebibyte(&mut world, client, key));
+        assert!(comparisons(&world) > before, "seed {seed}");
+    }
+}
+
+fn is_refused(result: &Result<Value, Error>) -> bool {
+    matches!(result, Err(Error::Raised(raised)) if raised.name == "QuotaError")
+}
+
+#[test]
+fn after_each_hang_the_waiting_call_is_logged_before_a_refusal() {
+    for seed in seeds(4) {
+        let mut world = hosting_replicas(seed, 37 << 20);
+        for hang in 0..2 {
+            let Hang { client, waiting, stored } = hang_until_a_call_waits(&mut world);
+            (0..3).for_each(|node| world.measure_disk(node, 200 << 20));
+            let time = world.random.below(SECOND);
+            world.run_for(time);
+            pause_workers(&mut world, false);
+            let result = world.wait_for_result(waiting);
+            assert!(result.is_ok(), "seed {seed}, hang {hang}: {result:?}");
+
+            world.run_for(SECOND);
+            let later = world.call(client, object(MAP, ""), "put", mebibyte_item(stored + 1));
+            assert!(is_refused(&later), "seed {seed}, hang {hang}: {later:?}");
+            (0..3).for_each(|node| world.measure_disk(node, 300 << 20));
+            world.run_for(2 * SECOND);
+        }
     }
 }
 
 #[test]
-fn call_that_has_waited_for_the_backlog_is_logged_before_a_refusal() {
-    for seed in seeds(4) {
+fn waiting_calls_are_stored_or_refused_although_the_leader_crashes_after_the_hang() {
+    let mut interrupted = 0;
+    for seed in seeds(8) {
         let mut world = hosting_replicas(seed, 37 << 20);
-        (0..3).for_each(|node| world.pause_worker(node, true));
-        let client = world.client();
-        let (waiting, stored) = put_until_one_waits(&mut world, client);
+        let others = [(); 3].map(|()| world.client());
+        let Hang { client, waiting, stored } = hang_until_a_call_waits(&mut world);
+        let mut calls = vec![waiting];
+        for (other, key) in others.into_iter().zip(1000..) {
+            calls.push(world.submit(other, object(MAP, ""), "put", mebibyte_item(key)));
+        }
         (0..3).for_each(|node| world.measure_disk(node, 200 << 20));
-        let time = world.random.below(SECOND);
+        world.run_for(SECOND / 2);
+        pause_workers(&mut world, false);
+        let time = world.random.below(SECOND / 10);
         world.run_for(time);
-        (0..3).for_each(|node| world.pause_worker(node, false));
-        let result = world.wait_for_result(waiting);
-        assert!(result.is_ok(), "seed {seed}: {result:?}");
+        interrupted += calls.iter().filter(|call| world.result(**call).is_none()).count();
+        let end = any_end(&mut world);
+        world.crash(world.leader(), end);
 
-        world.run_for(SECOND);
-        let later = world.call(client, object(MAP, ""), "put", mebibyte_item(stored + 1));
-        assert!(format!("{later:?}").contains("QuotaError"), "seed {seed}: {later:?}");
+        let mut expected_size = stored;
+        for call in calls {
+            let result = world.wait_for_result(call);
+            assert!(result.is_ok() || is_refused(&result), "seed {seed}: {result:?}");
+            expected_size += i64::from(result.is_ok());
+        }
+        world.run_for(8 * SECOND);
+        let later = world.call(client, object(MAP, ""), "put", mebibyte_item(2000));
+        assert!(is_refused(&later), "seed {seed}: {later:?}");
+        let size = world.call(client, object(MAP, ""), "size", vec![]);
+        assert_eq!(size.unwrap(), Value::Int(expected_size), "seed {seed}");
     }
+    assert!(interrupted > 0);
 }
 
 #[test]
 fn leader_keeps_its_role_while_its_store_writes_the_backlog() {
-    let mut world = hosting_replicas(0, 80 << 20);
-    (0..3).for_each(|node| world.pause_worker(node, true));
-    let client = world.client();
-    let (waiting, _) = put_until_one_waits(&mut world, client);
-    let term = world.term();
-    world.store_delays.insert(0, SECOND / 2);
-    (0..3).for_each(|node| world.pause_worker(node, false));
-    world.wait_for_result(waiting).unwrap();
-    world.run_for(3 * SECOND);
-    assert_eq!(world.term(), term, "{}", world.dump());
+    for seed in seeds(4) {
+        let mut world = hosting_replicas(seed, 80 << 20);
+        let Hang { waiting, .. } = hang_until_a_call_waits(&mut world);
+        let term = world.term();
+        world.store_delays.insert(0, SECOND / 2);
+        pause_workers(&mut world, false);
+        world.wait_for(5 * SECOND, |world| {
+            world.disk_needs(0) == Refusing::Writes && world.disk_needs(1) == Refusing::Nothing
+        });
+        world.run_for(SECOND / 10);
+        assert_eq!(world.host_faults(0), [], "seed {seed}");
+        world.wait_for_result(waiting).unwrap();
+        world.run_for(3 * SECOND);
+        assert_eq!(world.term(), term, "{}", world.dump());
+    }
+}
+
+/// Reports enough free space, so that only the waiting store can cause a fault.
+fn let_store_wait(world: &mut World, node: usize) {
+    world.fill_disk(node);
+    world.measure_disk(node, 300 << 20);
+}
+
+#[test]
+fn leader_hands_over_if_its_store_waits_for_space() {
+    for seed in seeds(4) {
+        let mut world = hosting_replicas(seed, MUCH);
+        let client = world.client();
+        let_store_wait(&mut world, 0);
+        world.wait_for(SECOND, |world| world.leads(1) || world.leads(2));
+        assert_eq!(world.host_faults(0), [HostFault::FullDisk], "seed {seed}");
+        let term = world.term();
+        put_mebibyte(&mut world, client, 0);
+
+        world.free_disk(0);
+        world.measure_disk(0, 300 << 20);
+        world.wait_for(10 * SECOND, |world| world.host_faults(0).is_empty());
+        assert_eq!(world.term(), term, "seed {seed}");
+    }
+}
+
+#[test]
+fn no_disk_is_named_if_all_stores_wait_for_space() {
+    for seed in seeds(4) {
+        let mut world = hosting_replicas(seed, MUCH);
+        (0..3).for_each(|node| let_store_wait(&mut world, node));
+        world.run_for(8 * SECOND);
+        for node in 0..3 {
+            assert!(!world.host_faults(node).contains(&HostFault::FullDisk), "seed {seed}");
+        }
+    }
 }
 
 #[test]
 fn no_timeout_passes_while_the_log_waits_for_hanging_workers() {
     for seed in seeds(2) {
         let mut world = hosting_replicas(seed, 37 << 20);
-        (0..3).for_each(|node| world.pause_worker(node, true));
+        pause_workers(&mut world, true);
         let consumer = world.client();
         let producer = world.client();
         let timeout = vec![Value::Bool(true), Value::Int(8)];
@@ -211,7 +316,7 @@ fn no_timeout_passes_while_the_log_waits_for_hanging_workers() {
         world.run_for(9 * SECOND);
         assert!(world.result(get).is_none(), "seed {seed}");
 
-        (0..3).for_each(|node| world.pause_worker(node, false));
+        pause_workers(&mut world, false);
         assert_eq!(world.wait_for_result(get).unwrap(), Value::Int(7), "seed {seed}");
         let expired = world.call(consumer, object(QUEUE, ""), "get", timeout);
         assert!(matches!(expired, Err(Error::Raised(_))), "seed {seed}: {expired:?}");

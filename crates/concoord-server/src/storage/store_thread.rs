@@ -184,7 +184,7 @@ impl Writer {
             if start >= delete_at {
                 // It takes at most half of the time.
                 let is_busy = self.delete_unused()?;
-                self.measure();
+                self.measure(None);
                 delete_at = Instant::now() + if is_busy { start.elapsed() } else { IDLE_PAUSE };
             }
             if start >= check_at {
@@ -209,7 +209,7 @@ impl Writer {
         let summaries = loop {
             (self.prepare)();
             let committed = self.write(|store| commit(store, checkpoint));
-            self.measure();
+            self.measure(committed.as_ref().err());
             match committed {
                 Err(error @ StoreError::Full(_)) if !std::mem::replace(&mut was_full, true) => {
                     tracing::error!("{error}; the log grows until there is space");
@@ -251,7 +251,7 @@ impl Writer {
     }
 
     /// Refills the reserve, and tells the replica of the space on the disk.
-    fn measure(&self) {
+    fn measure(&self, commit_error: Option<&StoreError>) {
         let Some(reserve) = &self.shared.reserve else { return };
         if self.shared.wal_fills_disk() || self.released.get().elapsed() > RELEASE_PAUSE {
             // The next write reports an error that lasts.
@@ -273,6 +273,7 @@ impl Writer {
             store,
             left,
             margin: self.margin,
+            is_store_waiting: matches!(commit_error, Some(StoreError::Full(_))),
         }));
     }
 }

@@ -76,12 +76,13 @@ pub(crate) struct Disks {
     have_calls_gone_first: bool,
 }
 
-/// What the disk of this replica has no space for.
+/// What the disk of this replica has no space for, as its health sees it. A store that waits for space counts
+/// as a disk without room for writes.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct OwnNeeds {
     /// With an estimate for the changes that the store has yet to write.
     pub(crate) expected: Refusing,
-    /// Without those changes.
+    /// Without that estimate.
     pub(crate) measured: Refusing,
 }
 
@@ -160,6 +161,14 @@ impl Disks {
         self.status(store).map(|it| it.needs).unwrap_or_default()
     }
 
+    fn measured_needs(&self, store: StoreState<'_>) -> Refusing {
+        // The log counts as space that is left, but it shrinks only when the store can be written.
+        if self.own.is_some_and(|space| space.is_store_waiting) {
+            return Refusing::Writes;
+        }
+        self.needs(StoreState { unstored_bytes: 0, ..store })
+    }
+
     fn check_log(&mut self, store: StoreState<'_>, facts: Facts<'_>, actions: &mut Actions) {
         let backlog = store.backlog_bytes as u64;
         let disk_limit = self.own.map_or(u64::MAX, |space| space.free / 2);
@@ -193,8 +202,8 @@ impl Disks {
         let present = facts.machine.state().quotas.disks;
         self.check_log(store, facts, actions);
         let own = self.needs(store);
-        let measured = self.needs(StoreState { unstored_bytes: 0, ..store });
-        self.own_needs = OwnNeeds { expected: own, measured };
+        let measured = self.measured_needs(store);
+        self.own_needs = OwnNeeds { expected: own.max(measured), measured };
         self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
         if !facts.is_established_serving_leader() {
             let is_due =

@@ -534,7 +534,7 @@ impl World {
     }
 
     /// Makes room on the disk again.
-    pub(super) fn free_disk(&mut self, node: usize) {
+    pub(crate) fn free_disk(&mut self, node: usize) {
         if std::mem::take(&mut self.nodes[node].disk.full) && self.is_up(node) {
             self.start_next_write(node);
         }

@@ -6,6 +6,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::difference::Difference;
 use concoord_protocol::host::HostFault;
 use concoord_protocol::message::Answer;
+use concoord_protocol::quota::Refusing;
 use concoord_protocol::view::{ReplicaId, Role, View};
 
 use super::{EPOCH_MS, Node, World};
@@ -237,6 +238,11 @@ impl World {
 
     pub(crate) fn host_faults(&self, node: usize) -> Vec<HostFault> {
         self.nodes[node].replica.as_ref().unwrap().host_report().faults
+    }
+
+    /// What the disk of that node has no space for, with all changes that its store has yet to write.
+    pub(crate) fn disk_needs(&self, node: usize) -> Refusing {
+        self.nodes[node].replica.as_ref().unwrap().disk_status().unwrap().needs
     }
 
     /// How far the last entry of that node is ahead of the right time.

@@ -236,7 +236,8 @@ impl World {
 
     /// As [`World::measure_disk`]. A small disk has a smaller margin.
     pub(crate) fn measure_disk_of_size(&mut self, node: usize, size: u64, free: u64) {
-        let space = DiskSpace { size, free, store: 0, left: free, margin: None };
+        let is_store_waiting = self.nodes[node].disk.full;
+        let space = DiskSpace { size, free, store: 0, left: free, margin: None, is_store_waiting };
         let incarnation = self.nodes[node].incarnation;
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::DiskSpace(space)));
     }
