@@ -132,7 +132,8 @@ pub(crate) struct World {
     cut: BTreeSet<(usize, usize)>,
     /// Replicas that were told to stop.
     leaving: BTreeSet<ReplicaId>,
-    /// Replicas that may give up their state, since their migration has failed.
+    /// Replicas that may give up their state, since their migration has failed. A later success does not
+    /// remove them: they may be leaving already.
     may_rejoin: BTreeSet<ReplicaId>,
     clients: Vec<Client>,
     connections: BTreeMap<ConnectionId, Connection>,
