@@ -67,6 +67,11 @@ impl World {
         slot.replica.as_ref().is_some_and(|replica| replica.status().leader == Some(slot.id))
     }
 
+    pub(crate) fn has_ready_leader(&self) -> bool {
+        let mut replicas = self.nodes.iter().filter_map(|node| node.replica.as_ref());
+        replicas.any(|replica| replica.leads() && replica.status_without_digest().ready)
+    }
+
     pub(crate) fn leader(&self) -> usize {
         self.up().into_iter().find(|node| self.leads(*node)).expect("a running replica leads")
     }
