@@ -194,7 +194,7 @@ pub(crate) fn recover_and_check(world: &mut World) {
     assert!(world.are_clients_done(), "every call is answered in the end\n{}", world.dump());
     world.run_for(2 * SECOND);
     // If the clients were done before a restart, only the next leader commits their last entries again.
-    world.run_until(20 * SECOND, World::has_ready_leader);
+    world.wait_for(20 * SECOND, World::has_ready_leader);
     // Followers learn of the last commit within a tick. With a snapshot every kilobyte, a state
     // with sets has checkpoints almost all the time, so it may take a while until all replicas have
     // converged.

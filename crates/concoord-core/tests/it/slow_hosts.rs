@@ -102,6 +102,24 @@ fn names(world: &World, node: usize) -> Vec<&'static str> {
     world.host_faults(node).iter().map(HostFault::name).collect()
 }
 
+/// Runs for this time, in which the leader must keep its role, unless its worker really is slow. That is
+/// rare, but each worker has its own random pauses, and they can add up.
+fn run_without_needless_handover(world: &mut World, time: Time) {
+    let end = world.now + time;
+    let leader = world.leader();
+    let term = world.term();
+    world.run_until(time, |world| world.term() != term);
+    if world.term() == term {
+        return;
+    }
+    assert!(names(world, leader).contains(&"slow_worker"), "{:?}", world.notes);
+    let step_times = [0, 1, 2].map(|node| world.recent_step_time(node, 4 * SECOND));
+    let shortest = *step_times.iter().min().unwrap();
+    assert!(step_times[leader] > 2 * shortest, "{step_times:?}\n{:?}", world.notes);
+    world.run_for(end - world.now);
+    assert_eq!(world.term(), term + 1, "{:?}", world.notes);
+}
+
 fn end_faults(world: &mut World) {
     world.slowness.clear();
     world.write_times.clear();
@@ -127,14 +145,15 @@ pub(crate) fn fault_and_death(seed: u64) -> World {
     world.run_for(SECOND);
 
     let start = world.now;
-    let term = world.term();
     fault.cause(&mut world, node);
     let time = world.random.within(&(9 * SECOND..12 * SECOND));
-    world.run_for(time);
     match fault {
-        Fault::Worker | Fault::Disk => assert!(!world.leads(node), "{}", world.dump()),
-        Fault::Link | Fault::Clock => assert_eq!(world.term(), term),
-        Fault::LargePackets => {}
+        Fault::Worker | Fault::Disk => {
+            world.run_for(time);
+            assert!(!world.leads(node), "{}", world.dump());
+        }
+        Fault::Link | Fault::Clock => run_without_needless_handover(&mut world, time),
+        Fault::LargePackets => world.run_for(time),
     }
     assert!(longest_pause(&world, start) < 5 * SECOND, "{fault:?}\n{}", world.dump());
 
@@ -165,7 +184,6 @@ fn role_stays_if_all_hosts_are_equally_fast_or_slow() {
 
 pub(crate) fn equal_hosts(seed: u64) -> World {
     let mut world = three_hosts(seed);
-    let term = world.term();
     for node in 0..3 {
         match seed % 4 {
             0 => {}
@@ -176,8 +194,8 @@ pub(crate) fn equal_hosts(seed: u64) -> World {
     }
     world.padding = if seed % 4 == 3 { 50_000 } else { 0 };
     (0..6).for_each(|_| world.add_client(1_000_000));
-    world.run_for(if seed.is_multiple_of(4) { 6 } else { 20 } * SECOND);
-    assert_eq!(world.term(), term, "{:?}", world.notes);
+    let seconds = if seed.is_multiple_of(4) { 6 } else { 20 };
+    run_without_needless_handover(&mut world, seconds * SECOND);
     end_faults(&mut world);
     world
 }

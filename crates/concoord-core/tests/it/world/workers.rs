@@ -55,8 +55,14 @@ pub(super) struct Worker {
     starts_at: Time,
     /// The time of steps that the replica has no report of.
     step_time: Time,
+    timed_steps: Vec<TimedStep>,
     is_scheduled: bool,
     is_paused: bool,
+}
+
+struct TimedStep {
+    started_at: Time,
+    taken: Time,
 }
 
 /// The file with the last partial checkpoint.
@@ -214,11 +220,19 @@ impl World {
             let time = 20 + self.random.below(if slow { 200_000 } else { 1_000 });
             // The rare pauses stay as they are.
             let slowness = if slow { 1 } else { self.slowness.get(&node).copied().unwrap_or(1) };
+            let taken = time * slowness;
             if worker.next_step().is_some() {
-                worker.step_time += time * slowness;
+                worker.step_time += taken;
+                worker.timed_steps.push(TimedStep { started_at: self.now, taken });
             }
-            self.schedule(self.now + time * slowness, SimEvent::Work(node, incarnation));
+            self.schedule(self.now + taken, SimEvent::Work(node, incarnation));
         }
+    }
+
+    /// Returns the time that a worker has taken for the steps that it began within the last `period`.
+    pub(crate) fn recent_step_time(&self, node: usize, period: Time) -> Time {
+        let steps = self.nodes[node].worker.timed_steps.iter();
+        steps.filter(|step| step.started_at + period >= self.now).map(|step| step.taken).sum()
     }
 
     /// Lets the process make progress, or crash.
