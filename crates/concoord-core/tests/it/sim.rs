@@ -193,8 +193,9 @@ pub(crate) fn recover_and_check(world: &mut World) {
     world.run_until(90 * SECOND, World::are_clients_done);
     assert!(world.are_clients_done(), "every call is answered in the end\n{}", world.dump());
     world.run_for(2 * SECOND);
-    // If the clients were done before a restart, only the next leader commits their last entries again.
-    world.wait_for(20 * SECOND, World::has_ready_leader);
+    // Until there is a leader, a restarted replica may not know that its last entries were committed.
+    world.run_until(20 * SECOND, World::has_ready_leader);
+    assert!(world.has_ready_leader(), "a leader is ready in the end\n{}", world.dump());
     // Followers learn of the last commit within a tick. With a snapshot every kilobyte, a state
     // with sets has checkpoints almost all the time, so it may take a while until all replicas have
     // converged.

@@ -8,6 +8,7 @@ use crate::list::LIST;
 use crate::sim::{SECOND, cluster, for_seeds, recover_and_check, restart_all, seeds};
 use crate::world::clients::{ClientId, object};
 use crate::world::disk::End;
+use crate::world::workers::RecentSteps;
 use crate::world::{Link, Time, World};
 
 const DAY_MS: i64 = 86_400_000;
@@ -102,8 +103,8 @@ fn names(world: &World, node: usize) -> Vec<&'static str> {
     world.host_faults(node).iter().map(HostFault::name).collect()
 }
 
-/// Runs for this time, in which the leader must keep its role, unless its worker really is slow. That is
-/// rare, but each worker has its own random pauses, and they can add up.
+/// Runs for this time, in which the leader must keep its role. One handover is allowed if the random pauses
+/// of the leader's worker have added up and made it slow.
 fn run_without_needless_handover(world: &mut World, time: Time) {
     let end = world.now + time;
     let leader = world.leader();
@@ -113,11 +114,23 @@ fn run_without_needless_handover(world: &mut World, time: Time) {
         return;
     }
     assert!(names(world, leader).contains(&"slow_worker"), "{:?}", world.notes);
-    let step_times = [0, 1, 2].map(|node| world.recent_step_time(node, 4 * SECOND));
-    let shortest = *step_times.iter().min().unwrap();
-    assert!(step_times[leader] > 2 * shortest, "{step_times:?}\n{:?}", world.notes);
+    assert_worker_is_slow(world, leader);
+    world.record("leadership transferred for random pauses");
     world.run_for(end - world.now);
+    world.wait_for(SECOND, World::has_ready_leader);
+    assert!(!world.leads(leader), "{:?}", world.notes);
     assert_eq!(world.term(), term + 1, "{:?}", world.notes);
+}
+
+/// Checks the product's rule with the simulator's own figures: the worker is busy for half of its time, and
+/// takes three times as long for a step as another worker.
+fn assert_worker_is_slow(world: &World, node: usize) {
+    // The product averages over two seconds, and then waits for two more.
+    let period = 4 * SECOND;
+    let all = [0, 1, 2].map(|node| world.recent_steps(node, period));
+    let shortest = all.iter().filter_map(RecentSteps::mean_time).min().unwrap();
+    assert!(all[node].time >= period / 2, "{all:?}\n{:?}", world.notes);
+    assert!(all[node].mean_time().unwrap() >= 3 * shortest, "{all:?}\n{:?}", world.notes);
 }
 
 fn end_faults(world: &mut World) {

@@ -19,7 +19,7 @@ mod store_file;
 pub(crate) mod stores;
 pub(crate) mod unit_times;
 mod worker_process;
-mod workers;
+pub(crate) mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -406,6 +406,14 @@ mod tests {
     }
 
     #[test]
+    fn heavy_load_is_a_fault_after_two_seconds() {
+        let heavy = Load { stepping: 0.5, waiting: 0.0, ..LIGHT };
+        let excess = &mut Excess::default();
+        assert!(!run(excess, 0..2, Some(&heavy), true));
+        assert!(run(excess, 2..3, Some(&heavy), true));
+    }
+
+    #[test]
     fn short_periods_of_light_load_do_not_add_up() {
         let excess = &mut Excess::default();
         assert!(!run(excess, 0..8, Some(&LIGHT), true));

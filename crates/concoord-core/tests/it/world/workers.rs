@@ -65,6 +65,18 @@ struct TimedStep {
     taken: Time,
 }
 
+#[derive(Debug)]
+pub(crate) struct RecentSteps {
+    count: u64,
+    pub(crate) time: Time,
+}
+
+impl RecentSteps {
+    pub(crate) fn mean_time(&self) -> Option<Time> {
+        self.time.checked_div(self.count)
+    }
+}
+
 /// The file with the last partial checkpoint.
 #[derive(Clone, Default)]
 pub(super) struct PartialFile(Rc<RefCell<Option<Arc<PartialChanges>>>>);
@@ -229,10 +241,12 @@ impl World {
         }
     }
 
-    /// Returns the time that a worker has taken for the steps that it began within the last `period`.
-    pub(crate) fn recent_step_time(&self, node: usize, period: Time) -> Time {
+    /// Returns the steps that a worker has begun within the last `period`.
+    pub(crate) fn recent_steps(&self, node: usize, period: Time) -> RecentSteps {
         let steps = self.nodes[node].worker.timed_steps.iter();
-        steps.filter(|step| step.started_at + period >= self.now).map(|step| step.taken).sum()
+        let recent = steps.filter(|step| step.started_at + period >= self.now);
+        let count = recent.clone().count() as u64;
+        RecentSteps { count, time: recent.map(|step| step.taken).sum() }
     }
 
     /// Lets the process make progress, or crash.
