@@ -14,7 +14,6 @@ from support.raw_client import RawClient
 
 import concoord
 from concoord import standin
-from concoord._concoord import IS_PORTABLE
 from concoord.exception import ConcoordWarning
 from concoord.proxy import AtomicReference, Map, PriorityQueue, Queue
 
@@ -139,7 +138,6 @@ def test_commands_history_and_events_have_the_offset(site, session, post, reques
         assert concoord.encode(NOON) == concoord.encode(FIXED)
 
 
-@pytest.mark.skipif(IS_PORTABLE, reason="it needs the abstract socket of Linux")
 @pytest.mark.parametrize("version", [1, 2, 3])
 def test_client_of_an_earlier_release_gets_no_zone_and_no_warning(site, session, version):
     post = concoord.proxy_for(Post)(session=session, name=f"for {version}")

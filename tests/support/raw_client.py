@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
 
+from concoord._concoord import IS_PORTABLE
 from support.frames import Reader, arguments, frame, text, varint
 
 PREAMBLE = b"\xc0\xcdcncrd\x02"
@@ -17,13 +19,18 @@ RETURNED = 0
 RAISED = 1
 
 
+def socket_name(address: str) -> str:
+    """Return the name at which clients look for the Unix socket of a replica."""
+    return f"/tmp/concoord-{os.geteuid()}/{address}" if IS_PORTABLE else f"\0concoord/{address}"
+
+
 class RawClient:
     """A session at a replica of this host and user."""
 
     def __init__(self, address: str, version: int) -> None:
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.settimeout(30)
-        self._socket.connect(f"\0concoord/{address}")
+        self._socket.connect(socket_name(address))
         # A client without a class, a session, a password and an origin.
         hello = bytes(3 + 32 + 5) + bytes([1, version])
         self._socket.sendall(NO_TOKEN + PREAMBLE + frame(hello))

@@ -11,19 +11,19 @@ import threading
 from concoord._concoord import IS_PORTABLE, decode, encode
 from concoord._interface import interface_of
 from support.frames import Reader, frame, text, varint
+from support.raw_client import socket_name
 
 NO_SUCH_METHOD = 4
 
 
-def _socket_name(address: str) -> str:
-    """Return a free name at which clients look for the Unix socket of a replica."""
-    if not IS_PORTABLE:
-        return f"\0concoord/{address}"
-    path = f"/tmp/concoord-{os.geteuid()}/{address}"
-    os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
-    with contextlib.suppress(FileNotFoundError):
-        os.remove(path)
-    return path
+def _free_socket_name(address: str) -> str:
+    """Return the name of a replica's Unix socket, after removing an old file with that name."""
+    name = socket_name(address)
+    if IS_PORTABLE:
+        os.makedirs(os.path.dirname(name), mode=0o700, exist_ok=True)
+        with contextlib.suppress(FileNotFoundError):
+            os.remove(name)
+    return name
 
 
 class ScriptedReplica:
@@ -38,7 +38,7 @@ class ScriptedReplica:
         self._reserved = socket.create_server(("127.0.0.1", 0))
         self.port = self._reserved.getsockname()[1]
         self.address = f"127.0.0.1:{self.port}"
-        self.listener = socket.create_server(_socket_name(self.address), family=socket.AF_UNIX)
+        self.listener = socket.create_server(_free_socket_name(self.address), family=socket.AF_UNIX)
         self._connections: list[socket.socket] = []
         self._threads = [threading.Thread(target=self._accept)]
         self._threads[0].start()
