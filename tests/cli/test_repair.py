@@ -208,5 +208,6 @@ def test_point_with_the_code_of_a_release_that_was_rolled_back(bank):
 
 
 def test_repair_needs_a_time_in_the_past(bank):
+    bank.archived()
     assert "before the damage" in bank.repair("Account", "a").stderr
     assert "in the future" in bank.repair("Account", "a", "--at=9000-01-01").stderr
