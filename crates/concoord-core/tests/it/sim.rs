@@ -195,7 +195,14 @@ pub(crate) fn recover_and_check(world: &mut World) {
     world.run_for(2 * SECOND);
     // Until there is a leader, a restarted replica may not know that its last entries were committed.
     world.run_until(20 * SECOND, World::has_ready_leader);
-    assert!(world.has_ready_leader(), "a leader is ready in the end\n{}", world.dump());
+    if !world.has_ready_leader() {
+        assert!(
+            world.has_lost_quorum_by_removal(),
+            "a leader is ready in the end\n{}",
+            world.dump()
+        );
+        world.record("quorum lost by a removal");
+    }
     // Followers learn of the last commit within a tick. With a snapshot every kilobyte, a state
     // with sets has checkpoints almost all the time, so it may take a while until all replicas have
     // converged.
