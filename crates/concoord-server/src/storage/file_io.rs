@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,7 @@ use concoord_core::format::wal::BLOCK;
 use concoord_os::{open_direct, preallocate};
 use rustix::io::Errno;
 
-/// Bytes that are written at a time when a segment is filled with zeros.
+/// Bytes that are written at a time when a file is filled with zeros.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Capacity above which a [`Buffer`] frees its memory before it is used again.
@@ -103,6 +104,16 @@ pub(crate) fn free_bytes(folder: &Path) -> io::Result<u64> {
     Ok(size_and_free(folder)?.1)
 }
 
+/// Fills that part of the file with zeros, in large writes.
+pub(super) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
+    let zeros = vec![0; PIECE_BYTES];
+    for at in range.clone().step_by(PIECE_BYTES) {
+        let left = usize::try_from(range.end - at).unwrap_or(usize::MAX);
+        file.write_all_at(zeros.get(..left).unwrap_or(&zeros), at)?;
+    }
+    Ok(())
+}
+
 pub(super) fn size_and_free(folder: &Path) -> io::Result<(u64, u64)> {
     let existing = folder.ancestors().find(|it| it.exists()).unwrap_or_else(|| Path::new("."));
     let disk = rustix::fs::statvfs(existing)?;
@@ -135,15 +146,7 @@ impl Segment {
             maybe_fail("preallocate", Kind::Segment)?;
             // Where this does nothing, the zeros below allocate the space.
             preallocate(file, bytes)?;
-            let zeros = vec![0; PIECE_BYTES];
-            let mut at = 0;
-            while at < bytes {
-                let piece =
-                    usize::try_from(bytes - at).map_or(PIECE_BYTES, |left| left.min(PIECE_BYTES));
-                file.write_all_at(zeros.get(..piece).unwrap_or(&zeros), at)?;
-                at += piece as u64;
-            }
-            Ok(())
+            write_zeros(file, 0..bytes)
         })
     }
 

@@ -1,7 +1,7 @@
 //! Space that a replica keeps for itself, in case other files fill its disk.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use concoord_os::preallocate;
 use rustix::process::{Resource, getrlimit};
 
-use super::file_io::size_and_free;
+use super::file_io::{size_and_free, write_zeros};
 
 /// Enough for two segments of the log and a transaction. A small disk gives an eighth of itself.
 const BYTES_MAX: u64 = 64 << 20;
@@ -104,8 +104,7 @@ impl Reserve {
 
 /// Grows the file to `bytes`. Where the system can't preallocate, this writes zeros, which
 /// makes each loan slower and gives other programs more time to take the space.
-fn allocate(mut file: &File, bytes: u64) -> io::Result<()> {
+fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     preallocate(file, bytes)?;
-    let missing = bytes.saturating_sub(file.seek(SeekFrom::End(0))?);
-    io::copy(&mut io::repeat(0).take(missing), &mut file).map(drop)
+    write_zeros(file, file.metadata()?.len()..bytes)
 }
