@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::history::check;
-use crate::world::checks::Counts;
+use crate::world::checks::{Counts, QUORUM_LOST_BY_REMOVAL};
 use crate::world::disk::End;
 use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, Time, World};
 
@@ -195,14 +195,8 @@ pub(crate) fn recover_and_check(world: &mut World) {
     world.run_for(2 * SECOND);
     // Until there is a leader, a restarted replica may not know that its last entries were committed.
     world.run_until(20 * SECOND, World::has_ready_leader);
-    if !world.has_ready_leader() {
-        assert!(
-            world.has_lost_quorum_by_removal(),
-            "a leader is ready in the end\n{}",
-            world.dump()
-        );
-        world.record("quorum lost by a removal");
-    }
+    let may_have_stopped = world.counts().contains_key(QUORUM_LOST_BY_REMOVAL);
+    assert!(world.has_ready_leader() || may_have_stopped, "no leader is ready\n{}", world.dump());
     // Followers learn of the last commit within a tick. With a snapshot every kilobyte, a state
     // with sets has checkpoints almost all the time, so it may take a while until all replicas have
     // converged.

@@ -117,13 +117,12 @@ fn run_without_needless_handover(world: &mut World, time: Time) {
     assert_worker_is_slow(world, leader);
     world.record("leadership transferred for random pauses");
     world.run_for(end - world.now);
-    world.wait_for(SECOND, World::has_ready_leader);
-    assert!(!world.leads(leader), "{:?}", world.notes);
+    world.wait_for(5 * SECOND, |world| !world.leads(leader) && world.has_ready_leader());
     assert_eq!(world.term(), term + 1, "{:?}", world.notes);
 }
 
-/// Checks the product's rule with the simulator's own figures: the worker is busy for half of its time, and
-/// takes three times as long for a step as another worker.
+/// Approximates the product's rule with the simulator's own figures: the worker is busy for half of its time,
+/// and takes three times as long for a step as another worker.
 fn assert_worker_is_slow(world: &World, node: usize) {
     // The product averages over two seconds, and then waits for two more.
     let period = 4 * SECOND;

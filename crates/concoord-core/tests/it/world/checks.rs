@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use concoord_core::replica::{Action, Replica};
 use concoord_protocol::call::Outcome;
 use concoord_protocol::message::Answer;
-use concoord_protocol::view::{ClusterId, ReplicaId, View};
+use concoord_protocol::view::{ClusterId, RemovalReason, ReplicaId, Role, View};
 use concoord_store::Summaries;
 
 use super::World;
@@ -13,6 +13,9 @@ use super::World;
 /// Entries between two comparisons of digests. Computing a digest takes time proportional to the
 /// size of the object.
 const DIGEST_EVERY: u64 = 5;
+
+/// The event after which a cluster may stay without a leader.
+pub(crate) const QUORUM_LOST_BY_REMOVAL: &str = "quorum lost by a removal";
 
 /// How often each kind of event happened.
 pub(crate) type Counts = BTreeMap<&'static str, u64>;
@@ -179,11 +182,25 @@ impl World {
             if slot.is_some_and(|slot| !self.leaving.contains(&slot.id)) {
                 self.record("removed for silence");
             }
+            if self.ends_quorum(&before, view) {
+                self.record(QUORUM_LOST_BY_REMOVAL);
+            }
         } else if before.members.len() < view.members.len() {
             self.record("joined");
         } else if before.voters().count() < view.voters().count() {
             self.record("promoted");
         }
+    }
+
+    /// Whether this is the removal of a silent voter whose vote the others need, since one of them has died
+    /// meanwhile and had no disk.
+    fn ends_quorum(&self, before: &View, view: &View) -> bool {
+        let is_up = |id| self.nodes.iter().any(|node| node.id == id && node.replica.is_some());
+        let left = view.voters().filter(|voter| voter.durable || is_up(voter.id)).count();
+        let has_removed_silent_voter = view.removed.first().is_some_and(|last| {
+            last.reason == RemovalReason::Silent && before.role(last.id) == Some(Role::Voter)
+        });
+        has_removed_silent_voter && 2 * left == view.voters().count()
     }
 
     /// Checks a node after each of its turns.

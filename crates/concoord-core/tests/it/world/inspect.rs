@@ -7,7 +7,7 @@ use concoord_protocol::difference::Difference;
 use concoord_protocol::host::HostFault;
 use concoord_protocol::message::Answer;
 use concoord_protocol::quota::Refusing;
-use concoord_protocol::view::{RemovalReason, ReplicaId, Role, View};
+use concoord_protocol::view::{ReplicaId, Role, View};
 
 use super::{EPOCH_MS, Node, World};
 
@@ -109,18 +109,6 @@ impl World {
         let latest = views.iter().max_by_key(|view| (view.recovery_epoch, view.number))?.clone();
         let agreed = views.iter().all(|view| *view == latest);
         Some((latest, agreed))
-    }
-
-    /// Whether the running voters lack a quorum only because a silent one was removed. That happens if it
-    /// returns and commits its own removal after another voter has died.
-    pub(crate) fn has_lost_quorum_by_removal(&self) -> bool {
-        let Some((view, _)) = self.view() else { return false };
-        let is_up = |id| self.nodes.iter().any(|node| node.id == id && node.replica.is_some());
-        let voters = view.voters().count();
-        let running = view.voters().filter(|voter| is_up(voter.id)).count();
-        let has_removed_silent =
-            view.removed.first().is_some_and(|last| last.reason == RemovalReason::Silent);
-        has_removed_silent && 2 * running == voters
     }
 
     /// Whether that replica runs, is not paused, and is not about to leave.
