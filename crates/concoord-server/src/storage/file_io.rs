@@ -104,7 +104,13 @@ pub(crate) fn free_bytes(folder: &Path) -> io::Result<u64> {
     Ok(size_and_free(folder)?.1)
 }
 
-/// Fills that part of the file with zeros, in large writes.
+pub(super) fn size_and_free(folder: &Path) -> io::Result<(u64, u64)> {
+    let existing = folder.ancestors().find(|it| it.exists()).unwrap_or_else(|| Path::new("."));
+    let disk = rustix::fs::statvfs(existing)?;
+    Ok((disk.f_blocks.saturating_mul(disk.f_frsize), disk.f_bavail.saturating_mul(disk.f_frsize)))
+}
+
+/// Fills `range` of the file with zeros, in large writes.
 pub(super) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
     let zeros = vec![0; PIECE_BYTES];
     for at in range.clone().step_by(PIECE_BYTES) {
@@ -112,12 +118,6 @@ pub(super) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
         file.write_all_at(zeros.get(..left).unwrap_or(&zeros), at)?;
     }
     Ok(())
-}
-
-pub(super) fn size_and_free(folder: &Path) -> io::Result<(u64, u64)> {
-    let existing = folder.ancestors().find(|it| it.exists()).unwrap_or_else(|| Path::new("."));
-    let disk = rustix::fs::statvfs(existing)?;
-    Ok((disk.f_blocks.saturating_mul(disk.f_frsize), disk.f_bavail.saturating_mul(disk.f_frsize)))
 }
 
 /// Deletes a file. It may not exist.
