@@ -1,6 +1,7 @@
 //! The thread that writes the log.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -244,9 +245,7 @@ impl LogWriter {
             return Ok(false);
         }
         self.identity.used = true;
-        self.folder
-            .write_identity(&self.identity)
-            .map_err(|error| format!("identity can't be written: {error}"))?;
+        self.write_with_space("identity", |this| this.folder.write_identity(&this.identity))?;
         Ok(true)
     }
 
@@ -301,20 +300,31 @@ impl LogWriter {
     fn write(&mut self, records: &[Record]) -> Result<(), String> {
         let to = self.buffer.clear(self.writer.size(records));
         let at = self.writer.write(records, to);
-        let segment = self.current.as_ref().expect("a segment has begun");
-        let write =
-            || self.folder.reserve.lend(is_full, || segment.write(self.buffer.filled(), at.offset));
-        let mut written = write();
         // A file system that copies on write needs space even for this. The same bytes can be written again.
+        self.write_with_space(format_args!("{at},"), |this| {
+            let segment = this.current.as_ref().expect("a segment has begun");
+            segment.write(this.buffer.filled(), at.offset)
+        })
+    }
+
+    /// Runs `write`, if necessary with the space of the reserve, and repeats it while the disk is full.
+    fn write_with_space(
+        &mut self,
+        what: impl Display,
+        write: impl Fn(&Self) -> io::Result<()>,
+    ) -> Result<(), String> {
+        let attempt = |this: &Self| this.folder.reserve.lend(is_full, || write(this));
+        let describe = |error: &io::Error| format!("{what} can't be written: {error}");
+        let mut written = attempt(self);
         if let Some(error) = written.as_ref().err().filter(|error| is_full(error)) {
-            self.report(StorageEvent::Full(format!("{at}, can't be written: {error}")));
+            self.report(StorageEvent::Full(describe(error)));
             self.is_full = true;
             while written.as_ref().is_err_and(is_full) && !self.stopping.load(Ordering::Relaxed) {
                 std::thread::sleep(RETRY);
-                written = write();
+                written = attempt(self);
             }
         }
-        written.map_err(|error| format!("{at}, can't be written: {error}"))
+        written.map_err(|error| describe(&error))
     }
 
     /// Writes a mark: an empty batch, which confirms that the batch before it was persisted.

@@ -264,6 +264,17 @@ fn write_to_the_log_is_tried_again_while_the_disk_is_full() {
     assert_eq!(check(folder.path(), &printed).last, Some(10), "{printed}");
 }
 
+/// The old state of a replica that joins again may still fill the disk.
+#[test]
+fn identity_of_a_used_folder_is_written_again_while_the_disk_is_full() {
+    let folder = tempfile::tempdir().unwrap();
+    let failpoints = "storage::write-identity=1*off->2*return(ENOSPC)";
+    let printed = stdout(&run("storage_process", folder.path(), failpoints));
+    let full = "\nFull(\"identity can't be written: No space left on device";
+    assert!(printed.contains(full) && printed.contains("\nSpaceAvailable\n"), "{printed}");
+    assert_eq!(check(folder.path(), &printed).last, Some(10), "{printed}");
+}
+
 /// Connections of clients may have used all of them. This does not mean that the disk is faulty.
 #[test]
 fn file_creation_is_tried_again_when_descriptors_run_out() {
