@@ -214,6 +214,7 @@ fn diverge_under_faults(seed: u64) -> World {
     world.wait_for(90 * SECOND, |world| is_sound(world, replicas));
     world.run_for(2 * SECOND);
     converge(&mut world);
+    world.wait_for(20 * SECOND, World::has_ready_leader);
     world
 }
 

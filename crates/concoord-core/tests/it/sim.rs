@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::history::check;
-use crate::world::checks::{Counts, QUORUM_LOST_BY_REMOVAL};
+use crate::world::checks::{Counts, HANDOVER_FOR_PAUSES, QUORUM_LOST_BY_REMOVAL};
 use crate::world::disk::End;
 use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, Time, World};
 
@@ -19,6 +19,9 @@ const SEEDS: u64 = 12;
 
 /// Enough runs for each expected event to occur.
 const SEEDS_FOR_ALL_EVENTS: u64 = 250;
+
+/// An event that excuses a failed check may occur once in so many runs.
+const SEEDS_PER_EXCUSE: u64 = 200;
 
 /// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise the first four.
 pub(crate) fn seeds(all: u64) -> Range<u64> {
@@ -67,10 +70,18 @@ pub(crate) fn for_seeds(name: &str, expected: &[&str], run: impl Fn(u64) -> Worl
     for (what, count) in &all {
         eprintln!("{count:>10}  {what}");
     }
-    if seeds.end - seeds.start >= SEEDS_FOR_ALL_EVENTS {
+    check_counts(&all, seeds.end - seeds.start, expected);
+}
+
+fn check_counts(all: &Counts, runs: u64, expected: &[&str]) {
+    if runs >= SEEDS_FOR_ALL_EVENTS {
         for what in expected {
             assert!(all.contains_key(what), "no run had the event: {what}");
         }
+    }
+    for excuse in [QUORUM_LOST_BY_REMOVAL, HANDOVER_FOR_PAUSES] {
+        let count = all.get(excuse).copied().unwrap_or(0);
+        assert!(count <= runs.div_ceil(SEEDS_PER_EXCUSE), "too many runs had the event: {excuse}");
     }
 }
 

@@ -6,6 +6,7 @@ use concoord_protocol::value::Value;
 use crate::history::Kind;
 use crate::list::LIST;
 use crate::sim::{SECOND, cluster, for_seeds, recover_and_check, restart_all, seeds};
+use crate::world::checks::HANDOVER_FOR_PAUSES;
 use crate::world::clients::{ClientId, object};
 use crate::world::disk::End;
 use crate::world::workers::RecentSteps;
@@ -115,7 +116,7 @@ fn run_without_needless_handover(world: &mut World, time: Time) {
     }
     assert!(names(world, leader).contains(&"slow_worker"), "{:?}", world.notes);
     assert_worker_is_slow(world, leader);
-    world.record("leadership transferred for random pauses");
+    world.record(HANDOVER_FOR_PAUSES);
     world.run_for(end - world.now);
     world.wait_for(5 * SECOND, |world| !world.leads(leader) && world.has_ready_leader());
     assert_eq!(world.term(), term + 1, "{:?}", world.notes);

@@ -17,6 +17,9 @@ const DIGEST_EVERY: u64 = 5;
 /// The event after which a cluster may stay without a leader.
 pub(crate) const QUORUM_LOST_BY_REMOVAL: &str = "quorum lost by a removal";
 
+/// The event that excuses a change of the leader among equal hosts.
+pub(crate) const HANDOVER_FOR_PAUSES: &str = "leadership transferred for random pauses";
+
 /// How often each kind of event happened.
 pub(crate) type Counts = BTreeMap<&'static str, u64>;
 
@@ -24,6 +27,8 @@ pub(crate) type Counts = BTreeMap<&'static str, u64>;
 pub(super) struct Checks {
     counts: Counts,
     established: BTreeSet<ClusterId>,
+    /// The recovery epoch and the number of the latest view that any node has applied.
+    latest_views: BTreeMap<ClusterId, (u64, u64)>,
     leaders: BTreeMap<(ClusterId, u64), ReplicaId>,
     last_leader: Option<ReplicaId>,
     digests: BTreeMap<(ClusterId, u64), (u64, usize)>,
@@ -47,6 +52,16 @@ impl Checks {
     pub(super) fn has_earlier_epoch(&self, process: (usize, u64), view: &View) -> bool {
         let last = self.nodes.get(&process).and_then(|seen| seen.views.0.as_ref());
         last.is_some_and(|last| last.recovery_epoch < view.recovery_epoch)
+    }
+
+    /// Notes that a node has applied that view. Returns whether it is the first node to do so.
+    fn advance_latest_view(&mut self, view: &View) -> bool {
+        let latest = self.latest_views.entry(view.cluster).or_default();
+        let is_new = *latest < (view.recovery_epoch, view.number);
+        if is_new {
+            *latest = (view.recovery_epoch, view.number);
+        }
+        is_new
     }
 }
 
@@ -169,6 +184,7 @@ impl World {
     }
 
     fn count_view_changes(&mut self, node: usize, view: &View) {
+        let is_new = self.checks.advance_latest_view(view);
         let incarnation = self.nodes[node].incarnation;
         let views = &mut self.checks.nodes.entry((node, incarnation)).or_default().views;
         views.1 = views.0.replace(view.clone());
@@ -182,7 +198,7 @@ impl World {
             if slot.is_some_and(|slot| !self.leaving.contains(&slot.id)) {
                 self.record("removed for silence");
             }
-            if self.ends_quorum(&before, view) {
+            if is_new && self.ends_quorum(&before, view) {
                 self.record(QUORUM_LOST_BY_REMOVAL);
             }
         } else if before.members.len() < view.members.len() {
@@ -192,8 +208,8 @@ impl World {
         }
     }
 
-    /// Whether this is the removal of a silent voter whose vote the others need, since one of them has died
-    /// meanwhile and had no disk.
+    /// Whether the change removes a silent voter, and half of the remaining voters are lost for good.
+    /// A voter is lost if it is down and has no disk.
     fn ends_quorum(&self, before: &View, view: &View) -> bool {
         let is_up = |id| self.nodes.iter().any(|node| node.id == id && node.replica.is_some());
         let left = view.voters().filter(|voter| voter.durable || is_up(voter.id)).count();
