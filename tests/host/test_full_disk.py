@@ -399,6 +399,28 @@ def test_replica_catches_up_although_free_pages_fill_its_disk(depot):
     depot.compare()
 
 
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_replica_joins_again_after_its_reserve_is_used_up(depot):
+    depot.open(512, "--history=0")
+    depot.ask("members", "lead", depot.addresses[0])
+    parcels = [depot.parcel(str(it)) for it in range(200)]
+    for parcel in parcels:
+        parcel.pack(bytes(500_000))
+    depot.until(lambda: depot.status()["quotas"]["stored"]["used"] > 90 * MIB)
+    turns = itertools.cycle(parcels)
+    while "the store can't be written" not in depot.log(2):
+        depot.fill_disk(2)
+        next(turns).pack(bytes(500_001))
+    depot.fill_disk(2)
+    while "restarts as a new member" not in depot.log(2):
+        next(turns).pack(bytes(500_002))
+    # The space of the old files must also hold a new log and a new reserve.
+    assert all(map(concoord.remove, parcels[10:]))
+    depot.until(lambda: depot.count_ready() == 3)
+    depot.compare()
+
+
 def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     depot.open(512)
     depot.parcel("old").pack(10)

@@ -235,7 +235,7 @@ impl Storage {
             // A thread that still runs could write data of the old replica.
             return Err(self.folder.failed(io::ErrorKind::TimedOut.into()));
         }
-        self.folder.reserve.release();
+        let _released = self.folder.reserve.release();
         self.folder.begin_discard()?;
         self.identity = self.folder.create_identity(&self.identity.owner, rejoin)?;
         self.folder.finish_discard()?;

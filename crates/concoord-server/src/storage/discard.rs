@@ -83,9 +83,17 @@ fn create_discarding(folder: &Path, identity: &str) -> io::Result<()> {
     sync_folder(folder, Kind::Discarded)
 }
 
-/// Deletes `discarded/`. The new replica must have persisted its own state, or need the space for that.
+/// Deletes `discarded/`. The new replica must have persisted its own state.
 pub(super) fn delete_discarded(folder: &Path) -> io::Result<()> {
     remove(folder, &folder.join(DISCARDED))
+}
+
+/// Deletes `discarded/`, because the new replica needs the space for the state of the cluster.
+pub(super) fn free_discarded(folder: &Path) -> io::Result<()> {
+    if folder.join(DISCARDED).exists() {
+        tracing::warn!("deleting the discarded state, to make room for that of the cluster");
+    }
+    delete_discarded(folder)
 }
 
 /// Deletes a folder and its files. The folder may not exist.

@@ -1,5 +1,6 @@
 //! File operations of the storage. Tests can make each one fail.
 
+use std::fmt::Display;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
@@ -211,6 +212,11 @@ pub(super) fn is_full(error: &io::Error) -> bool {
         Errno::from_io_error(error),
         Some(Errno::NOSPC | Errno::DQUOT | Errno::MFILE | Errno::NFILE | Errno::NOMEM)
     )
+}
+
+/// Puts a text before the message of an error, and keeps its kind.
+pub(super) fn with_context(error: &io::Error, context: impl Display) -> io::Error {
+    io::Error::new(error.kind(), format!("{context}: {error}"))
 }
 
 fn is_invalid(error: &io::Error) -> bool {

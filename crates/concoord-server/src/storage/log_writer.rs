@@ -14,7 +14,8 @@ use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
-use super::file_io::{Buffer, Segment, is_full, read_segment};
+use super::discard::free_discarded;
+use super::file_io::{Buffer, Segment, is_full, read_segment, with_context};
 use super::identity_file::Identity;
 use super::messages::{
     ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
@@ -64,7 +65,7 @@ pub(super) struct LogWriter {
     /// When the records of the request are persisted, too, the snapshot replaces the older log.
     stored: Option<(u64, u64)>,
     /// Why another thread could not create a file, if the disk is full.
-    full_reason: Option<String>,
+    full_reason: Option<io::Error>,
     /// Whether [`StorageEvent::Full`] was reported, and not yet [`StorageEvent::SpaceAvailable`].
     is_full: bool,
     /// Whether no mark follows the last batch.
@@ -245,7 +246,7 @@ impl LogWriter {
             return Ok(false);
         }
         self.identity.used = true;
-        self.write_with_space("identity", |this| this.folder.write_identity(&this.identity))?;
+        self.write_or_wait("identity", |this| this.folder.write_identity(&this.identity))?;
         Ok(true)
     }
 
@@ -301,30 +302,32 @@ impl LogWriter {
         let to = self.buffer.clear(self.writer.size(records));
         let at = self.writer.write(records, to);
         // A file system that copies on write needs space even for this. The same bytes can be written again.
-        self.write_with_space(format_args!("{at},"), |this| {
+        self.write_or_wait(format_args!("the batch at {at}"), |this| {
             let segment = this.current.as_ref().expect("a segment has begun");
             segment.write(this.buffer.filled(), at.offset)
         })
     }
 
     /// Runs `write`, if necessary with the space of the reserve, and repeats it while the disk is full.
-    fn write_with_space(
+    fn write_or_wait(
         &mut self,
         what: impl Display,
         write: impl Fn(&Self) -> io::Result<()>,
     ) -> Result<(), String> {
         let attempt = |this: &Self| this.folder.reserve.lend(is_full, || write(this));
-        let describe = |error: &io::Error| format!("{what} can't be written: {error}");
+        let describe =
+            |error: &io::Error| with_context(error, format_args!("{what} can't be written"));
         let mut written = attempt(self);
-        if let Some(error) = written.as_ref().err().filter(|error| is_full(error)) {
-            self.report(StorageEvent::Full(describe(error)));
+        while let Err(error) = &written
+            && is_full(error)
+            && !self.stopping.load(Ordering::Relaxed)
+        {
+            self.on_full(&describe(error));
             self.is_full = true;
-            while written.as_ref().is_err_and(is_full) && !self.stopping.load(Ordering::Relaxed) {
-                std::thread::sleep(RETRY);
-                written = attempt(self);
-            }
+            std::thread::sleep(RETRY);
+            written = attempt(self);
         }
-        written.map_err(|error| describe(&error))
+        written.map_err(|error| describe(&error).to_string())
     }
 
     /// Writes a mark: an empty batch, which confirms that the batch before it was persisted.
@@ -375,15 +378,28 @@ impl LogWriter {
         let is_waiting =
             self.waiting_batch.is_some() || self.is_storing || !self.pending.is_empty();
         match &self.full_reason {
-            Some(reason) if is_waiting && !self.is_full => {
+            Some(reason) if is_waiting => {
+                self.on_full(reason);
                 self.is_full = true;
-                self.report(StorageEvent::Full(reason.clone()));
             }
             None if self.is_full => {
                 self.is_full = false;
                 self.report(StorageEvent::SpaceAvailable);
             }
             _ => {}
+        }
+    }
+
+    /// A request has to wait. Reports that once, and frees the state of a discarded replica.
+    fn on_full(&self, reason: &io::Error) {
+        if !self.is_full {
+            self.report(StorageEvent::Full(reason.to_string()));
+        }
+        // That state is of no help if descriptors or memory have run out.
+        if matches!(reason.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+            && let Err(error) = free_discarded(self.folder.path())
+        {
+            tracing::warn!("no space can be freed: {error}");
         }
     }
 

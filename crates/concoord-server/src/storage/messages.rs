@@ -1,5 +1,7 @@
 //! What the threads of the storage send to each other, and to the replica.
 
+use std::io;
+
 use concoord_core::format::durable::{Persist, Record, Snapshot};
 
 use super::file_io::Segment;
@@ -40,7 +42,7 @@ pub(super) enum ToLogWriter {
     /// The store has the checkpoint at this index.
     Checkpointed(u64),
     /// The disk is full. The other thread tries again.
-    Full(String),
+    Full(io::Error),
     /// The other thread failed for another reason, and the log writer must stop.
     Failed(String),
     Stop,

@@ -18,6 +18,9 @@ const BYTES_MAX: u64 = 64 << 20;
 /// The reserve leaves this much, for the small writes that don't borrow it.
 const SLACK_BYTES: u64 = 256 << 10;
 
+/// No loan includes these. A replica needs them to discard its state, which can free the disk.
+const KEPT_BYTES: u64 = 256 << 10;
+
 /// The log says at most this often that the reserve is in use.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
@@ -44,9 +47,12 @@ impl Reserve {
         self.grow(&mut self.lock()).unwrap_or(0)
     }
 
-    /// Frees the space until the next refill.
-    pub(super) fn release(&self) {
-        self.lock().take();
+    /// Frees all of the space. Loans and refills wait until the result is dropped.
+    #[must_use]
+    pub(super) fn release(&self) -> impl Drop {
+        let mut file = self.lock();
+        file.take();
+        file
     }
 
     /// Runs `write`. If the disk is full, runs it again with the space of the reserve, and then takes
@@ -61,7 +67,7 @@ impl Reserve {
             return result;
         }
         let mut file = self.lock();
-        if file.as_ref().is_none_or(|file| file.set_len(0).is_err()) {
+        if file.as_ref().is_none_or(|file| shrink(file, KEPT_BYTES).is_err()) {
             return result;
         }
         let result = write();
@@ -100,6 +106,10 @@ impl Reserve {
     fn lock(&self) -> MutexGuard<'_, Option<File>> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn shrink(file: &File, bytes: u64) -> io::Result<()> {
+    file.set_len(bytes.min(file.metadata()?.len()))
 }
 
 /// Grows the file to `bytes`. Where the system can't preallocate, this writes zeros, which

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use super::data_folder::DataFolder;
-use super::file_io::{Kind, Segment, delete, is_full, sync_folder};
+use super::file_io::{Kind, Segment, delete, is_full, sync_folder, with_context};
 use super::messages::{ReadySegment, ToLogWriter, ToSegmentAllocator};
 
 /// Pause before an operation that found the disk full is tried again.
@@ -66,14 +66,15 @@ impl SegmentAllocator {
     fn create(&mut self, number: u64, bytes: u64) {
         let path = self.folder.segment(number);
         let created = self.folder.reserve.lend(is_full, || Segment::create(&path, bytes));
+        let describe = |error| with_context(&error, format_args!("log-{number} can't be created"));
         let result = match created.and_then(|()| Segment::open(&path)) {
             Ok(file) => ToLogWriter::Created(ReadySegment { number, bytes, file }),
             Err(error) if is_full(&error) => {
                 // Tried again after the pause, or earlier if a deletion frees space.
                 self.to_create = Some((number, bytes));
-                ToLogWriter::Full(format!("log-{number} can't be created: {error}"))
+                ToLogWriter::Full(describe(error))
             }
-            Err(error) => ToLogWriter::Failed(format!("log-{number} can't be created: {error}")),
+            Err(error) => ToLogWriter::Failed(describe(error).to_string()),
         };
         self.send(result);
     }

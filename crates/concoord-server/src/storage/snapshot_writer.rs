@@ -16,7 +16,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
 use super::discard::delete_discarded;
-use super::file_io::{Kind, delete, is_full, maybe_fail, sync_folder, write_whole};
+use super::file_io::{Kind, delete, is_full, maybe_fail, sync_folder, with_context, write_whole};
 use super::identity_file::FolderOwner;
 use super::messages::{StorageEvent, ToLogWriter, ToSnapshotWriter};
 use super::segment_allocator::RETRY;
@@ -74,7 +74,7 @@ impl SnapshotWriter {
     }
 
     fn save(&self, snapshot: &Snapshot) {
-        let saved = self.write(snapshot).map_err(|error| write_error(snapshot, &error));
+        let saved = self.write(snapshot).map_err(|error| write_error(snapshot, &error).to_string());
         let is_saved = saved.is_ok();
         self.report(StorageEvent::Saved(snapshot.index, saved));
         if is_saved {
@@ -91,7 +91,10 @@ impl SnapshotWriter {
                 Err(error) if is_full(&error) => {
                     self.send(ToLogWriter::Full(write_error(snapshot, &error)));
                 }
-                Err(error) => return self.send(ToLogWriter::Failed(write_error(snapshot, &error))),
+                Err(error) => {
+                    return self
+                        .send(ToLogWriter::Failed(write_error(snapshot, &error).to_string()));
+                }
             }
             match requests.recv_timeout(RETRY) {
                 // The log writer waits for this snapshot first.
@@ -158,8 +161,8 @@ fn delete_snapshots_before(folder: &DataFolder, index: u64) -> io::Result<()> {
     sync_folder(folder.path(), Kind::Snapshot)
 }
 
-fn write_error(snapshot: &Snapshot, error: &io::Error) -> String {
-    format!("the snapshot at {} can't be written: {error}", snapshot.index)
+fn write_error(snapshot: &Snapshot, error: &io::Error) -> io::Error {
+    with_context(error, format_args!("the snapshot at {} can't be written", snapshot.index))
 }
 
 /// A file that is synced after every [`SYNC_BYTES`].

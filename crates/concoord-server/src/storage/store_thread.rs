@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
 use super::data_folder::{DISCARDED, own_and_wal_bytes};
-use super::discard::delete_discarded;
+use super::discard::free_discarded;
 use super::file_io::{Kind, is_full, maybe_fail, size_and_free};
 use super::reserve::Reserve;
 use super::segment_allocator::RETRY;
@@ -83,8 +83,7 @@ impl SharedStore {
     pub(crate) fn make_room(&self, received: u64, missing: u64) -> io::Result<()> {
         let Some(folder) = self.reserve.as_deref().map(Reserve::folder) else { return Ok(()) };
         if own_and_wal_bytes(&folder.join(DISCARDED)).0 > missing {
-            tracing::warn!("deleting the discarded state, to make room for that of the cluster");
-            return delete_discarded(folder);
+            return free_discarded(folder);
         }
         let tables = self.store.head().map_err(io::Error::other)?.map(|it| it.view.summaries().0);
         let records: u64 = tables.iter().flatten().map(|(_, table)| table.bytes).sum();

@@ -243,36 +243,33 @@ fn error_of_an_unreadable_log_says_what_to_do() {
     assert!(printed.contains(&format!("{flaw}. {ADVICE}")), "{printed}");
 }
 
+/// Checks that the storage reports the failure once, waits, and then persists everything.
+fn check_wait(failpoint: &str, reason: &str) {
+    let folder = tempfile::tempdir().unwrap();
+    let printed = stdout(&run("storage_process", folder.path(), &format!("storage::{failpoint}")));
+    let reports: Vec<_> = printed.lines().filter(|line| line.starts_with("Full(")).collect();
+    assert!(matches!(reports[..], [report] if report.contains(reason)), "{printed}");
+    assert!(printed.contains("\nSpaceAvailable\n"), "{printed}");
+    assert_eq!(check(folder.path(), &printed).last, Some(10), "{printed}");
+}
+
 #[test]
 fn snapshot_that_the_log_needs_is_tried_again_while_the_disk_is_full() {
-    let folder = tempfile::tempdir().unwrap();
-    let once = "storage::write-snapshot=1*return(ENOSPC)";
-    let printed = stdout(&run("storage_process", folder.path(), once));
-    let full = "\nFull(\"the snapshot at 0 can't be written: No space left on device";
-    assert!(printed.contains(full) && printed.contains("\nSpaceAvailable\n"), "{printed}");
-    assert_eq!(check(folder.path(), &printed).last, Some(10), "{printed}");
+    let reason = "the snapshot at 0 can't be written: No space left on device";
+    check_wait("write-snapshot=1*return(ENOSPC)", reason);
 }
 
 /// A file system that copies on write needs space to overwrite a segment.
 #[test]
 fn write_to_the_log_is_tried_again_while_the_disk_is_full() {
-    let folder = tempfile::tempdir().unwrap();
-    let failpoints = "storage::append-segment=1*off->2*return(ENOSPC)";
-    let printed = stdout(&run("storage_process", folder.path(), failpoints));
-    let full = "can't be written: No space left on device";
-    assert!(printed.contains(full) && printed.contains("\nSpaceAvailable\n"), "{printed}");
-    assert_eq!(check(folder.path(), &printed).last, Some(10), "{printed}");
+    let reason = "can't be written: No space left on device";
+    check_wait("append-segment=1*off->2*return(ENOSPC)", reason);
 }
 
-/// The old state of a replica that joins again may still fill the disk.
 #[test]
-fn identity_of_a_used_folder_is_written_again_while_the_disk_is_full() {
-    let folder = tempfile::tempdir().unwrap();
-    let failpoints = "storage::write-identity=1*off->2*return(ENOSPC)";
-    let printed = stdout(&run("storage_process", folder.path(), failpoints));
-    let full = "\nFull(\"identity can't be written: No space left on device";
-    assert!(printed.contains(full) && printed.contains("\nSpaceAvailable\n"), "{printed}");
-    assert_eq!(check(folder.path(), &printed).last, Some(10), "{printed}");
+fn marking_a_folder_as_used_waits_for_space() {
+    let reason = "identity can't be written: No space left on device";
+    check_wait("write-identity=1*off->2*return(ENOSPC)", reason);
 }
 
 /// Connections of clients may have used all of them. This does not mean that the disk is faulty.
@@ -284,13 +281,38 @@ fn file_creation_is_tried_again_when_descriptors_run_out() {
         ("create-snapshot", "the snapshot at 0 can't be written"),
         ("folder-snapshot", "the snapshot at 0 can't be written"),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        let once = format!("storage::{name}=1*return(EMFILE)");
-        let printed = stdout(&run("storage_process", folder.path(), &once));
-        let full = format!("\nFull(\"{file}: Too many open files");
-        assert!(printed.contains(&full) && printed.contains("\nSpaceAvailable\n"), "{printed}");
-        assert_eq!(check(folder.path(), &printed).last, Some(10), "{name}: {printed}");
+        check_wait(&format!("{name}=1*return(EMFILE)"), &format!("{file}: Too many open files"));
     }
+}
+
+/// In each case the failure lasts, and the process stops the storage while it waits.
+#[test]
+fn discarded_state_is_deleted_only_if_the_new_replica_waits_for_space() {
+    for point in ["write-identity=1*off->", "create-segment=", "write-snapshot="] {
+        for (error, is_kept) in [("ENOSPC", false), ("EMFILE", true)] {
+            let folder = used();
+            let state = open(folder.path()).1;
+            let failpoints = format!("storage::{point}return({error})");
+            let output = run("discard_and_wait_process", folder.path(), &failpoints);
+            assert!(output.status.success(), "{failpoints}: {}", stdout(&output));
+            assert_eq!(open(folder.path()).1, None, "{failpoints}");
+            assert_eq!(folder.path().join("discarded").exists(), is_kept, "{failpoints}");
+            if is_kept {
+                check_discarded(folder.path(), state.as_ref());
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "other tests run it as a process"]
+fn discard_and_wait_process() {
+    let Some(folder) = std::env::var_os(FOLDER) else { return };
+    let (mut storage, _) = open(Path::new(&folder));
+    storage.discard(&[]).unwrap();
+    storage.persist(first());
+    assert!(matches!(next(&mut storage), StorageEvent::Full(_)));
+    assert!(storage.threads.take().unwrap().end(TIMEOUT));
 }
 
 /// After a crash during a discard, the folder has the complete state of the old replica, or belongs

@@ -533,7 +533,7 @@ fn snapshot_replaces_the_log_only_after_the_records_that_follow_it_are_persisted
     create(2);
     assert_eq!(next(), StorageEvent::Persisted(2));
     // This event comes last, after all that could be written.
-    requests_tx.send(ToLogWriter::Full("no log-3".into())).unwrap();
+    requests_tx.send(ToLogWriter::Full(io::Error::other("no log-3"))).unwrap();
     assert_eq!(next(), StorageEvent::Full("no log-3".into()));
     let request = snapshots.try_recv();
     assert!(request.is_err(), "the old log is still needed: {request:?}");
