@@ -226,7 +226,7 @@ impl Storage {
     ///
     /// Pending requests get no answer. The new replica only knows `rejoin`: it joins the cluster of
     /// these replicas, however it is started. The old state is set aside, and deleted when the new
-    /// replica has persisted the state of the cluster.
+    /// replica has persisted the state of the cluster, or needs the space for that.
     ///
     /// # Errors
     /// If the disk fails. The folder then completely belongs to either the old or the new replica.
@@ -235,6 +235,7 @@ impl Storage {
             // A thread that still runs could write data of the old replica.
             return Err(self.folder.failed(io::ErrorKind::TimedOut.into()));
         }
+        // The old store's thread may still try a refill. A loan in this function would deadlock.
         let _released = self.folder.reserve.release();
         self.folder.begin_discard()?;
         self.identity = self.folder.create_identity(&self.identity.owner, rejoin)?;

@@ -20,7 +20,7 @@ const SEEDS: u64 = 12;
 /// Enough runs for each expected event to occur.
 const SEEDS_FOR_ALL_EVENTS: u64 = 250;
 
-/// An event that excuses a failed check may occur once in so many runs.
+/// An event that excuses a failed check may occur once in so many runs. The limit is rounded up.
 const SEEDS_PER_EXCUSE: u64 = 200;
 
 /// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise the first four.
@@ -81,7 +81,7 @@ fn check_counts(all: &Counts, runs: u64, expected: &[&str]) {
     }
     for excuse in [QUORUM_LOST_BY_REMOVAL, HANDOVER_FOR_PAUSES] {
         let count = all.get(excuse).copied().unwrap_or(0);
-        assert!(count <= runs.div_ceil(SEEDS_PER_EXCUSE), "too many runs had the event: {excuse}");
+        assert!(count <= runs.div_ceil(SEEDS_PER_EXCUSE), "{count} times in {runs} runs: {excuse}");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Keeps the state of a discarded replica until the new replica has persisted its own.
+//! Keeps the state of a discarded replica until the new replica has persisted its own, or needs
+//! the space for that.
 //!
 //! The steps, each of which is persisted before the next one:
 //!
@@ -88,18 +89,36 @@ pub(super) fn delete_discarded(folder: &Path) -> io::Result<()> {
     remove(folder, &folder.join(DISCARDED))
 }
 
-/// Deletes `discarded/`, because the new replica needs the space for the state of the cluster.
-pub(super) fn free_discarded(folder: &Path) -> io::Result<()> {
-    if folder.join(DISCARDED).exists() {
-        tracing::warn!("deleting the discarded state, to make room for that of the cluster");
+/// Deletes `discarded/` before the new replica has a state, because it needs the space.
+pub(super) fn delete_discarded_early(folder: &Path) {
+    if !folder.join(DISCARDED).exists() {
+        return;
     }
-    delete_discarded(folder)
+    tracing::warn!("deleting the discarded state, to make room for that of the cluster");
+    // Another thread may be deleting it, too.
+    if let Err(error) = delete_discarded(folder)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!("the discarded state can't be deleted: {error}");
+    }
+}
+
+/// A request waits because of that error. Deletes `discarded/`, unless descriptors or memory are missing.
+pub(super) fn make_room_after(error: &io::Error, folder: &Path) {
+    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        delete_discarded_early(folder);
+    }
 }
 
 /// Deletes a folder and its files. The folder may not exist.
 fn remove(parent: &Path, folder: &Path) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());
+    }
+    // First, so that nobody takes the rest for a complete state after a crash.
+    if folder.join(WAS).exists() {
+        delete(&folder.join(WAS), Kind::Discarded)?;
+        sync_folder(folder, Kind::Discarded)?;
     }
     for file in fs::read_dir(folder)? {
         delete(&file?.path(), Kind::Discarded)?;

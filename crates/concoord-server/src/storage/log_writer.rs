@@ -14,8 +14,8 @@ use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
-use super::discard::free_discarded;
-use super::file_io::{Buffer, Segment, is_full, read_segment, with_context};
+use super::discard::make_room_after;
+use super::file_io::{Buffer, Segment, is_full, read_segment};
 use super::identity_file::Identity;
 use super::messages::{
     ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
@@ -65,7 +65,7 @@ pub(super) struct LogWriter {
     /// When the records of the request are persisted, too, the snapshot replaces the older log.
     stored: Option<(u64, u64)>,
     /// Why another thread could not create a file, if the disk is full.
-    full_reason: Option<io::Error>,
+    full_reason: Option<String>,
     /// Whether [`StorageEvent::Full`] was reported, and not yet [`StorageEvent::SpaceAvailable`].
     is_full: bool,
     /// Whether no mark follows the last batch.
@@ -189,7 +189,12 @@ impl LogWriter {
             ToLogWriter::Checkpointed(index) => {
                 self.send_to_snapshot_writer(ToSnapshotWriter::DeleteBefore(index));
             }
-            ToLogWriter::Full(reason) => self.full_reason = Some(reason),
+            ToLogWriter::Full(error) => {
+                if self.waits_for_segment() {
+                    make_room_after(&error, self.folder.path());
+                }
+                self.full_reason = Some(error.to_string());
+            }
             ToLogWriter::Failed(reason) => return Err(reason),
             ToLogWriter::Stop => return Ok(true),
         }
@@ -241,13 +246,21 @@ impl LogWriter {
         if self.identity.used {
             return Ok(true);
         }
-        let has_requests = !self.pending.is_empty() || !self.saves.is_empty();
-        if !has_requests || self.spare.is_none() {
+        if !self.has_requests() || self.spare.is_none() {
             return Ok(false);
         }
         self.identity.used = true;
         self.write_or_wait("identity", |this| this.folder.write_identity(&this.identity))?;
         Ok(true)
+    }
+
+    fn has_requests(&self) -> bool {
+        !self.pending.is_empty() || !self.saves.is_empty()
+    }
+
+    fn waits_for_segment(&self) -> bool {
+        let waits_for_first = !self.identity.used && self.has_requests();
+        waits_for_first || self.waiting_batch.is_some()
     }
 
     /// Combines pending requests to a batch. Stops before a request with a snapshot, because the
@@ -302,7 +315,7 @@ impl LogWriter {
         let to = self.buffer.clear(self.writer.size(records));
         let at = self.writer.write(records, to);
         // A file system that copies on write needs space even for this. The same bytes can be written again.
-        self.write_or_wait(format_args!("the batch at {at}"), |this| {
+        self.write_or_wait(format_args!("the batch at {at},"), |this| {
             let segment = this.current.as_ref().expect("a segment has begun");
             segment.write(this.buffer.filled(), at.offset)
         })
@@ -315,19 +328,20 @@ impl LogWriter {
         write: impl Fn(&Self) -> io::Result<()>,
     ) -> Result<(), String> {
         let attempt = |this: &Self| this.folder.reserve.lend(is_full, || write(this));
-        let describe =
-            |error: &io::Error| with_context(error, format_args!("{what} can't be written"));
+        let describe = |error: &io::Error| format!("{what} can't be written: {error}");
         let mut written = attempt(self);
         while let Err(error) = &written
             && is_full(error)
             && !self.stopping.load(Ordering::Relaxed)
         {
-            self.on_full(&describe(error));
-            self.is_full = true;
+            make_room_after(error, self.folder.path());
+            if !std::mem::replace(&mut self.is_full, true) {
+                self.report(StorageEvent::Full(describe(error)));
+            }
             std::thread::sleep(RETRY);
             written = attempt(self);
         }
-        written.map_err(|error| describe(&error).to_string())
+        written.map_err(|error| describe(&error))
     }
 
     /// Writes a mark: an empty batch, which confirms that the batch before it was persisted.
@@ -378,28 +392,15 @@ impl LogWriter {
         let is_waiting =
             self.waiting_batch.is_some() || self.is_storing || !self.pending.is_empty();
         match &self.full_reason {
-            Some(reason) if is_waiting => {
-                self.on_full(reason);
+            Some(reason) if is_waiting && !self.is_full => {
                 self.is_full = true;
+                self.report(StorageEvent::Full(reason.clone()));
             }
             None if self.is_full => {
                 self.is_full = false;
                 self.report(StorageEvent::SpaceAvailable);
             }
             _ => {}
-        }
-    }
-
-    /// A request has to wait. Reports that once, and frees the state of a discarded replica.
-    fn on_full(&self, reason: &io::Error) {
-        if !self.is_full {
-            self.report(StorageEvent::Full(reason.to_string()));
-        }
-        // That state is of no help if descriptors or memory have run out.
-        if matches!(reason.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-            && let Err(error) = free_discarded(self.folder.path())
-        {
-            tracing::warn!("no space can be freed: {error}");
         }
     }
 

@@ -18,7 +18,7 @@ const BYTES_MAX: u64 = 64 << 20;
 /// The reserve leaves this much, for the small writes that don't borrow it.
 const SLACK_BYTES: u64 = 256 << 10;
 
-/// No loan includes these. A replica needs them to discard its state, which can free the disk.
+/// Never lent, so that a discard can write the new identity on a full disk.
 const KEPT_BYTES: u64 = 256 << 10;
 
 /// The log says at most this often that the reserve is in use.
@@ -47,7 +47,7 @@ impl Reserve {
         self.grow(&mut self.lock()).unwrap_or(0)
     }
 
-    /// Frees all of the space. Loans and refills wait until the result is dropped.
+    /// Frees all of the space. Loans and refills wait until the returned guard is dropped.
     #[must_use]
     pub(super) fn release(&self) -> impl Drop {
         let mut file = self.lock();
@@ -67,7 +67,7 @@ impl Reserve {
             return result;
         }
         let mut file = self.lock();
-        if file.as_ref().is_none_or(|file| shrink(file, KEPT_BYTES).is_err()) {
+        if !file.as_ref().is_some_and(shrink_for_loan) {
             return result;
         }
         let result = write();
@@ -108,8 +108,9 @@ impl Reserve {
     }
 }
 
-fn shrink(file: &File, bytes: u64) -> io::Result<()> {
-    file.set_len(bytes.min(file.metadata()?.len()))
+/// Returns whether that has freed any space.
+fn shrink_for_loan(file: &File) -> bool {
+    file.metadata().is_ok_and(|it| it.len() > KEPT_BYTES) && file.set_len(KEPT_BYTES).is_ok()
 }
 
 /// Grows the file to `bytes`. Where the system can't preallocate, this writes zeros, which

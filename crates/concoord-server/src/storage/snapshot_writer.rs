@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
-use super::discard::delete_discarded;
+use super::discard::{delete_discarded, make_room_after};
 use super::file_io::{Kind, delete, is_full, maybe_fail, sync_folder, with_context, write_whole};
 use super::identity_file::FolderOwner;
 use super::messages::{StorageEvent, ToLogWriter, ToSnapshotWriter};
@@ -89,6 +89,7 @@ impl SnapshotWriter {
             match self.write(snapshot) {
                 Ok(()) => return self.send(ToLogWriter::Stored(snapshot.index)),
                 Err(error) if is_full(&error) => {
+                    make_room_after(&error, self.folder.path());
                     self.send(ToLogWriter::Full(write_error(snapshot, &error)));
                 }
                 Err(error) => {

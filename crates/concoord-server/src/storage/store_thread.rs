@@ -16,7 +16,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
 use super::data_folder::{DISCARDED, own_and_wal_bytes};
-use super::discard::free_discarded;
+use super::discard::delete_discarded_early;
 use super::file_io::{Kind, is_full, maybe_fail, size_and_free};
 use super::reserve::Reserve;
 use super::segment_allocator::RETRY;
@@ -83,7 +83,8 @@ impl SharedStore {
     pub(crate) fn make_room(&self, received: u64, missing: u64) -> io::Result<()> {
         let Some(folder) = self.reserve.as_deref().map(Reserve::folder) else { return Ok(()) };
         if own_and_wal_bytes(&folder.join(DISCARDED)).0 > missing {
-            return free_discarded(folder);
+            delete_discarded_early(folder);
+            return Ok(());
         }
         let tables = self.store.head().map_err(io::Error::other)?.map(|it| it.view.summaries().0);
         let records: u64 = tables.iter().flatten().map(|(_, table)| table.bytes).sum();

@@ -17,7 +17,7 @@ const DIGEST_EVERY: u64 = 5;
 /// The event after which a cluster may stay without a leader.
 pub(crate) const QUORUM_LOST_BY_REMOVAL: &str = "quorum lost by a removal";
 
-/// The event that excuses a change of the leader among equal hosts.
+/// The event that excuses a change of the leader that no fault of the scenario has caused.
 pub(crate) const HANDOVER_FOR_PAUSES: &str = "leadership transferred for random pauses";
 
 /// How often each kind of event happened.

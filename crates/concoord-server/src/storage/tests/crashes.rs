@@ -7,6 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output};
 
 use super::*;
+use crate::storage::segment_allocator::RETRY;
 
 /// The environment variable that names the data folder for [`storage_process`].
 const FOLDER: &str = "CONCOORD_TEST_FOLDER";
@@ -285,34 +286,64 @@ fn file_creation_is_tried_again_when_descriptors_run_out() {
     }
 }
 
-/// In each case the failure lasts, and the process stops the storage while it waits.
+/// The fail points of the writes that the first request of a new replica waits for.
+const FIRST_WRITES: [&str; 3] = ["create-segment=", "write-identity=1*off->", "write-snapshot="];
+
 #[test]
-fn discarded_state_is_deleted_only_if_the_new_replica_waits_for_space() {
-    for point in ["write-identity=1*off->", "create-segment=", "write-snapshot="] {
-        for (error, is_kept) in [("ENOSPC", false), ("EMFILE", true)] {
-            let folder = used();
-            let state = open(folder.path()).1;
-            let failpoints = format!("storage::{point}return({error})");
-            let output = run("discard_and_wait_process", folder.path(), &failpoints);
-            assert!(output.status.success(), "{failpoints}: {}", stdout(&output));
-            assert_eq!(open(folder.path()).1, None, "{failpoints}");
-            assert_eq!(folder.path().join("discarded").exists(), is_kept, "{failpoints}");
-            if is_kept {
-                check_discarded(folder.path(), state.as_ref());
-            }
-        }
+fn discarded_state_is_deleted_when_a_request_waits_for_space() {
+    for point in FIRST_WRITES {
+        let folder = used();
+        let failpoints = format!("storage::{point}return(ENOSPC)");
+        let output = run("discard_and_wait_for_space_process", folder.path(), &failpoints);
+        assert!(output.status.success(), "{failpoints}: {output:?}");
+        assert_eq!(open(folder.path()).1, None, "{failpoints}");
     }
 }
 
 #[test]
-#[ignore = "other tests run it as a process"]
-fn discard_and_wait_process() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
-    let (mut storage, _) = open(Path::new(&folder));
+fn discarded_state_is_kept_if_its_space_would_help_no_request() {
+    let no_descriptors = FIRST_WRITES.map(|point| format!("{point}return(EMFILE)"));
+    let no_spare_segment = "create-segment=1*off->return(ENOSPC)".to_owned();
+    for point in no_descriptors.iter().chain([&no_spare_segment]) {
+        let folder = used();
+        let state = open(folder.path()).1;
+        // The new replica never gets a state, which would replace the old one.
+        let failpoints = format!("storage::{point};storage::sync-snapshot=return(EMFILE)");
+        let output = run("discard_and_wait_for_a_retry_process", folder.path(), &failpoints);
+        assert!(output.status.success(), "{failpoints}: {output:?}");
+        check_discarded(folder.path(), state.as_ref());
+    }
+}
+
+/// Discards the state, and sends requests that have to wait.
+fn discard_and_wait(folder: &Path) -> Storage {
+    let (mut storage, _) = open(folder);
     storage.discard(&[]).unwrap();
+    storage.persist(plain(0, vec![hard_state(1)]));
     storage.persist(first());
-    assert!(matches!(next(&mut storage), StorageEvent::Full(_)));
-    assert!(storage.threads.take().unwrap().end(TIMEOUT));
+    while !matches!(next(&mut storage), StorageEvent::Full(_)) {}
+    storage
+}
+
+#[test]
+#[ignore = "other tests run it as a process"]
+fn discard_and_wait_for_space_process() {
+    let Some(folder) = std::env::var_os(FOLDER).map(PathBuf::from) else { return };
+    let mut storage = discard_and_wait(&folder);
+    let start = Instant::now();
+    while folder.join("discarded").exists() {
+        assert!(start.elapsed() < TIMEOUT);
+        std::thread::sleep(RETRY / 10);
+    }
+    assert!(storage.threads.take().unwrap().end(TIMEOUT), "it stops although the disk is full");
+}
+
+#[test]
+#[ignore = "other tests run it as a process"]
+fn discard_and_wait_for_a_retry_process() {
+    let Some(folder) = std::env::var_os(FOLDER) else { return };
+    let _storage = discard_and_wait(Path::new(&folder));
+    std::thread::sleep(RETRY * 3 / 2);
 }
 
 /// After a crash during a discard, the folder has the complete state of the old replica, or belongs
@@ -372,12 +403,14 @@ fn check_discarded(folder: &Path, state: Option<&Recovered>) {
 /// The process crashes while it deletes the old state. The next start deletes the rest.
 #[test]
 fn discarded_state_is_deleted_when_the_new_state_is_persisted() {
-    for name in ["delete-discarded", "delete-discarded=1*off->", "folder-discarded=5*off->"] {
+    for name in ["delete-discarded", "delete-discarded=1*off->", "folder-discarded=6*off->"] {
         let folder = used();
         let point = if name.contains('=') { name.to_owned() } else { format!("{name}=") };
         let failpoints = format!("storage::{point}return(abort)");
         let output = run("discard_and_persist_process", folder.path(), &failpoints);
         assert!(!output.status.success(), "{name}");
+        let looks_complete = folder.path().join("discarded/was").exists();
+        assert_eq!(looks_complete, name == "delete-discarded", "{name}");
         let (_, recovered) = open(folder.path());
         assert_eq!(recovered.map(|recovered| recovered.snapshot), first().snapshot, "{name}");
         assert!(!folder.path().join("discarded").exists(), "{name}");
