@@ -20,6 +20,7 @@ from support.needs import require
 from support.paths import CLASSES, CONCOORD
 
 import concoord
+from concoord._concoord import IS_PORTABLE
 from concoord.exception import ObjectCrashedError, QuotaError
 from concoord.proxy import Lock, Map
 
@@ -508,6 +509,7 @@ def test_leader_whose_disk_is_filled_hands_over(depot):
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
+@pytest.mark.skipif(IS_PORTABLE, reason="only Linux can turn copy-on-write off")
 def test_full_btrfs_ends_no_replica(depot):
     require("mkfs.btrfs")
     create = "truncate -s {mib}M image$$ && mkfs.btrfs -q image$$ >/dev/null"
