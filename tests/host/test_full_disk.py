@@ -419,6 +419,7 @@ def test_replica_joins_again_after_its_reserve_is_used_up(depot):
     # The space of the old files must also hold a new log and a new reserve.
     assert all(map(concoord.remove, parcels[10:]))
     depot.until(lambda: depot.count_ready() == 3)
+    assert "deleting the discarded state" in depot.log(2)
     depot.compare()
 
 

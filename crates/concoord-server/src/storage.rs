@@ -235,7 +235,8 @@ impl Storage {
             // A thread that still runs could write data of the old replica.
             return Err(self.folder.failed(io::ErrorKind::TimedOut.into()));
         }
-        // The old store's thread may still try a refill. A loan in this function would deadlock.
+        // Held to the end, so that the old store's thread can't take the space back.
+        // A loan in this function would therefore deadlock.
         let _released = self.folder.reserve.release();
         self.folder.begin_discard()?;
         self.identity = self.folder.create_identity(&self.identity.owner, rejoin)?;

@@ -103,7 +103,8 @@ pub(super) fn delete_discarded_early(folder: &Path) {
     }
 }
 
-/// A request waits because of that error. Deletes `discarded/`, unless descriptors or memory are missing.
+/// Deletes `discarded/` if `error` means that the disk is full. Call it only for a write that a
+/// request waits for.
 pub(super) fn make_room_after(error: &io::Error, folder: &Path) {
     if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
         delete_discarded_early(folder);

@@ -214,7 +214,8 @@ pub(super) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Puts a text before the message of an error, and keeps its kind.
+/// Puts a text before the message of an error. Keeps its kind, but not the number that
+/// [`is_full`] needs.
 pub(super) fn with_context(error: &io::Error, context: impl Display) -> io::Error {
     io::Error::new(error.kind(), format!("{context}: {error}"))
 }

@@ -190,6 +190,7 @@ impl LogWriter {
                 self.send_to_snapshot_writer(ToSnapshotWriter::DeleteBefore(index));
             }
             ToLogWriter::Full(error) => {
+                // The allocator can't know whether a request waits for its segment.
                 if self.waits_for_segment() {
                     make_room_after(&error, self.folder.path());
                 }

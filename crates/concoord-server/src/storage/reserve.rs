@@ -110,7 +110,10 @@ impl Reserve {
 
 /// Returns whether that has freed any space.
 fn shrink_for_loan(file: &File) -> bool {
-    file.metadata().is_ok_and(|it| it.len() > KEPT_BYTES) && file.set_len(KEPT_BYTES).is_ok()
+    let Ok(metadata) = file.metadata() else { return false };
+    // After a failed preallocation, the file may have blocks beyond its length.
+    let held = metadata.blocks() * 512;
+    held > KEPT_BYTES && file.set_len(metadata.len().min(KEPT_BYTES)).is_ok()
 }
 
 /// Grows the file to `bytes`. Where the system can't preallocate, this writes zeros, which

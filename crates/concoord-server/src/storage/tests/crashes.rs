@@ -286,12 +286,9 @@ fn file_creation_is_tried_again_when_descriptors_run_out() {
     }
 }
 
-/// The fail points of the writes that the first request of a new replica waits for.
-const FIRST_WRITES: [&str; 3] = ["create-segment=", "write-identity=1*off->", "write-snapshot="];
-
 #[test]
 fn discarded_state_is_deleted_when_a_request_waits_for_space() {
-    for point in FIRST_WRITES {
+    for point in ["create-segment=", "write-identity=1*off->", "write-snapshot="] {
         let folder = used();
         let failpoints = format!("storage::{point}return(ENOSPC)");
         let output = run("discard_and_wait_for_space_process", folder.path(), &failpoints);
@@ -302,15 +299,20 @@ fn discarded_state_is_deleted_when_a_request_waits_for_space() {
 
 #[test]
 fn discarded_state_is_kept_if_its_space_would_help_no_request() {
-    let no_descriptors = FIRST_WRITES.map(|point| format!("{point}return(EMFILE)"));
-    let no_spare_segment = "create-segment=1*off->return(ENOSPC)".to_owned();
-    for point in no_descriptors.iter().chain([&no_spare_segment]) {
+    for (point, reason) in [
+        ("create-segment=return(EMFILE)", "log-1 can't be created"),
+        ("write-identity=1*off->return(EMFILE)", "identity can't be written"),
+        ("write-snapshot=return(EMFILE)", "the snapshot at 0 can't be written"),
+        // Only the spare segment lacks space. Either failure may be reported first.
+        ("create-segment=1*off->return(ENOSPC)", "can't be"),
+    ] {
         let folder = used();
         let state = open(folder.path()).1;
         // The new replica never gets a state, which would replace the old one.
         let failpoints = format!("storage::{point};storage::sync-snapshot=return(EMFILE)");
         let output = run("discard_and_wait_for_a_retry_process", folder.path(), &failpoints);
         assert!(output.status.success(), "{failpoints}: {output:?}");
+        assert!(stdout(&output).contains(reason), "{failpoints}: {output:?}");
         check_discarded(folder.path(), state.as_ref());
     }
 }
@@ -321,8 +323,12 @@ fn discard_and_wait(folder: &Path) -> Storage {
     storage.discard(&[]).unwrap();
     storage.persist(plain(0, vec![hard_state(1)]));
     storage.persist(first());
-    while !matches!(next(&mut storage), StorageEvent::Full(_)) {}
-    storage
+    loop {
+        if let StorageEvent::Full(reason) = next(&mut storage) {
+            print(&reason);
+            return storage;
+        }
+    }
 }
 
 #[test]
