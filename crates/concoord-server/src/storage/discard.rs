@@ -84,31 +84,27 @@ fn create_discarding(folder: &Path, identity: &str) -> io::Result<()> {
     sync_folder(folder, Kind::Discarded)
 }
 
-/// Deletes `discarded/`. The new replica must have persisted its own state.
+/// Deletes `discarded/`. It may not exist.
 pub(super) fn delete_discarded(folder: &Path) -> io::Result<()> {
     remove(folder, &folder.join(DISCARDED))
 }
 
-/// Deletes `discarded/` before the new replica has a state, because it needs the space.
-pub(super) fn delete_discarded_early(folder: &Path) {
-    if !folder.join(DISCARDED).exists() {
-        return;
+/// Deletes `discarded/` before the new replica has a state, if it is larger than the `missing`
+/// bytes. Returns whether it is. Call it only for a write that the replica waits for.
+pub(super) fn delete_discarded_for(folder: &Path, missing: u64) -> bool {
+    // Another thread may be deleting it, too.
+    let files = fs::read_dir(folder.join(DISCARDED)).into_iter().flatten().flatten();
+    let bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|it| it.len()).sum();
+    if bytes <= missing {
+        return false;
     }
     tracing::warn!("deleting the discarded state, to make room for that of the cluster");
-    // Another thread may be deleting it, too.
     if let Err(error) = delete_discarded(folder)
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::warn!("the discarded state can't be deleted: {error}");
     }
-}
-
-/// Deletes `discarded/` if `error` means that the disk is full. Call it only for a write that a
-/// request waits for.
-pub(super) fn make_room_after(error: &io::Error, folder: &Path) {
-    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
-        delete_discarded_early(folder);
-    }
+    true
 }
 
 /// Deletes a folder and its files. The folder may not exist.

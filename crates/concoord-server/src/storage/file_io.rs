@@ -214,6 +214,11 @@ pub(super) fn is_full(error: &io::Error) -> bool {
     )
 }
 
+/// Whether deleting files can help. [`is_full`] also accepts a lack of descriptors or memory.
+pub(super) fn lacks_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Puts a text before the message of an error. Keeps its kind, but not the number that
 /// [`is_full`] needs.
 pub(super) fn with_context(error: &io::Error, context: impl Display) -> io::Error {

@@ -14,8 +14,8 @@ use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
-use super::discard::make_room_after;
-use super::file_io::{Buffer, Segment, is_full, read_segment};
+use super::discard::delete_discarded_for;
+use super::file_io::{Buffer, Segment, is_full, lacks_space, read_segment};
 use super::identity_file::Identity;
 use super::messages::{
     ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
@@ -192,7 +192,7 @@ impl LogWriter {
             ToLogWriter::Full(error) => {
                 // The allocator can't know whether a request waits for its segment.
                 if self.waits_for_segment() {
-                    make_room_after(&error, self.folder.path());
+                    self.make_room_after(&error);
                 }
                 self.full_reason = Some(error.to_string());
             }
@@ -335,7 +335,7 @@ impl LogWriter {
             && is_full(error)
             && !self.stopping.load(Ordering::Relaxed)
         {
-            make_room_after(error, self.folder.path());
+            self.make_room_after(error);
             if !std::mem::replace(&mut self.is_full, true) {
                 self.report(StorageEvent::Full(describe(error)));
             }
@@ -343,6 +343,13 @@ impl LogWriter {
             written = attempt(self);
         }
         written.map_err(|error| describe(&error))
+    }
+
+    /// A discarded state includes a segment, so its space is enough to begin the new log.
+    fn make_room_after(&self, error: &io::Error) {
+        if lacks_space(error) {
+            delete_discarded_for(self.folder.path(), SEGMENT_BYTES);
+        }
     }
 
     /// Writes a mark: an empty batch, which confirms that the batch before it was persisted.

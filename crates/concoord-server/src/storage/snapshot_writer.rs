@@ -15,8 +15,11 @@ use rustix::io::Errno;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
-use super::discard::{delete_discarded, make_room_after};
-use super::file_io::{Kind, delete, is_full, maybe_fail, sync_folder, with_context, write_whole};
+use super::discard::{delete_discarded, delete_discarded_for};
+use super::file_io::{
+    Kind, delete, free_bytes, is_full, lacks_space, maybe_fail, sync_folder, with_context,
+    write_whole,
+};
 use super::identity_file::FolderOwner;
 use super::messages::{StorageEvent, ToLogWriter, ToSnapshotWriter};
 use super::segment_allocator::RETRY;
@@ -89,7 +92,9 @@ impl SnapshotWriter {
             match self.write(snapshot) {
                 Ok(()) => return self.send(ToLogWriter::Stored(snapshot.index)),
                 Err(error) if is_full(&error) => {
-                    make_room_after(&error, self.folder.path());
+                    if lacks_space(&error) {
+                        self.make_room_for(snapshot);
+                    }
                     self.send(ToLogWriter::Full(write_error(snapshot, &error)));
                 }
                 Err(error) => {
@@ -104,6 +109,12 @@ impl SnapshotWriter {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
+    }
+
+    fn make_room_for(&self, snapshot: &Snapshot) {
+        let free = free_bytes(self.folder.path()).unwrap_or(0);
+        let missing = (snapshot.size() as u64).saturating_sub(free);
+        delete_discarded_for(self.folder.path(), missing);
     }
 
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {

@@ -15,8 +15,8 @@ use concoord_store::{Checkpoint, Store, StoreError, Summaries};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
-use super::data_folder::{DISCARDED, own_and_wal_bytes};
-use super::discard::delete_discarded_early;
+use super::data_folder::own_and_wal_bytes;
+use super::discard::delete_discarded_for;
 use super::file_io::{Kind, is_full, maybe_fail, size_and_free};
 use super::reserve::Reserve;
 use super::segment_allocator::RETRY;
@@ -82,8 +82,7 @@ impl SharedStore {
     /// `missing` bytes.
     pub(crate) fn make_room(&self, received: u64, missing: u64) -> io::Result<()> {
         let Some(folder) = self.reserve.as_deref().map(Reserve::folder) else { return Ok(()) };
-        if own_and_wal_bytes(&folder.join(DISCARDED)).0 > missing {
-            delete_discarded_early(folder);
+        if delete_discarded_for(folder, missing) {
             return Ok(());
         }
         let tables = self.store.head().map_err(io::Error::other)?.map(|it| it.view.summaries().0);

@@ -7,6 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output};
 
 use super::*;
+use crate::storage::discard::delete_discarded_for;
 use crate::storage::segment_allocator::RETRY;
 
 /// The environment variable that names the data folder for [`storage_process`].
@@ -315,6 +316,21 @@ fn discarded_state_is_kept_if_its_space_would_help_no_request() {
         assert!(stdout(&output).contains(reason), "{failpoints}: {output:?}");
         check_discarded(folder.path(), state.as_ref());
     }
+}
+
+#[test]
+fn discarded_state_is_kept_if_it_is_smaller_than_the_missing_space() {
+    let folder = used();
+    let (mut storage, _) = open(folder.path());
+    storage.discard(&[]).unwrap();
+    let discarded = folder.path().join("discarded");
+    let files = fs::read_dir(&discarded).unwrap();
+    let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    assert!(bytes > SEGMENT_BYTES);
+    assert!(!delete_discarded_for(folder.path(), bytes));
+    assert!(discarded.join("was").exists());
+    assert!(delete_discarded_for(folder.path(), bytes - 1));
+    assert!(!discarded.exists());
 }
 
 /// Discards the state, and sends requests that have to wait.
