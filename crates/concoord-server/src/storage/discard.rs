@@ -90,7 +90,7 @@ pub(super) fn delete_discarded(folder: &Path) -> io::Result<()> {
 }
 
 /// Deletes `discarded/` before the new replica has a state, if it is larger than the `missing`
-/// bytes. Returns whether it is. Call it only for a write that the replica waits for.
+/// bytes. Returns whether it has tried. Call it only for a write that the replica waits for.
 pub(super) fn delete_discarded_for(folder: &Path, missing: u64) -> bool {
     // Another thread may be deleting it, too.
     let files = fs::read_dir(folder.join(DISCARDED)).into_iter().flatten().flatten();

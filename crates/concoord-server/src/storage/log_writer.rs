@@ -345,10 +345,10 @@ impl LogWriter {
         written.map_err(|error| describe(&error))
     }
 
-    /// A discarded state includes a segment, so its space is enough to begin the new log.
+    /// Deletes the discarded state if the disk is full. It has a segment, so that frees enough for one.
     fn make_room_after(&self, error: &io::Error) {
         if lacks_space(error) {
-            delete_discarded_for(self.folder.path(), SEGMENT_BYTES);
+            delete_discarded_for(self.folder.path(), 0);
         }
     }
 

@@ -108,7 +108,7 @@ impl Reserve {
     }
 }
 
-/// Returns whether that has freed any space.
+/// Frees all but [`KEPT_BYTES`]. Returns false if the file has no more, or can't be shortened.
 fn shrink_for_loan(file: &File) -> bool {
     let Ok(metadata) = file.metadata() else { return false };
     // After a failed preallocation, the file may have blocks beyond its length.

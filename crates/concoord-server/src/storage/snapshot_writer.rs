@@ -112,8 +112,9 @@ impl SnapshotWriter {
     }
 
     fn make_room_for(&self, snapshot: &Snapshot) {
+        let reserved = self.folder.reserve.refill();
         let free = free_bytes(self.folder.path()).unwrap_or(0);
-        let missing = (snapshot.size() as u64).saturating_sub(free);
+        let missing = (snapshot.size() as u64).saturating_sub(free + reserved);
         delete_discarded_for(self.folder.path(), missing);
     }
 
