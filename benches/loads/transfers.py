@@ -4,7 +4,7 @@ A round measures one load on each system in turn. A figure is the median over al
 
 A transfer moves money between two random accounts, by an atomic method or by a prepared call of a
 stored function. `concoord bench` and `pgbench` each run on one thread, with a Unix socket for each
-client. Both systems use one disk and their default caches of 128 MiB. PostgreSQL has no replicas,
+client. Both systems use one disk and their default caches. PostgreSQL has no replicas,
 and syncs each commit. It runs at SERIALIZABLE, where a transfer is repeated at once after each
 conflict and counts once, and at READ COMMITTED. The command fails if a total has changed.
 """
