@@ -505,7 +505,7 @@ impl Health {
             Some(leader) if facts.is_reachable(leader) && !is_unheard => None,
             _ => match leader_of_others(facts) {
                 Some(leader) if is_unheard || has_lost_leader => Some(NotReady::CutOff(leader)),
-                _ => Some(facts.missing_voters().map_or(NotReady::Electing, NotReady::NoQuorum)),
+                _ => Some(why_no_leader(facts)),
             },
         }
     }
@@ -713,6 +713,14 @@ fn has_healthier_voter(own: HealthProblem, reported: &ReportedProblems, facts: F
 
 const fn is_healthier(other: Option<HealthProblem>, own: HealthProblem) -> bool {
     HealthProblem::severity(other) < HealthProblem::severity(Some(own))
+}
+
+fn why_no_leader(facts: Facts<'_>) -> NotReady {
+    match facts.missing_voters() {
+        None => NotReady::Electing,
+        Some(missing) if facts.may_be_electing() => NotReady::NoQuorumYet(missing),
+        Some(missing) => NotReady::NoQuorum(missing),
+    }
 }
 
 /// Returns the leader that other members have, although it and this replica don't both hear each other.

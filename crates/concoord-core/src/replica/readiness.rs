@@ -42,6 +42,8 @@ pub(crate) enum NotReady {
     Electing,
     /// The link to or from this leader is broken. It serves with other members.
     CutOff(Address),
+    /// These voters are silent, but an election may still succeed.
+    NoQuorumYet(MissingVoters),
     NoQuorum(MissingVoters),
 }
 
@@ -85,7 +87,8 @@ impl fmt::Display for NotReady {
                     list(lacking)
                 );
             }
-            Self::NoQuorum(missing) => return write!(f, "no quorum: {missing}"),
+            Self::NoQuorumYet(missing) => return write!(f, "no quorum: {missing}"),
+            Self::NoQuorum(missing) => return write!(f, "no quorum: {missing}{FORCE_SOLO_ADVICE}"),
         })
     }
 }
@@ -188,8 +191,7 @@ impl fmt::Display for MissingVoters {
         let needed = voters / 2 + 1 + silent.len() - voters;
         write!(
             f,
-            "{} of {voters} replicas can't be reached ({}); calls continue when {needed} of them \
-             can{FORCE_SOLO_ADVICE}",
+            "{} of {voters} replicas can't be reached ({}); calls continue when {needed} of them can",
             silent.len(),
             list(silent)
         )

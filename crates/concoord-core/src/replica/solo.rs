@@ -113,10 +113,7 @@ impl Replica {
             let text = format!("there is a leader, {}: force-solo is not needed", leader.address);
             return Err(AdminResponse::Refused(text));
         }
-        // The others may still elect a leader.
-        let since =
-            facts.liveness.last_leader_contact().max(facts.clock.started().unwrap_or_default());
-        if since + 3 * facts.config.election_timeout > facts.now() {
+        if facts.may_be_electing() {
             let text = "it lost its leader a moment ago: try again in a few seconds";
             return Err(AdminResponse::NotNow(text.into()));
         }

@@ -321,6 +321,42 @@ fn force_solo_is_refused_while_there_is_a_leader() {
     assert_refused(&run_admin(&mut world, left, AdminRequest::ForceSolo), "alone already");
 }
 
+#[test]
+fn force_solo_is_advised_only_after_the_time_for_an_election() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        cluster(&mut world, 3);
+        check_calls(&mut world);
+        let left = world.follower();
+        world.partition(left, (left + 1) % 3);
+        world.partition(left, (left + 2) % 3);
+
+        world.wait_for(2 * SECOND, |world| world.reason(left).contains("no quorum"));
+        assert!(!world.reason(left).contains("force-solo"), "seed {seed}");
+        world.wait_for(3 * SECOND, |world| world.reason(left).contains("force-solo"));
+        assert_done(&run_admin(&mut world, left, AdminRequest::ForceSolo));
+    }
+}
+
+#[test]
+fn followers_that_elect_a_leader_do_not_advise_force_solo() {
+    for seed in seeds(30) {
+        let mut world = World::new(seed);
+        cluster(&mut world, 3);
+        check_calls(&mut world);
+        world.run_for(2 * SECOND);
+        let leader = world.leader();
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        world.pause(leader, 10 * SECOND);
+
+        world.wait_for(5 * SECOND, |world| {
+            let reasons = followers.map(|node| world.reason(node));
+            assert!(!reasons.concat().contains("force-solo"), "seed {seed}: {reasons:?}");
+            followers.iter().any(|node| world.leads(*node))
+        });
+    }
+}
+
 /// Forces a replica to continue alone after all others are gone, and restarts it. Its state must be
 /// the one that counts.
 fn force_solo_and_restart(world: &mut World, node: usize) {

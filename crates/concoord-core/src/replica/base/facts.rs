@@ -127,6 +127,14 @@ impl<'a> Facts<'a> {
         !self.heard_within(id, self.config.dead_timeout)
     }
 
+    /// Whether this replica has lost its leader, or has started, so recently that an election may still
+    /// succeed. Followers may not have heard from each other yet.
+    pub(crate) fn may_be_electing(&self) -> bool {
+        let started = self.clock.started().unwrap_or_default();
+        let since = self.liveness.last_leader_contact().max(started);
+        self.now() < since + 3 * self.config.election_timeout
+    }
+
     /// Returns the voters that are missing for a quorum; `None` if there is one.
     pub(crate) fn missing_voters(&self) -> Option<MissingVoters> {
         let view = self.view();

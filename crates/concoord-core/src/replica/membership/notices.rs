@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use concoord_protocol::address::Address;
+use concoord_protocol::host::FORCE_SOLO_ADVICE;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, RemovalReason, Role, View};
 use tracing::Level;
@@ -62,7 +63,7 @@ impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NewLeader(address, term) => write!(f, "new leader: {address} (term {term})"),
-            Self::QuorumLost(missing) => write!(f, "quorum lost: {missing}"),
+            Self::QuorumLost(missing) => write!(f, "quorum lost: {missing}{FORCE_SOLO_ADVICE}"),
             Self::QuorumRegained => f.write_str("quorum regained"),
             Self::ContactLost(address) => write!(f, "lost contact with {address}"),
             Self::ContactRegained(address) => write!(f, "regained contact with {address}"),
@@ -140,14 +141,12 @@ fn situation(facts: Facts<'_>, last_leader: Option<&Address>) -> Situation {
     let view = facts.view();
     let silence = facts.config.election_timeout;
     let leader = facts.consensus.leader().filter(|id| *id == me || facts.is_reachable(*id));
-    // Followers exchange no messages, so all seem silent at first when the leader is lost. Report
-    // missing voters only after there was time for an election.
-    let is_electing = facts.liveness.last_leader_contact() + 3 * silence >= facts.now();
+    let may_have_quorum = leader.is_some() || facts.may_be_electing();
     let mut situation = Situation {
         leader: leader
             .and_then(|id| view.member(id))
             .map(|leader| (leader.address.clone(), facts.consensus.term())),
-        missing: if leader.is_some() || is_electing { None } else { facts.missing_voters() },
+        missing: if may_have_quorum { None } else { facts.missing_voters() },
         ..Situation::default()
     };
     // A learner takes no part in elections, so it can't tell whether the voters reach each other.
