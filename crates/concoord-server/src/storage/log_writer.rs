@@ -345,7 +345,8 @@ impl LogWriter {
         written.map_err(|error| describe(&error))
     }
 
-    /// Deletes the discarded state if the disk is full. It has a segment, so that frees enough for one.
+    /// Deletes the discarded state if the disk is full. A complete one has a segment, so that frees
+    /// enough for one.
     fn make_room_after(&self, error: &io::Error) {
         if lacks_space(error) {
             delete_discarded_for(self.folder.path(), 0);
