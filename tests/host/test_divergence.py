@@ -69,17 +69,23 @@ def member_ids(cluster):
 
 
 def await_equal_copies(cluster):
-    """Wait until a comparison after a new write has needed no repair."""
+    """Wait until all workers have run all calls, and no repair has followed."""
 
     def repairs():
         return [metric(it, "concoord_repairs_total") for it in cluster.replicas if it.alive]
 
+    def reported(field):
+        return [member.get(field, 0) for member in cluster.status()["members"]]
+
     def is_quiet():
         before = repairs()
+        # A repair starts a new worker. The calls that wait for it have not been compared.
+        committed = max(reported("committed"))
+        until(lambda: min(reported("applied")) >= committed)
         # The pause between two repairs is at most four intervals.
         threading.Event().wait(2)
-        members = cluster.status()["members"]
-        return repairs() == before and all(member.get("ready") for member in members)
+        are_all_ready = all(reported("ready"))
+        return are_all_ready and repairs() == before
 
     until(is_quiet)
 
