@@ -25,6 +25,12 @@ from concoord.exception import ObjectCrashedError, QuotaError
 from concoord.proxy import Lock, Map
 
 MIB = 1 << 20
+MOUNT = "mount -t tmpfs -o size={mib}m small disk"
+
+
+def program_after(script):
+    """Return the command of a replica that first runs `script`, with mounts of its own."""
+    return "unshare", "--mount", "sh", "-c", f'{script} && exec "$@"', "-", *CONCOORD
 
 
 class Depot(Cluster):
@@ -36,10 +42,8 @@ class Depot(Cluster):
         shutil.copy(CLASSES / "parcels.py", folder)
         (folder / "disk").mkdir()
 
-    def open(self, mib, *options, mount="mount -t tmpfs -o size={mib}m small disk"):
-        script = mount.format(mib=mib) + ' && exec "$@"'
-        program = "unshare", "--mount", "sh", "-c", script, "-", *CONCOORD
-        self.serve(range(3), *options, program=program)
+    def open(self, mib, *options, mount=MOUNT, replicas=3):
+        self.serve(range(replicas), *options, program=program_after(mount.format(mib=mib)))
         self.session = self.enter_context(contextlib.closing(concoord.Session(self.bootstrap)))
 
     def parcel(self, name=""):
@@ -420,6 +424,26 @@ def test_replica_joins_again_after_its_reserve_is_used_up(depot):
     assert all(map(concoord.remove, parcels[10:]))
     depot.until(lambda: depot.count_ready() == 3)
     assert "deleting the discarded state" in depot.log(2)
+    depot.compare()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+# The failed attempts end at different points of the WAL, and so leave different rests of the disk.
+@pytest.mark.parametrize("free_mib", [104, 116, 132, 136, 150])
+def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
+    depot.open(512, "--history=0", replicas=2)
+    parcels = [depot.parcel(str(it)) for it in range(200)]
+    for parcel in parcels:
+        parcel.pack(bytes(500_000))
+    script = f"{MOUNT.format(mib=512)} && fallocate --length {512 - free_mib}M disk/filler"
+    depot.launch(2, "replica", "-b", depot.bootstrap, "--history=0", program=program_after(script))
+    depot.until(lambda: depot.log(2).count("no space for a snapshot") >= 3)
+    assert all(map(concoord.remove, parcels[10:]))
+    # A backup needs a checkpoint, which would otherwise come within a minute.
+    depot.output("snapshot", "save", "backup", "-b", depot.addresses[depot.leader()])
+    depot.until(lambda: depot.count_ready() == 3)
+    parcels[0].pack(bytes(500_001))
     depot.compare()
 
 

@@ -41,6 +41,6 @@ pub use self::memory::Memory;
 pub use self::overlay::{Overlay, Replaced, Skipped, Source};
 pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
-pub use self::stream::{Export, Import, ImportError, Sections};
+pub use self::stream::{Export, Import, ImportBatch, ImportError, Sections};
 pub use self::table::{Follower, LARGE_VALUE_BYTES, Summary, Table, Tables};
 pub use self::tracker::Tracker;

@@ -161,9 +161,37 @@ pub enum ImportError {
     Store(#[from] StoreError),
 }
 
+/// The records that an import writes in one transaction.
+pub struct ImportBatch<'a> {
+    import: &'a Import,
+}
+
+impl ImportBatch<'_> {
+    /// Returns the bytes of these records and of all that follow.
+    #[must_use]
+    pub fn missing_bytes(&self) -> u64 {
+        let Import { announced, tables, .. } = self.import;
+        let announced = announced.iter().flat_map(BTreeMap::values).map(|table| table.bytes);
+        let written: u64 = tables.values().map(|table| table.summary().bytes).sum();
+        announced.fold(0, u64::saturating_add).saturating_sub(written)
+    }
+
+    /// Writes the records.
+    ///
+    /// # Errors
+    /// If the store can't take them. This may then be called again.
+    pub fn write(&self) -> Result<(), StoreError> {
+        let Import { store, tables, batch, .. } = self.import;
+        store.write_drafts(tables, batch)
+    }
+}
+
+type WriteBatch = dyn Fn(&ImportBatch<'_>) -> Result<(), StoreError> + Send + Sync;
+
 /// Writes a stream into drafts.
 pub struct Import {
     store: Store,
+    write_batch: Box<WriteBatch>,
     /// The beginning of an item.
     begun: BytesMut,
     /// The summaries that the stream has announced.
@@ -179,8 +207,18 @@ impl Import {
     /// Starts an import.
     #[must_use]
     pub fn new(store: Store) -> Self {
+        Self::with_writer(store, |batch| batch.write())
+    }
+
+    /// Starts an import that passes each batch to `write_batch`. That must write it, or fail.
+    #[must_use]
+    pub fn with_writer(
+        store: Store,
+        write_batch: impl Fn(&ImportBatch<'_>) -> Result<(), StoreError> + Send + Sync + 'static,
+    ) -> Self {
         Self {
             store,
+            write_batch: Box::new(write_batch),
             begun: BytesMut::new(),
             announced: None,
             missing: VecDeque::new(),
@@ -238,8 +276,10 @@ impl Import {
     }
 
     fn write(&mut self) -> Result<(), StoreError> {
+        (self.write_batch)(&ImportBatch { import: self })?;
+        self.batch = NamedChanges::default();
         self.batch_bytes = 0;
-        self.store.write_drafts(&self.tables, &std::mem::take(&mut self.batch))
+        Ok(())
     }
 
     /// Writes the last records, and returns the drafts.

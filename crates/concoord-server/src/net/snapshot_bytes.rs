@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concoord_core::format::durable::{Content, Digest, Snapshot};
 use concoord_protocol::message::SnapshotHeader;
 use concoord_protocol::version::Version;
-use concoord_store::{Export, Import, ImportError, Store, StoreError};
+use concoord_store::{Export, Import, ImportError, StoreError};
 use tokio::task::spawn_blocking;
 
 /// A value that only threads for blocking work use.
@@ -100,14 +100,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    pub(super) fn new(header: SnapshotHeader, store: Store) -> Self {
-        Self {
-            header,
-            received: 0,
-            state: Vec::new(),
-            dump: Vec::new(),
-            import: Import::new(store),
-        }
+    pub(super) fn new(header: SnapshotHeader, import: Import) -> Self {
+        Self { header, received: 0, state: Vec::new(), dump: Vec::new(), import }
     }
 
     pub(super) const fn received(&self) -> u64 {

@@ -102,7 +102,7 @@ impl SnapshotReceiver {
         // Continue the same snapshot of the same sender. Any other one begins from the start.
         let bytes = match self.incomplete.take() {
             Some(it) if it.from == from && it.header == header => Blocking(Arc::clone(&it.bytes.0)),
-            _ => Blocking::new(Some(Incoming::new(header, self.store.store.clone()))),
+            _ => Blocking::new(Some(Incoming::new(header, self.store.import()))),
         };
         Rc::clone(self.incomplete.borrow_mut().insert(Rc::new(Incomplete { from, header, bytes })))
     }

@@ -67,6 +67,13 @@ pub(super) fn own_and_wal_bytes(folder: &Path) -> (u64, u64) {
     (own, wal)
 }
 
+/// Returns the bytes of the files of the store in that folder.
+pub(super) fn store_bytes(folder: &Path) -> u64 {
+    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+    let of_store = files.filter(|file| file.file_name().to_string_lossy().starts_with(STORE));
+    of_store.filter_map(|file| file.metadata().ok()).map(|it| it.len()).sum()
+}
+
 /// Deletes the folder of a history. It may not exist. The replica continues after an error.
 pub(crate) fn delete_history(folder: &Path) {
     if let Err(error) = fs::remove_dir_all(folder)

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -11,11 +12,11 @@ use std::time::{Duration, Instant};
 use concoord_core::reconcile::Job;
 use concoord_core::replica::{DiskSpace, Event, StoreAction};
 use concoord_protocol::platform::Platform;
-use concoord_store::{Checkpoint, Store, StoreError, Summaries};
+use concoord_store::{Checkpoint, Import, ImportBatch, Store, StoreError, Summaries};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
-use super::data_folder::own_and_wal_bytes;
+use super::data_folder::{own_and_wal_bytes, store_bytes};
 use super::discard::delete_discarded_for;
 use super::file_io::{Kind, is_full, maybe_fail, size_and_free};
 use super::reserve::Reserve;
@@ -76,6 +77,32 @@ impl SharedStore {
         if !matches!(error, StoreError::Full(_)) {
             self.post(Event::StoreFailed(error.clone()));
         }
+    }
+
+    /// Starts the import of a snapshot from a peer.
+    pub(crate) fn import(&self) -> Import {
+        let shared = self.clone();
+        Import::with_writer(self.store.clone(), move |batch| shared.write_imported(batch))
+    }
+
+    /// A snapshot that was too large leaves free pages, which may fill the disk. A smaller one can use
+    /// them only with space for the WAL, so it borrows the reserve. A member needs that for its log, and
+    /// gets new files instead: see [`SharedStore::make_room`].
+    fn write_imported(&self, batch: &ImportBatch<'_>) -> Result<(), StoreError> {
+        let Some(reserve) = &self.reserve else { return batch.write() };
+        let may_borrow = |error: &StoreError| {
+            matches!(error, StoreError::Full(_))
+                && matches!(self.store.head(), Ok(None))
+                // Otherwise the file would grow, and keep the space of the reserve.
+                && self.unused_bytes(reserve.folder()) >= batch.missing_bytes()
+        };
+        reserve.lend(may_borrow, || batch.write())
+    }
+
+    /// Returns the bytes in the files of the store that no record needs.
+    fn unused_bytes(&self, folder: &Path) -> u64 {
+        // The next write reports a failed store.
+        self.store.disk_bytes().map_or(0, |used| store_bytes(folder).saturating_sub(used))
     }
 
     /// A snapshot has filled the disk after `received` bytes. Frees the old state, if that is larger than the
