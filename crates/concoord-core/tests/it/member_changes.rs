@@ -339,6 +339,25 @@ fn force_solo_is_advised_only_after_the_time_for_an_election() {
 }
 
 #[test]
+fn pause_does_not_count_as_time_for_an_election() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        cluster(&mut world, 3);
+        check_calls(&mut world);
+        let paused = world.follower();
+        world.partition(paused, (paused + 1) % 3);
+        world.partition(paused, (paused + 2) % 3);
+        world.pause(paused, 10 * SECOND);
+
+        world.wait_for(11 * SECOND, |world| world.reason(paused).contains("no quorum"));
+        assert!(!world.reason(paused).contains("force-solo"), "seed {seed}");
+        let early = run_admin(&mut world, paused, AdminRequest::ForceSolo);
+        assert!(matches!(early, AdminResponse::NotNow(_)), "seed {seed}: {early:?}");
+        world.wait_for(4 * SECOND, |world| world.reason(paused).contains("force-solo"));
+    }
+}
+
+#[test]
 fn followers_that_elect_a_leader_do_not_advise_force_solo() {
     for seed in seeds(30) {
         let mut world = World::new(seed);

@@ -34,6 +34,8 @@ pub(crate) struct Clock {
     ticks: u64,
     /// When the first turn was.
     started: Option<Duration>,
+    /// When the first turn after the start or the last pause was.
+    running_since: Duration,
     leading: Leading,
     is_log_time_held: bool,
     /// The log time for which an entry was last proposed, and when that was.
@@ -67,6 +69,9 @@ impl Clock {
         }
         self.now += passed;
         self.own_ms = wall_ms;
+        if was_paused || self.started.is_none() {
+            self.running_since = self.now;
+        }
         self.started.get_or_insert(now);
         was_paused
     }
@@ -141,6 +146,11 @@ impl Clock {
     /// When the replica started; `None` before its first turn.
     pub(crate) const fn started(&self) -> Option<Duration> {
         self.started
+    }
+
+    /// Since when the replica has run without a pause.
+    pub(super) const fn running_since(&self) -> Duration {
+        self.running_since
     }
 
     /// How long the replica has run, milliseconds.

@@ -127,11 +127,10 @@ impl<'a> Facts<'a> {
         !self.heard_within(id, self.config.dead_timeout)
     }
 
-    /// Whether this replica has lost its leader, or has started, so recently that an election may still
+    /// Whether this replica has lost its leader, started or resumed so recently that an election may still
     /// succeed. Followers may not have heard from each other yet.
     pub(crate) fn may_be_electing(&self) -> bool {
-        let started = self.clock.started().unwrap_or_default();
-        let since = self.liveness.last_leader_contact().max(started);
+        let since = self.liveness.last_leader_contact().max(self.clock.running_since());
         self.now() < since + 3 * self.config.election_timeout
     }
 
