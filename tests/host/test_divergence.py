@@ -69,7 +69,7 @@ def member_ids(cluster):
 
 
 def await_equal_copies(cluster):
-    """Wait until all workers have run all calls, and no repair has followed."""
+    """Wait until all workers have run the committed calls, and no repair has followed."""
 
     def repairs():
         return [metric(it, "concoord_repairs_total") for it in cluster.replicas if it.alive]

@@ -429,7 +429,7 @@ def test_replica_joins_again_after_its_reserve_is_used_up(depot):
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-# The failed attempts end at different points of the WAL, and so leave different rests of the disk.
+# The failed attempts end at different points of the WAL, and leave different amounts of free space.
 @pytest.mark.parametrize("free_mib", [104, 116, 132, 136, 150])
 def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
     depot.open(512, "--history=0", replicas=2)
@@ -440,10 +440,13 @@ def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
     depot.launch(2, "replica", "-b", depot.bootstrap, "--history=0", program=program_after(script))
     depot.until(lambda: depot.log(2).count("no space for a snapshot") >= 3)
     assert all(map(concoord.remove, parcels[10:]))
-    # A backup needs a checkpoint, which would otherwise come within a minute.
+    # A backup forces a checkpoint, so that the next snapshot is small.
     depot.output("snapshot", "save", "backup", "-b", depot.addresses[depot.leader()])
     depot.until(lambda: depot.count_ready() == 3)
-    parcels[0].pack(bytes(500_001))
+    # The new member must also have room for its log.
+    for parcel in parcels[:10] * 30:
+        parcel.pack(bytes(500_001))
+    depot.until(lambda: depot.count_ready() == 3)
     depot.compare()
 
 

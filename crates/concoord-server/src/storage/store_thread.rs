@@ -85,15 +85,15 @@ impl SharedStore {
         Import::with_writer(self.store.clone(), move |batch| shared.write_imported(batch))
     }
 
-    /// A snapshot that was too large leaves free pages, which may fill the disk. A smaller one can use
-    /// them only with space for the WAL, so it borrows the reserve. A member needs that for its log, and
-    /// gets new files instead: see [`SharedStore::make_room`].
+    /// A failed import leaves free pages, which may fill the disk. The next import needs space for the WAL
+    /// to reuse them, so a replica without a checkpoint borrows the reserve. Other replicas keep the reserve
+    /// for their log, and use [`SharedStore::make_room`].
     fn write_imported(&self, batch: &ImportBatch<'_>) -> Result<(), StoreError> {
         let Some(reserve) = &self.reserve else { return batch.write() };
         let may_borrow = |error: &StoreError| {
             matches!(error, StoreError::Full(_))
                 && matches!(self.store.head(), Ok(None))
-                // Otherwise the file would grow, and keep the space of the reserve.
+                // The file must not grow into the reserve. Each loan repeats this estimate.
                 && self.unused_bytes(reserve.folder()) >= batch.missing_bytes()
         };
         reserve.lend(may_borrow, || batch.write())
