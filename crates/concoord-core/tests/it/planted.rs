@@ -32,6 +32,7 @@ const REPLICAS_DIFFER: &str = "differ";
 const ANSWERED_BEFORE_DURABLE: &str = "answers at";
 const TWO_LEADERS: &str = "two leaders in term";
 const TERM_WENT_BACK: &str = "became";
+const NO_READY_LEADER: &str = "no leader is ready";
 const CALL_UNANSWERED: &str = "every call is answered in the end";
 const WAITER_STARVED: &str = "a lock client waits for ever";
 /// The consensus library checks how far a new leader's log is persisted.
@@ -109,11 +110,12 @@ fn vote_lost_in_a_restart_is_found() {
     });
 }
 
+/// The same leader may also be elected in a term again. The others then don't accept its log.
 #[test]
 fn term_lost_in_a_restart_is_found() {
     is_found(
         "term-forgotten",
-        &[TWO_LEADERS, LOST_WRITE, REPLICAS_DIFFER, TERM_WENT_BACK],
+        &[TWO_LEADERS, LOST_WRITE, REPLICAS_DIFFER, TERM_WENT_BACK, NO_READY_LEADER],
         durable,
     );
 }
