@@ -124,8 +124,8 @@ enum Command {
     /// Continue a cluster with one replica if the others will never return
     ///
     /// Calls that the others acknowledged without this replica are lost. If the others return, they
-    /// discard their state and join as new members. The replica must have had no leader for three
-    /// seconds.
+    /// discard their state and join as new members. The replica must have run for three seconds
+    /// without a leader and without a pause.
     ForceSolo(force_solo::Options),
     /// Serve a cluster over HTTP and JSON, with a console for the browser
     ///

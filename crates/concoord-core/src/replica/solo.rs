@@ -114,7 +114,7 @@ impl Replica {
             return Err(AdminResponse::Refused(text));
         }
         if facts.may_be_electing() {
-            let text = "it lost its leader a moment ago: try again in a few seconds";
+            let text = "an election may still succeed: try again in a few seconds";
             return Err(AdminResponse::NotNow(text.into()));
         }
         // Uncommitted changes would give other members a vote again.

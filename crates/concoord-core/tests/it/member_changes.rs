@@ -354,6 +354,7 @@ fn pause_does_not_count_as_time_for_an_election() {
         let early = run_admin(&mut world, paused, AdminRequest::ForceSolo);
         assert!(matches!(early, AdminResponse::NotNow(_)), "seed {seed}: {early:?}");
         world.wait_for(4 * SECOND, |world| world.reason(paused).contains("force-solo"));
+        assert_done(&run_admin(&mut world, paused, AdminRequest::ForceSolo));
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Clock {
     ticks: u64,
     /// When the first turn was.
     started: Option<Duration>,
-    /// When the first turn after the start or the last pause was.
+    /// The start, or the end of the last pause.
     running_since: Duration,
     leading: Leading,
     is_log_time_held: bool,
