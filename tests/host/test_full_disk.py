@@ -432,6 +432,9 @@ def test_replica_joins_again_after_its_reserve_is_used_up(depot):
 # The failed attempts end at different points of the WAL, and leave different amounts of free space.
 @pytest.mark.parametrize("free_mib", [104, 116, 132, 136, 150])
 def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
+    def member_ids():
+        return {member["id"] for member in depot.status()["members"]}
+
     depot.open(512, "--history=0", replicas=2)
     parcels = [depot.parcel(str(it)) for it in range(200)]
     for parcel in parcels:
@@ -443,11 +446,13 @@ def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
     # A backup forces a checkpoint, so that the next snapshot is small.
     depot.output("snapshot", "save", "backup", "-b", depot.addresses[depot.leader()])
     depot.until(lambda: depot.count_ready() == 3)
+    members = member_ids()
     # The new member must also have room for its log.
     for parcel in parcels[:10] * 30:
         parcel.pack(bytes(500_001))
     depot.until(lambda: depot.count_ready() == 3)
     depot.compare()
+    assert member_ids() == members
 
 
 def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):

@@ -345,8 +345,8 @@ impl LogWriter {
         written.map_err(|error| describe(&error))
     }
 
-    /// Deletes the discarded state if the disk is full. It contains a segment, unless a crash has
-    /// interrupted its deletion. So this frees enough for a new segment.
+    /// Deletes the discarded state if the disk is full. That frees a segment, unless a crash has
+    /// interrupted an earlier deletion.
     fn make_room_after(&self, error: &io::Error) {
         if lacks_space(error) {
             delete_discarded_for(self.folder.path(), 0);

@@ -93,7 +93,7 @@ impl SharedStore {
         let may_borrow = |error: &StoreError| {
             matches!(error, StoreError::Full(_))
                 && matches!(self.store.head(), Ok(None))
-                // The file must not grow into the reserve. Each loan repeats this estimate.
+                // Estimate whether the free pages hold the rest. Otherwise the file would grow into the reserve.
                 && self.unused_bytes(reserve.folder()) >= batch.missing_bytes()
         };
         reserve.lend(may_borrow, || batch.write())
