@@ -67,6 +67,9 @@ class Depot(Cluster):
     def count_ready(self):
         return sum(bool(member.get("ready")) for member in self.status()["members"])
 
+    def member_ids(self):
+        return {member["id"] for member in self.status()["members"]}
+
     def check_locks(self, ready=3):
         for _ in range(20):
             with Lock(session=self.session):
@@ -120,9 +123,17 @@ def test_writers_are_refused_before_the_disks_are_full(depot, size):
         return [f"{batch}.{it}" for it in range(max(1, min(500, 200_000 // size)))]
 
     depot.open(512)
+    members = depot.member_ids()
     with writers_beyond_the_limit(lambda it: depot.parcel().pack_all(names(it), size)) as written:
-        depot.check_locks()
+        # Under full load, one follower's worker may be too far behind to be ready.
+        depot.check_locks(ready=2)
         assert depot.parcel("0.0").look() == bytes(size)
+    while depot.count_ready() < 3:
+        time.sleep(1)
+    assert depot.member_ids() == members
+    for log in map(depot.log, range(3)):
+        assert "the store can't be written" not in log
+        assert "has used the reserve" not in log
     assert depot.status()["quotas"]["stored"]["used"] > 128 * MIB
     assert not depot.takes_data()
     for batch in written[: len(written) // 4]:
@@ -432,9 +443,6 @@ def test_replica_joins_again_after_its_reserve_is_used_up(depot):
 # The failed attempts end at different points of the WAL, and leave different amounts of free space.
 @pytest.mark.parametrize("free_mib", [104, 116, 132, 136, 150])
 def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
-    def member_ids():
-        return {member["id"] for member in depot.status()["members"]}
-
     depot.open(512, "--history=0", replicas=2)
     parcels = [depot.parcel(str(it)) for it in range(200)]
     for parcel in parcels:
@@ -446,13 +454,13 @@ def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
     # A backup forces a checkpoint, so that the next snapshot is small.
     depot.output("snapshot", "save", "backup", "-b", depot.addresses[depot.leader()])
     depot.until(lambda: depot.count_ready() == 3)
-    members = member_ids()
+    members = depot.member_ids()
     # The new member must also have room for its log.
     for parcel in parcels[:10] * 30:
         parcel.pack(bytes(500_001))
     depot.until(lambda: depot.count_ready() == 3)
     depot.compare()
-    assert member_ids() == members
+    assert depot.member_ids() == members
 
 
 def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
