@@ -128,8 +128,7 @@ def test_writers_are_refused_before_the_disks_are_full(depot, size):
         # Under full load, one follower's worker may be too far behind to be ready.
         depot.check_locks(ready=2)
         assert depot.parcel("0.0").look() == bytes(size)
-    while depot.count_ready() < 3:
-        time.sleep(1)
+    depot.until(lambda: depot.count_ready() == 3, seconds=600)
     assert depot.member_ids() == members
     for log in map(depot.log, range(3)):
         assert "the store can't be written" not in log

@@ -230,9 +230,9 @@ class Cluster(contextlib.ExitStack):
         files = sorted(self.folder.glob("*.log")) if self.folder else []
         return "\n".join(f"== {file}\n{self.log(file.stem)[-3000:]}" for file in files)
 
-    def until(self, is_done: Callable[[], Any]) -> Any:
+    def until(self, is_done: Callable[[], Any], seconds: float = PATIENCE_SECONDS) -> Any:
         """Wait for a true result, and return it. A failure shows the logs."""
-        end = time.monotonic() + PATIENCE_SECONDS
+        end = time.monotonic() + seconds
         while not (result := is_done()):
             assert time.monotonic() < end, f"the wait has timed out\n{self.logs()}"
             time.sleep(0.05)
