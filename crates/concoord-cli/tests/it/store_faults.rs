@@ -40,11 +40,18 @@ impl Fake {
         ["-o", self.scratch.path().to_str().unwrap(), "--python", &self.python]
     }
 
-    fn start(&self, failpoints: &str, options: &[&str]) -> Durable {
+    /// Starts a replica without waiting.
+    fn spawn(&self, failpoints: &str, options: &[&str]) -> Durable {
         let host = Host::with(vec![("FAILPOINTS".into(), failpoints.into())]);
         let folder = host.folder();
-        let replica = host.start_durable(&[&self.options(), options].concat());
+        let durable = ["-w", "--data-dir", folder.to_str().unwrap()];
+        let replica = host.spawn(&[&self.options()[..], &durable, options].concat());
         Durable { replica, folder, host }
+    }
+
+    fn start(&self, failpoints: &str, options: &[&str]) -> Durable {
+        let spawned = self.spawn(failpoints, options);
+        Durable { replica: spawned.replica.wait_until_serving(), ..spawned }
     }
 
     /// Starts a replica whose store has a total of 1.
@@ -191,6 +198,18 @@ fn newcomer_keeps_its_snapshot_until_the_disk_has_space() {
         second.await_log(line);
         second.check(1);
     }
+}
+
+#[test]
+fn newcomer_that_crashes_while_it_uses_the_reserve_joins_after_a_restart() {
+    let fake = Fake::new();
+    let first = fake.one();
+    let boot = ["-b", &first.replica.address.to_string()];
+    let mut second = fake.spawn("storage::commit-store=1*return(ENOSPC)->return(abort)", &boot);
+    assert_eq!(second.replica.wait_for_end().signal(), Some(Signal::ABORT.as_raw()));
+    assert_eq!(first.call("add"), 2);
+    fake.respawn(&mut second, &boot);
+    second.check(2);
 }
 
 #[test]
