@@ -125,7 +125,7 @@ enum Command {
     ///
     /// Calls that the others acknowledged without this replica are lost. If the others return, they
     /// discard their state and join as new members. The replica must have run for three seconds
-    /// without a leader and without a pause.
+    /// without a leader. Time in which its process was suspended does not count.
     ForceSolo(force_solo::Options),
     /// Serve a cluster over HTTP and JSON, with a console for the browser
     ///

@@ -610,7 +610,7 @@ impl Replica {
         self.base.clock.hold_log_time(self.snapshots.disks().is_log_too_long());
         self.membership.tick(self.base.facts(), &mut self.actions);
         if self.base.facts().has_serving_leader() {
-            self.base.liveness.set_leader_contact(self.base.now());
+            self.base.liveness.set_leader_contact(&self.base.clock);
         }
         if self.base.clock.is_every(REQUEST_TICKS) {
             if matches!(self.base.phase(), Phase::Leaving { .. }) {

@@ -321,15 +321,21 @@ fn force_solo_is_refused_while_there_is_a_leader() {
     assert_refused(&run_admin(&mut world, left, AdminRequest::ForceSolo), "alone already");
 }
 
+/// Starts three replicas, and cuts a follower off from the others. Returns its node.
+fn cluster_with_a_cut_off_follower(world: &mut World) -> usize {
+    cluster(world, 3);
+    check_calls(world);
+    let follower = world.follower();
+    world.partition(follower, (follower + 1) % 3);
+    world.partition(follower, (follower + 2) % 3);
+    follower
+}
+
 #[test]
 fn force_solo_is_advised_only_after_the_time_for_an_election() {
     for seed in seeds(10) {
         let mut world = World::new(seed);
-        cluster(&mut world, 3);
-        check_calls(&mut world);
-        let left = world.follower();
-        world.partition(left, (left + 1) % 3);
-        world.partition(left, (left + 2) % 3);
+        let left = cluster_with_a_cut_off_follower(&mut world);
 
         world.wait_for(2 * SECOND, |world| world.reason(left).contains("no quorum"));
         assert!(!world.reason(left).contains("force-solo"), "seed {seed}");
@@ -342,11 +348,7 @@ fn force_solo_is_advised_only_after_the_time_for_an_election() {
 fn pause_does_not_count_as_time_for_an_election() {
     for seed in seeds(10) {
         let mut world = World::new(seed);
-        cluster(&mut world, 3);
-        check_calls(&mut world);
-        let paused = world.follower();
-        world.partition(paused, (paused + 1) % 3);
-        world.partition(paused, (paused + 2) % 3);
+        let paused = cluster_with_a_cut_off_follower(&mut world);
         world.pause(paused, 10 * SECOND);
 
         world.wait_for(11 * SECOND, |world| world.reason(paused).contains("no quorum"));
@@ -355,6 +357,26 @@ fn pause_does_not_count_as_time_for_an_election() {
         assert!(matches!(early, AdminResponse::NotNow(_)), "seed {seed}: {early:?}");
         world.wait_for(4 * SECOND, |world| world.reason(paused).contains("force-solo"));
         assert_done(&run_admin(&mut world, paused, AdminRequest::ForceSolo));
+    }
+}
+
+#[test]
+fn replica_that_stalls_again_and_again_accepts_force_solo() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        let stalling = cluster_with_a_cut_off_follower(&mut world);
+        // The one second that it runs is shorter than the wait for an election.
+        let stall_and_run = |world: &mut World| {
+            world.pause(stalling, 2 * SECOND);
+            world.run_for(3 * SECOND);
+        };
+
+        stall_and_run(&mut world);
+        assert!(!world.reason(stalling).contains("force-solo"), "seed {seed}");
+        stall_and_run(&mut world);
+        stall_and_run(&mut world);
+        assert!(world.reason(stalling).contains("force-solo"), "seed {seed}");
+        assert_done(&run_admin(&mut world, stalling, AdminRequest::ForceSolo));
     }
 }
 

@@ -34,8 +34,7 @@ pub(crate) struct Clock {
     ticks: u64,
     /// When the first turn was.
     started: Option<Duration>,
-    /// The start, or the end of the last pause.
-    running_since: Duration,
+    run_time: Duration,
     leading: Leading,
     is_log_time_held: bool,
     /// The log time for which an entry was last proposed, and when that was.
@@ -69,8 +68,8 @@ impl Clock {
         }
         self.now += passed;
         self.own_ms = wall_ms;
-        if was_paused || self.started.is_none() {
-            self.running_since = self.now;
+        if !was_paused && self.started.is_some() {
+            self.run_time += passed;
         }
         self.started.get_or_insert(now);
         was_paused
@@ -148,12 +147,12 @@ impl Clock {
         self.started
     }
 
-    /// Since when the replica has run without a pause.
-    pub(super) const fn running_since(&self) -> Duration {
-        self.running_since
+    /// The time since the start, without pauses.
+    pub(super) const fn run_time(&self) -> Duration {
+        self.run_time
     }
 
-    /// How long the replica has run, milliseconds.
+    /// The time since the start, with pauses, milliseconds.
     pub(crate) fn uptime_ms(&self) -> u64 {
         self.started.map_or(0, |started| millis(self.now - started))
     }

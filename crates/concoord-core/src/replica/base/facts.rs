@@ -127,11 +127,10 @@ impl<'a> Facts<'a> {
         !self.heard_within(id, self.config.dead_timeout)
     }
 
-    /// Whether this replica has lost its leader, started or resumed so recently that an election may still
-    /// succeed. Followers may not have heard from each other yet.
+    /// Whether this replica has run without a leader so briefly that an election may still succeed.
+    /// Followers may not have heard from each other yet.
     pub(crate) fn may_be_electing(&self) -> bool {
-        let since = self.liveness.last_leader_contact().max(self.clock.running_since());
-        self.now() < since + 3 * self.config.election_timeout
+        self.liveness.run_time_without_leader(self.clock) < 3 * self.config.election_timeout
     }
 
     /// Returns the voters that are missing for a quorum; `None` if there is one.

@@ -21,6 +21,8 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::limits::MEMBERS_MAX;
 use concoord_protocol::view::{Member, Process, ReplicaId, View};
 
+use super::clock::Clock;
+
 /// A restarted service or a changed route may refuse some connections, too.
 const REFUSALS_MIN: u32 = 5;
 const REFUSALS_TIME_MIN: Duration = Duration::from_secs(1);
@@ -52,6 +54,8 @@ pub(crate) struct Liveness {
     fence_ended: Duration,
     /// When this replica last had contact with a leader.
     last_leader_contact: Duration,
+    /// The run time of this replica at that contact.
+    run_time_at_leader_contact: Duration,
 }
 
 #[derive(Default)]
@@ -223,8 +227,14 @@ impl Liveness {
             && self.refused.insert(id)
     }
 
-    pub(crate) const fn set_leader_contact(&mut self, now: Duration) {
-        self.last_leader_contact = now;
+    pub(crate) const fn set_leader_contact(&mut self, clock: &Clock) {
+        self.last_leader_contact = clock.now();
+        self.run_time_at_leader_contact = clock.run_time();
+    }
+
+    /// Returns how long this replica has run without a leader. Pauses don't count.
+    pub(super) fn run_time_without_leader(&self, clock: &Clock) -> Duration {
+        clock.run_time() - self.run_time_at_leader_contact
     }
 
     /// Returns when this replica last had contact with a leader.
