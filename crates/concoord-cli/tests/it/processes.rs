@@ -251,9 +251,19 @@ impl Replica {
 
     /// The peak memory use of the process, in MiB.
     pub(crate) fn resident_mib_max(&self) -> u64 {
+        self.status_kib("VmHWM:") / 1024
+    }
+
+    /// The same without mapped files. How much of the program is mapped depends on the page cache.
+    pub(crate) fn data_mib_max(&self) -> u64 {
+        let files = self.status_kib("RssFile:");
+        self.status_kib("VmHWM:").saturating_sub(files) / 1024
+    }
+
+    fn status_kib(&self, field: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-        peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
+        let amount = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+        amount.trim().trim_end_matches(" kB").parse().unwrap()
     }
 }
 

@@ -9,8 +9,8 @@ use rustix::process::Signal;
 use crate::operators::{list, role};
 use crate::processes::{Host, Load, Replica, bootstrap, check_agreement, client, leader, report};
 
-/// The limit for the memory of a witness in a debug build, in MiB. It includes unoptimized code.
-const WITNESS_MIB_MAX: u64 = 40;
+/// The limit for the memory of a witness without its code, in MiB.
+const WITNESS_MIB_MAX: u64 = 8;
 
 /// Starts two replicas with the object. Also returns the address to join.
 fn two(host: &Host, durable: bool) -> (Vec<Replica>, String) {
@@ -47,7 +47,7 @@ fn calls_continue_beside_a_witness_whichever_replica_is_killed() {
     check_agreement(&replicas);
     let counter = client(&bootstrap(&[&replicas[0]]), SOON);
     tally.accounts_for(counter.getvalue().unwrap());
-    let mib = witness.resident_mib_max();
+    let mib = witness.data_mib_max();
     report(&format!("{tally:?}, the witness took {mib} MiB"));
     assert!(mib < WITNESS_MIB_MAX, "the witness takes {mib} MiB");
 }
