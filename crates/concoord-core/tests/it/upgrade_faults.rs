@@ -35,6 +35,15 @@ fn crashing_call_is_skipped_although_a_voter_is_behind_the_log() {
     upgrades(449);
 }
 
+/// The checkpoint before a commit fails at one replica, and the other two are about to leave.
+#[test]
+fn replica_without_the_checkpoint_of_an_upgrade_is_repaired_by_the_last_other_one() {
+    let world = upgrades(6790);
+    assert!(world.counts().contains_key("migration failed after the commit"));
+    let mut notes = world.notes.iter().map(|(.., text)| text);
+    assert!(notes.any(|text| text.contains("no worker could reach its state")));
+}
+
 pub(crate) fn upgrades(seed: u64) -> World {
     let mut world = World::new(seed ^ 0xC0DE_0000);
     world.hosted = true;

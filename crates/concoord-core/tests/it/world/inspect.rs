@@ -138,11 +138,10 @@ impl World {
         }
         let left =
             view.voters().filter(|voter| voter.id != id && self.is_dependable(voter.id)).count();
-        // A witness can't continue without a replica that has the object.
-        if !view
-            .voters_with_objects()
-            .any(|member| member.id != id && self.is_dependable(member.id))
-        {
+        // The cluster can't continue without a usable copy of the object.
+        let can_continue =
+            |other| self.is_dependable(other) && !self.lacks_checkpoint_of_upgrade(other);
+        if !view.voters_with_objects().any(|member| member.id != id && can_continue(member.id)) {
             return false;
         }
         // The leader alone may have logged a membership change that is under way.

@@ -8,7 +8,7 @@ use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::message::HostedStep;
 use concoord_protocol::version::Version;
-use concoord_protocol::view::View;
+use concoord_protocol::view::{ReplicaId, View};
 use concoord_store::{Follower, NamedChanges, StoreError, Table};
 
 use super::hosted_objects::{HostedObjects, StoredTable, TABLE};
@@ -261,6 +261,15 @@ impl World {
     fn may_cost_the_quorum(&self, node: usize, next: &NextWorker) -> bool {
         let is_fragile = |view: View| view.version <= Version::V3 && view.voters().count() < 5;
         next.is_committed && self.view_of(node).is_some_and(is_fragile)
+    }
+
+    /// Whether an upgrade is committed, and that replica has not stored the checkpoint before it. If that
+    /// checkpoint fails, only the state of another replica can help.
+    pub(super) fn lacks_checkpoint_of_upgrade(&self, id: ReplicaId) -> bool {
+        let Some(node) = self.nodes.iter().find(|node| node.id == id) else { return false };
+        let stored = node.worker.journal.checkpoints().stored;
+        let next = node.worker.versions.next.as_ref();
+        next.is_some_and(|next| next.is_committed && stored < next.checkpoint)
     }
 
     fn fail_migration(&mut self, node: usize, next: &mut NextWorker) {
