@@ -37,7 +37,7 @@ fn crashing_call_is_skipped_although_a_voter_is_behind_the_log() {
 
 /// The checkpoint before a commit fails at one replica, and the other two are about to leave.
 #[test]
-fn replica_without_the_checkpoint_of_an_upgrade_is_repaired_by_the_last_other_one() {
+fn replica_whose_migration_fails_after_the_commit_is_repaired() {
     let world = upgrades(6790);
     assert!(world.counts().contains_key("migration failed after the commit"));
     let mut notes = world.notes.iter().map(|(.., text)| text);

@@ -138,9 +138,9 @@ impl World {
         }
         let left =
             view.voters().filter(|voter| voter.id != id && self.is_dependable(voter.id)).count();
-        // The cluster can't continue without a usable copy of the object.
-        let can_continue =
-            |other| self.is_dependable(other) && !self.lacks_checkpoint_of_upgrade(other);
+        // The cluster can't continue without a usable copy. A durable replica returns with its own.
+        let is_usable = |other| self.durable || !self.lacks_checkpoint_of_upgrade(other);
+        let can_continue = |other| self.is_dependable(other) && is_usable(other);
         if !view.voters_with_objects().any(|member| member.id != id && can_continue(member.id)) {
             return false;
         }
