@@ -75,7 +75,7 @@ pub use self::events::{
 use self::health::{
     Copies, Health, Lineage, PlannedChange, RecoveryAction, Verdicts, is_worker_full,
 };
-use self::membership::Membership;
+use self::membership::{Membership, SilentMembers};
 use self::peers::Peers;
 use self::requests::{Capacity, QueueProgress, Requests};
 use self::snapshots::{Snapshots, StoreDigest};
@@ -1109,8 +1109,11 @@ impl Replica {
 
     /// Proposes the next change of the members, if this replica leads and one is due.
     fn propose_change(&mut self) {
-        if let Some(change) = self.membership.next_change(self.health.reported(), self.base.facts())
-        {
+        let (problems, facts) = (self.health.reported(), self.base.facts());
+        // A silent member may have the only usable copy, and would discard it after its removal.
+        let silent =
+            if self.health.is_worker_stuck() { SilentMembers::Keep } else { SilentMembers::Remove };
+        if let Some(change) = self.membership.next_change(problems, silent, facts) {
             self.base.consensus.propose_change(&change);
         }
     }

@@ -39,7 +39,8 @@
 //! - whose address now belongs to a new replica, which asks to join and answers there;
 //! - that was silent for the dead timeout. Durable members are exempt, unless the leader was
 //!   started with `--dead-timeout`. A silent voter is removed only if there are at least three
-//!   voters, and a majority of them is responsive.
+//!   voters, and a majority of them is responsive. A leader whose worker is stuck removes no
+//!   silent member, since it may need that member's copy.
 //!
 //! A leader never proposes its own removal: it transfers leadership first. A proposed removal can't
 //! be withdrawn. If a silent member returns, its own vote may commit its removal. If another voter
@@ -78,6 +79,7 @@ use tracing::Level;
 pub(crate) use self::admin::describe_forced_solo;
 use self::admin::{AdminRequests, OpenRequest, RequestProgress};
 use self::changes::Changes;
+pub(crate) use self::changes::SilentMembers;
 use self::notices::Notices;
 use self::persisted_views::PersistedViews;
 use crate::peer::{HealthProblem, PeerMessage};
@@ -240,13 +242,14 @@ impl Membership {
     pub(crate) fn next_change(
         &mut self,
         problems: &ReportedProblems,
+        silent: SilentMembers,
         facts: Facts<'_>,
     ) -> Option<Change> {
         self.changes.expire_requests(facts.now());
         if !facts.is_established_serving_leader() || facts.consensus.is_changing() {
             return None;
         }
-        self.changes.next(problems, facts)
+        self.changes.next(problems, silent, facts)
     }
 
     /// Whether a quorum needs a voter that is leaving.

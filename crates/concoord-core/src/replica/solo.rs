@@ -10,6 +10,7 @@
 //!    with an older view, and form a quorum with a replica that was removed since.
 //! 4. this replica has heard from the dead one since it started. Otherwise that one may have
 //!    continued alone in the meantime.
+//! 5. the dead one is not durable, or this replica does not need its copy of the objects.
 //!
 //! This raises the recovery epoch. If the other replica is started again after all, it has a lower
 //! epoch, so it deletes its state and joins again. An operator may force a replica to continue
@@ -61,7 +62,8 @@ impl Replica {
             return None;
         }
         // A durable replica may come back with the right objects.
-        if self.is_removed_for_divergence() && other.durable {
+        let needs_other_copy = self.is_removed_for_divergence() || self.health.is_worker_stuck();
+        if needs_other_copy && other.durable {
             return None;
         }
         // A witness has no objects, and may have deleted entries that no other replica has.

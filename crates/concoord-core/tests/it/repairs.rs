@@ -442,6 +442,56 @@ fn voters_take_the_copy_of_a_learner_that_alone_has_run_a_call() {
     }
 }
 
+/// Makes each worker of that replica crash, and waits until the replica has given up.
+fn make_stuck(world: &mut World, node: usize) {
+    world.break_worker(node);
+    let is_stuck = |text: &String| text.contains("each crashes at a call that has run before");
+    world.wait_for(30 * SECOND, |world| {
+        world.notes.iter().any(|(of, _, text)| *of == node && is_stuck(text))
+    });
+}
+
+#[test]
+fn replica_with_a_stuck_worker_waits_for_a_dead_durable_one() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        (world.hosted, world.durable, world.same_host) = (true, true, true);
+        cluster(&mut world, 2);
+        run_calls(&mut world, 5);
+        let members = ids(&world);
+        let (sound, stuck) = (world.leader(), world.follower());
+        world.partition(sound, stuck);
+        make_stuck(&mut world, stuck);
+        world.crash(sound, End::Killed);
+        world.heal();
+        world.run_for(10 * SECOND);
+        assert_eq!(world.recovery_epoch(stuck), 0, "{}", world.dump());
+        restart_all(&mut world);
+        check_equal(&mut world);
+        check_members(&world, &members);
+    }
+}
+
+#[test]
+fn leader_with_a_stuck_worker_removes_no_silent_member() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        (world.hosted, world.durable, world.same_host) = (true, seed % 2 == 0, false);
+        cluster(&mut world, 3);
+        run_calls(&mut world, 5);
+        let members = ids(&world);
+        let (leader, sound) = (world.leader(), world.follower());
+        let other = 3 - leader - sound;
+        world.partition(sound, leader);
+        world.partition(sound, other);
+        world.break_worker(other);
+        make_stuck(&mut world, leader);
+        world.run_for(20 * SECOND);
+        check_equal(&mut world);
+        check_members(&world, &members);
+    }
+}
+
 #[test]
 fn planned_stop_of_the_leader_first_repairs_the_followers() {
     let mut repaired = 0;

@@ -36,6 +36,13 @@ pub(super) struct Changes {
     goals: BTreeMap<ReplicaId, (u64, Duration)>,
 }
 
+/// What the leader does with members that have been silent for the dead timeout.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SilentMembers {
+    Remove,
+    Keep,
+}
+
 /// A request to become a member, which the replica repeats.
 struct JoinRequest {
     member: Member,
@@ -171,16 +178,26 @@ impl Changes {
     }
 
     /// Returns the change that this leader must propose now, if there is one.
-    pub(super) fn next(&mut self, problems: &ReportedProblems, facts: Facts<'_>) -> Option<Change> {
-        self.removal(problems, facts)
+    pub(super) fn next(
+        &mut self,
+        problems: &ReportedProblems,
+        silent: SilentMembers,
+        facts: Facts<'_>,
+    ) -> Option<Change> {
+        self.removal(problems, silent, facts)
             .or_else(|| self.promotion(facts))
             .or_else(|| update(facts))
             .or_else(|| self.addition(facts))
             .or_else(|| self.version_raise(facts))
     }
 
-    fn removal(&self, problems: &ReportedProblems, facts: Facts<'_>) -> Option<Change> {
-        let (id, reason) = self.next_removal(problems, facts)?;
+    fn removal(
+        &self,
+        problems: &ReportedProblems,
+        silent: SilentMembers,
+        facts: Facts<'_>,
+    ) -> Option<Change> {
+        let (id, reason) = self.next_removal(problems, silent, facts)?;
         // The clock of this replica may be behind that of the last leader.
         let at_ms = facts.machine.state().time_ms.max(facts.clock.wall_ms());
         Some(Change::Remove { id, at_ms, reason })
@@ -190,6 +207,7 @@ impl Changes {
     fn next_removal(
         &self,
         problems: &ReportedProblems,
+        silent: SilentMembers,
         facts: Facts<'_>,
     ) -> Option<(ReplicaId, RemovalReason)> {
         let others = facts.view().members.iter().filter(|(member, _)| member.id != facts.id());
@@ -201,8 +219,10 @@ impl Changes {
             }
         }
         for (member, role) in others {
-            if let Some(reason) = self.reason(member, *role, problems, facts) {
-                return Some((member.id, reason));
+            match self.reason(member, *role, problems, facts) {
+                Some(RemovalReason::Silent) if silent == SilentMembers::Keep => {}
+                Some(reason) => return Some((member.id, reason)),
+                None => {}
             }
         }
         None
