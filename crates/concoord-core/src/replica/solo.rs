@@ -10,7 +10,8 @@
 //!    with an older view, and form a quorum with a replica that was removed since.
 //! 4. this replica has heard from the dead one since it started. Otherwise that one may have
 //!    continued alone in the meantime.
-//! 5. the dead one is not durable, or this replica does not need its copy of the objects.
+//! 5. the worker of this replica has not failed to rebuild its objects. Otherwise another member may
+//!    have the only usable copy.
 //!
 //! This raises the recovery epoch. If the other replica is started again after all, it has a lower
 //! epoch, so it deletes its state and joins again. An operator may force a replica to continue
@@ -61,9 +62,12 @@ impl Replica {
         if facts.consensus.is_going_solo() || self.copies.is_repairing() {
             return None;
         }
+        // Alone it could serve nothing, and the other members would discard their copies.
+        if self.health.is_worker_stuck() {
+            return None;
+        }
         // A durable replica may come back with the right objects.
-        let needs_other_copy = self.is_removed_for_divergence() || self.health.is_worker_stuck();
-        if needs_other_copy && other.durable {
+        if self.is_removed_for_divergence() && other.durable {
             return None;
         }
         // A witness has no objects, and may have deleted entries that no other replica has.

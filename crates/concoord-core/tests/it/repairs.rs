@@ -473,6 +473,22 @@ fn replica_with_a_stuck_worker_waits_for_a_dead_durable_one() {
 }
 
 #[test]
+fn replica_with_a_stuck_worker_fences_no_peer() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        (world.hosted, world.durable, world.same_host) = (true, seed % 2 == 0, false);
+        cluster(&mut world, 2);
+        run_calls(&mut world, 5);
+        let (sound, stuck) = (world.leader(), world.follower());
+        world.partition(sound, stuck);
+        make_stuck(&mut world, stuck);
+        world.run_for(20 * SECOND);
+        assert!(!world.begin_fence(stuck));
+        assert!(world.begin_fence(sound));
+    }
+}
+
+#[test]
 fn leader_with_a_stuck_worker_removes_no_silent_member() {
     for seed in seeds(10) {
         let mut world = World::new(seed);

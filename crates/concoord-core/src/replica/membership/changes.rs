@@ -40,6 +40,7 @@ pub(super) struct Changes {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SilentMembers {
     Remove,
+    /// Keep those that have objects.
     Keep,
 }
 
@@ -220,7 +221,8 @@ impl Changes {
         }
         for (member, role) in others {
             match self.reason(member, *role, problems, facts) {
-                Some(RemovalReason::Silent) if silent == SilentMembers::Keep => {}
+                Some(RemovalReason::Silent) if silent == SilentMembers::Keep && !member.witness => {
+                }
                 Some(reason) => return Some((member.id, reason)),
                 None => {}
             }

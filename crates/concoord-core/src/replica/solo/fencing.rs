@@ -43,7 +43,7 @@ impl Replica {
                     format!("{address} is fenced; this replica continues alone"),
                 );
             }
-            // The proof is no longer needed, as when that of the kernel came first.
+            // The proof is of no use now, as when that of the kernel came first.
             (Ok(()), None) if fenced.is_some() => {}
             (Ok(()), None) => {
                 let text = "the fence command proves nothing: the peer has spoken meanwhile, or \
