@@ -5,6 +5,7 @@ WORKDIR /source
 # Only these files, so that a change of your class or of deploy/ does not compile ConCoord again.
 COPY Cargo.toml Cargo.lock pyproject.toml README.md LICENSE ./
 COPY crates crates
+COPY python python
 COPY examples examples
 COPY scripts/lib/notices.py scripts/lib/
 RUN python3 scripts/lib/notices.py >LICENSE-THIRD-PARTY && pip wheel . --no-deps --wheel-dir /wheels

@@ -81,8 +81,8 @@ fn main() -> io::Result<()> {
         };
         aio += &format!("\nclass {name}({bases}):{}\n", asyncio_body(body).trim_end());
     }
-    write("python/concoord/proxy/__init__.pyi", &proxy)?;
-    write("python/concoord/aio/__init__.pyi", &aio)
+    write("../../python/concoord/proxy/__init__.pyi", &proxy)?;
+    write("../../python/concoord/aio/__init__.pyi", &aio)
 }
 
 /// Returns the body of a class for asyncio: methods and properties are awaited calls there, and

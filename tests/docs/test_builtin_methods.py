@@ -5,7 +5,7 @@ import os
 
 from support.paths import ROOT
 
-STUB = ROOT / "crates/concoord-python/python/concoord/object/__init__.pyi"
+STUB = ROOT / "python/concoord/object/__init__.pyi"
 PAGE = ROOT / "docs/reference/objects/methods.md"
 UPDATE = "UPDATE_GOLDENFILES=1 pytest tests/docs/test_builtin_methods.py"
 HEAD = f"""\

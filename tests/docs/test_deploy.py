@@ -29,7 +29,7 @@ def pods() -> Iterator[Pods]:
 def test_dockerfile_copies_the_targets_of_the_links_in_the_package() -> None:
     root = DEPLOY.parent.resolve()
     lines = re.findall(r"^COPY (.+) \S+$", (DEPLOY / "Dockerfile").read_text(), re.MULTILINE)
-    files = (root / "crates/concoord-python/python").rglob("*")
+    files = (root / "python").rglob("*")
     needed = {file.resolve().relative_to(root).parts[0] for file in files}
     assert needed <= set(" ".join(lines).split())
 

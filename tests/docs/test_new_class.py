@@ -159,7 +159,7 @@ def build(copy: Path) -> Path:
     settings = [f"--config=profile.dev.package.{crate}.codegen-units=18" for crate in crates]
     run(copy, "cargo", "build", "--workspace", "--lib", "--target-dir", TARGET, *settings)
     library = "libnew_class.dylib" if sys.platform == "darwin" else "libnew_class.so"
-    python = copy / "crates/concoord-python/python"
+    python = copy / "python"
     shutil.copy(TARGET / "debug" / library, python / "concoord/_concoord.abi3.so")
     return python
 

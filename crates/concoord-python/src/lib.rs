@@ -1,4 +1,5 @@
-//! The extension module of the Python package. The rest of the package is in `python/concoord`.
+//! The extension module of the Python package. The rest of the package is in `python/concoord`,
+//! at the top of the repository.
 //!
 //! ```text
 //! proxy ─ client ─▶ the Rust client, without the interpreter

@@ -20,7 +20,7 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
 
 fn is_ours(word: &str) -> bool {
     let top = word.split('/').next().unwrap_or_default();
-    ["crates", "docs", "scripts", "benches", "tests", ".ci"].contains(&top)
+    ["crates", "docs", "python", "scripts", "benches", "tests", ".ci"].contains(&top)
 }
 
 /// The files to which links lead, without other sites and anchors.
@@ -100,7 +100,7 @@ fn only_one_crate_uses_facilities_of_linux() {
         set_parent_process_death_signal set_child_subreaper setpriority abstract_name \
         socket_peercred SocketFlags NOSIGNAL CMSG_CLOEXEC fallocate OFlags::DIRECT O_DIRECT \
         setpipe_size tcp_user_timeout Boottime";
-    let mut files = [files(&["crates"], ".rs"), files(&["crates"], ".py")].concat();
+    let mut files = [files(&["crates"], ".rs"), files(&["crates", "python"], ".py")].concat();
     let exempt = ["crates/concoord-os/", "/tests", "/benches/"];
     files.retain(|file| !exempt.iter().any(|part| file.contains(part)));
     assert!(files.len() > 100);

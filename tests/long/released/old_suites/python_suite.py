@@ -17,7 +17,7 @@ from support.paths import ROOT
 if TYPE_CHECKING:
     from long.released.old_suites.tree import Tree
 
-PACKAGE = ROOT / "crates/concoord-python/python/concoord"
+PACKAGE = ROOT / "python/concoord"
 
 
 class PythonSuite:

@@ -1,1 +1,0 @@
-../../../../concoord-protocol/src/builtin/built_in.pyi

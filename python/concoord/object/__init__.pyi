@@ -1,0 +1,1 @@
+../../../crates/concoord-protocol/src/builtin/built_in.pyi
