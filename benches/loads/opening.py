@@ -1,7 +1,7 @@
 """The time for a program to open an existing folder, make its first call, and close it.
 
-Each round is a new process. The last two rows show where the time goes: the replica and its worker
-each start a Python, and only the worker imports the package.
+Each round is a new process. The last row is the start of the command, which the replica pays. The
+benchmark `starts` measures its worker.
 """
 
 import json
@@ -66,7 +66,6 @@ def run(options: Namespace) -> Rows:
             {
                 **json.loads(output("-c", PROGRAM, "0")),
                 "start of the command": seconds(main, "--version"),
-                "imports of a worker": seconds("-c", "import concoord._host.worker"),
             }
             for _ in range(options.rounds)
         ]

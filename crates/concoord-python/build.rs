@@ -32,8 +32,8 @@ from typing_extensions import Never
 from concoord._client.aio import Holder, Proxy, Watch
 from concoord._client.session import AsyncSession as Session
 from concoord._client.aio_classes import AnyProxy, proxy_for
-from concoord._duration import Duration
-from concoord._open import open_for_asyncio
+from concoord._base.duration import Duration
+from concoord._client.opening import open_for_asyncio
 from concoord._client.awaited_proxy import AwaitedProxy, call
 from concoord.aio.jobs import Jobs as Jobs
 from concoord.aio.ratelimiter import RateLimiter as RateLimiter

@@ -11,54 +11,59 @@ import atexit
 import functools
 import os
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from concoord._client.event_readers import AsyncEvents, Event, Events
-from concoord._client.existence import create, exists, remove
-from concoord._client.guards import guarded_by
-from concoord._client.history_records import History, HistoryCaller, HistoryRecord
-from concoord._client.index_rows import Rows
-from concoord._client.later import AsyncProxy, BatchProxy
-from concoord._client.object_events import events
-from concoord._client.object_history import history
-from concoord._client.object_names import ObjectNames
-from concoord._client.proxy import (
-    Party,
-    Proxy,
-    ProxyType,
-    batch,
-    close,
-    connect,
-    holders,
-    proxy_for,
-    text,
-)
-from concoord._client.session import Session
-from concoord._client.transaction import Transaction
+from concoord import _wiring
 from concoord._concoord import __version__, before_fork, close_all, decode, encode
-from concoord._duration import Duration
-from concoord._folder.presence import leave_all_folders
-from concoord._host.runtime.callers import Caller
-from concoord._host.runtime.functions import (
-    atomic,
-    call_when_lost,
-    caller,
-    emit,
-    fencing_token,
-    get,
-    object_name,
-    remove_self,
-)
-from concoord._host.runtime.searches import any_of, count, distinct, find, one
-from concoord._host.runtime.sorted_dict import SortedDict
-from concoord._index import Index, each
-from concoord._jobs.start import start_job
-from concoord._mark import internal, readonly
-from concoord._numbered import migration
-from concoord._open import open as open  # noqa: A004 - in `__all__`, it would hide the built-in
-from concoord._search import Row
-from concoord._unrecorded import unrecorded
-from concoord._waits import call_at, call_later, cancel_later, log_time, wake
+
+# Only type checkers and editors follow these imports. `_wiring` loads each name at its first use.
+if TYPE_CHECKING:
+    from concoord import exception as exception
+    from concoord import standin as standin
+    from concoord._base.duration import Duration
+    from concoord._base.index import Index, each
+    from concoord._base.method_marks import internal, readonly
+    from concoord._base.numbered_migrations import migration
+    from concoord._base.search import Row
+    from concoord._base.unrecorded import unrecorded
+    from concoord._client.event_readers import AsyncEvents, Event, Events
+    from concoord._client.existence import create, exists, remove
+    from concoord._client.guards import guarded_by
+    from concoord._client.history_records import History, HistoryCaller, HistoryRecord
+    from concoord._client.index_rows import Rows
+    from concoord._client.later import AsyncProxy, BatchProxy
+    from concoord._client.object_events import events
+    from concoord._client.object_history import history
+    from concoord._client.object_names import ObjectNames
+    from concoord._client.opening import open as open  # noqa: A004 - in `__all__`, it would hide the built-in
+    from concoord._client.proxy import (
+        Party,
+        Proxy,
+        ProxyType,
+        batch,
+        close,
+        connect,
+        holders,
+        proxy_for,
+        text,
+    )
+    from concoord._client.session import Session
+    from concoord._client.transaction import Transaction
+    from concoord._host.runtime.callers import Caller
+    from concoord._host.runtime.functions import (
+        atomic,
+        call_when_lost,
+        caller,
+        emit,
+        fencing_token,
+        get,
+        object_name,
+        remove_self,
+    )
+    from concoord._host.runtime.searches import any_of, count, distinct, find, one
+    from concoord._host.runtime.sorted_dict import SortedDict
+    from concoord._host.runtime.timers import call_at, call_later, cancel_later, log_time, wake
+    from concoord._jobs.start import start_job
 
 __all__ = [
     "AsyncEvents",
@@ -122,6 +127,15 @@ __all__ = [
     "wake",
 ]
 
+_wiring.connect_layers()
+
+if not TYPE_CHECKING:  # a checker would accept any attribute
+    __getattr__ = _wiring.load
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *_wiring.HOMES, *_wiring.SUBMODULES})
+
 
 @functools.cache
 def _close_in_children_of(util: Any) -> None:
@@ -135,8 +149,14 @@ def _before_fork() -> None:
         _close_in_children_of(sys.modules["multiprocessing.util"])
 
 
-# This runs after `close_all`.
-atexit.register(leave_all_folders)
+def _leave_all_folders() -> None:
+    if presence := sys.modules.get("concoord._client.folder.presence"):
+        presence.leave_all_folders()
+
+
+# The exit handlers that a program registers after its import of this package run before these two,
+# and so can still make calls. `_leave_all_folders` runs after `close_all`.
+atexit.register(_leave_all_folders)
 # At exit, threads and listeners may still refer to proxies, so close the sessions explicitly.
 atexit.register(close_all)
 os.register_at_fork(before=_before_fork)

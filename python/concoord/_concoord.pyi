@@ -3,9 +3,9 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Final, TypeAlias, TypedDict, final, overload, type_check_only
 
+from concoord._base.rules import Rules
 from concoord._host.host import Host
 from concoord._host.local_objects import Call, Key, LocalStep
-from concoord._host.rules import Rules
 from concoord._host.runtime.search_plans import Plan
 from concoord._host.waits import ObjectWaits
 

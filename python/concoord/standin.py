@@ -13,7 +13,7 @@ from __future__ import annotations
 import dataclasses
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host import rules as _rules
+from concoord._base import rules as _rules
 
 if TYPE_CHECKING:
     from typing_extensions import Self

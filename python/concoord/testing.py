@@ -33,15 +33,15 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
-from concoord import _children, _differences
-from concoord._argument_types import check_type, wrong_type
+from concoord._base.argument_types import check_type, wrong_type
+from concoord._base.duration import Duration, to_seconds, with_units
+from concoord._base.interface import module_name
 from concoord._client.proxy import Proxy
-from concoord._duration import Duration, to_seconds, with_units
-from concoord._findings import checking
+from concoord._host.findings import checking
 from concoord._host.local_objects import LocalObjects
-from concoord._interface import module_name
 from concoord._jobs.local import LocalJobs
-from concoord._module_classes import classes_of
+from concoord._tools import children, differences
+from concoord._values.module_classes import classes_of
 from concoord.proxy import Counter
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ class Replica:
         command = [*self._command(), f"--parent={os.getpid()}"]
         environment = _environment(clock=self._data.parent.with_name(_CLOCK))
         with self._log.open("ab") as log:
-            self._process = _children.start(command, environment, log)
+            self._process = children.start(command, environment, log)
 
     def _command(self) -> list[str]:
         cluster = self._cluster
@@ -133,7 +133,7 @@ class Replica:
         command += [word for name in cluster.other_classes for word in ("-o", name)]
         command += ["-a", self.host, "-p", str(self._port), *cluster.options]
         if cluster._seeks_differences:  # noqa: SLF001 - of this module
-            command += _differences.options(cluster.options, cluster.replicas.index(self))
+            command += differences.options(cluster.options, cluster.replicas.index(self))
         if cluster.separate_hosts:
             command += ["--peer-death", "none"]
         if cluster.durable:

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from tooz import coordination, locking, utils
 from tooz.coordination import Characteristics, CoordinatorResult
 
+from concoord._base.duration import Duration, optional_seconds, to_seconds
 from concoord._client.lock_proxy import native
 from concoord._concoord import Client
-from concoord._duration import Duration, optional_seconds, to_seconds
 from concoord.exception import (
     CallTimeoutError,
     ConcoordError,

@@ -21,7 +21,7 @@ from timekeeper import Timekeeper
 
 import concoord
 import concoord.testing
-from concoord._schedules.rules import StoredRule
+from concoord._jobs.schedules.rules import StoredRule
 from concoord.object import schedule as hosted_schedule
 from concoord.proxy import Lock
 from concoord.proxy.schedule import Schedule

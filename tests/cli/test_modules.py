@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 import concoord
-from concoord._interface import is_explicit
-from concoord._module_classes import classes_of
+from concoord._base.interface import is_explicit
+from concoord._values.module_classes import classes_of
 from concoord.exception import NoSuchObjectError
 from concoord.testing import Cluster, LocalObjects
 

@@ -8,7 +8,7 @@ from savings import Account
 from support.bank import ACCOUNT, Bank
 
 import concoord
-from concoord._client.existence import proxy_parts
+from concoord._client.remote_existence import proxy_parts
 from concoord.exception import AccessDeniedError, ObjectRemovedError
 
 

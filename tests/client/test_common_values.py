@@ -16,7 +16,7 @@ from support.raw_client import RAISED, RawClient
 import concoord
 from concoord import decode, encode
 from concoord._concoord import plain_json
-from concoord._json.results import plain
+from concoord._host.json.results import plain
 from concoord._values import common
 from concoord.exception import PartlyRunError, TooLargeError
 from concoord.proxy import Map

@@ -18,8 +18,8 @@ from support.frames import WorkerProcess
 import concoord
 from concoord import aio, proxy
 from concoord import object as local
+from concoord._base.duration import to_seconds
 from concoord._client.builtin_objects import interface_by_name
-from concoord._duration import to_seconds
 from concoord.exception import RateLimitedError
 from concoord.testing import Cluster, LocalObjects
 

@@ -1,4 +1,4 @@
-"""Which modules of the package import which, and the names that modules had in release 2.0."""
+"""The layers of the package, what each kind of program loads, and the old names of modules."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import ast
 import functools
 import graphlib
 import pickle
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -13,9 +14,10 @@ from pathlib import Path
 import pytest
 
 import concoord
+from concoord._base.old_names import MOVED
 from concoord._host import waits
 from concoord._host.legacy.shared_waits import Waits
-from concoord._old_names import MOVED
+from concoord._wiring import HOMES
 
 ROOT = Path(concoord.__file__).parents[1]
 FILES = {
@@ -24,17 +26,56 @@ FILES = {
 }
 
 
+LAYERS = {
+    "base": ("_base", "exception", "standin"),
+    "values": ("_values",),
+    "client": ("_client", "object"),
+    "worker": ("_host", "threadingobject"),
+    "jobs": ("_jobs",),
+    "tools": ("_tools",),
+    "top": ("__main__", "_wiring", "aio", "proxy", "testing", "tooz"),
+}
+"""The entries of the package, from the lowest layer to the highest."""
+
+# `concoord.testing` is built on the tools, and the plugin for pytest on `concoord.testing`.
+LAYER_OF_MODULE = {"concoord": "top", "concoord._tools.pytest_plugin": "top"}
+
+
+def rank(module: str) -> int:
+    entry = module.partition(".")[2].partition(".")[0]
+    if module in LAYER_OF_MODULE:
+        layer = LAYER_OF_MODULE[module]
+    elif module.startswith("concoord.object."):
+        layer = "jobs"  # the ready-made hosted classes
+    else:
+        (layer,) = (name for name, entries in LAYERS.items() if entry in entries)
+    return list(LAYERS).index(layer)
+
+
 def imports_in(source: str) -> set[str]:
-    """Return the modules of the package that a source imports, also in functions and for types."""
-    found = set()
+    """Return the modules of the package that a source imports, also in functions and for types.
+
+    A public name, such as `concoord.get`, stands for the module that defines it.
+    """
+    names = set()
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
-            found.update(alias.name for alias in node.names)
+            names.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, "the package has no relative imports"
-            names = (f"{node.module}.{alias.name}" for alias in node.names)
-            found.update(name if name in FILES else node.module for name in names)
-    return {MOVED.get(name, name) for name in found} & FILES.keys()
+            names.update(f"{node.module}.{alias.name}" for alias in node.names)
+        elif isinstance(node, ast.Attribute) and ast.unparse(node.value) == "concoord":
+            names.add(f"concoord.{node.attr}")
+        elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith("import_module"):
+            names.update(re.findall(r"concoord(?:\.\w+)+", ast.unparse(node)))
+    return set(map(module_of, names)) & FILES.keys() - {"concoord"}
+
+
+def module_of(name: str) -> str:
+    if name in FILES:
+        return name
+    module, _, attribute = name.rpartition(".")
+    return HOMES.get(attribute, "") if module == "concoord" else MOVED.get(module, module)
 
 
 @functools.cache
@@ -43,21 +84,25 @@ def all_imports() -> dict[str, set[str]]:
     return {name: imports_in(file.read_text()) for name, file in FILES.items()}
 
 
-def reached_from(folder: str) -> set[str]:
-    """Return the modules of a folder, and all that they import, directly or not."""
-    reached = {name for name in FILES if name.startswith(f"concoord.{folder}.")}
-    assert reached
-    while more := set().union(*(all_imports()[name] for name in reached)) - reached:
-        reached |= more
-    return reached
+def loaded_by(program: str) -> set[str]:
+    """Return the modules of the package that a new Python has loaded after this program."""
+    show = "import sys; print(*{it.__name__ for it in list(sys.modules.values()) if it})"
+    output = subprocess.check_output([sys.executable, "-c", f"{program}\n{show}"], text=True)
+    return {name for name in output.split() if name.startswith("concoord.")}
 
 
-def test_imports_in_functions_and_for_types_count() -> None:
+def test_all_kinds_of_imports_count() -> None:
     source = (
         "if TYPE_CHECKING:\n    from concoord._host import waits\n"
         "def f():\n    from concoord._client.proxy import Proxy\n    import os, concoord\n"
+        "    importlib.import_module('concoord.aio.jobs')\n    concoord.start_job()\n"
     )
-    assert imports_in(source) == {"concoord", "concoord._client.proxy", "concoord._host.waits"}
+    assert imports_in(source) == {
+        "concoord._client.proxy",
+        "concoord._host.waits",
+        "concoord._jobs.start",
+        "concoord.aio.jobs",
+    }
 
 
 def test_package_has_no_import_cycle() -> None:
@@ -65,12 +110,68 @@ def test_package_has_no_import_cycle() -> None:
     graphlib.TopologicalSorter(all_imports()).prepare()
 
 
+def test_no_module_imports_a_higher_layer() -> None:
+    imports = ((name, used) for name, modules in all_imports().items() for used in modules)
+    assert [(name, used) for name, used in imports if rank(used) > rank(name)] == []
+
+
+def test_client_imports_nothing_of_the_worker_and_the_worker_no_session() -> None:
+    client = loaded_by("import concoord, concoord.aio, concoord.proxy.lock; concoord.open")
+    assert not {name for name in client if name.startswith("concoord._host")}
+    worker = loaded_by(
+        "import concoord._host.host, concoord.object.jobs, concoord.object.schedule\n"
+        "concoord._base.hooks.load_names_for_methods()"
+    )
+    assert {name for name in worker if name.startswith("concoord._client.")} == {
+        "concoord._client.class_modules",
+        "concoord._client.existence",
+    }
+
+
+def test_import_of_the_package_loads_no_layer() -> None:
+    assert loaded_by("import concoord") == {
+        "concoord._base",
+        "concoord._base.hooks",
+        "concoord._base.old_names",
+        "concoord._concoord",
+        "concoord._wiring",
+    }
+
+
+def test_type_checkers_and_programs_see_the_same_public_names() -> None:
+    tree = ast.parse(FILES["concoord"].read_text())
+    imports = (node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom))
+    declared = {alias.name: node.module for node in imports for alias in node.names}
+    assert HOMES.items() <= declared.items()
+    assert set(concoord.__all__) == HOMES.keys() - {"open"} | {"__version__", "decode", "encode"}
+    assert {*concoord.__all__, "open", "exception"} <= set(dir(concoord))
+
+
+def test_plain_import_gives_the_exceptions_and_no_unknown_name() -> None:
+    loaded_by("import concoord; concoord.exception.ConcoordError; concoord.standin.Record")
+    with pytest.raises(AttributeError, match="module 'concoord' has no attribute 'Counter'"):
+        concoord.Counter  # noqa: B018
+
+
 @pytest.mark.parametrize(
-    ("folder", "other"),
-    [("_client", "_host"), ("_client", "_tools"), ("_host", "_client"), ("_host", "_tools")],
+    "value", [concoord.Row("a", (1,), 2, "c"), waits.Client(1, 2)], ids=lambda it: type(it).__name__
 )
-def test_folder_does_not_import(folder: str, other: str) -> None:
-    assert not {name for name in reached_from(folder) if name.startswith(f"concoord.{other}")}
+def test_value_of_an_own_class_arrives_before_a_program_has_used_that_class(value) -> None:
+    loaded_by(
+        f"import concoord; value = concoord.decode({concoord.encode(value)!r})\n"
+        f"assert type(value).__module__ == {type(value).__module__!r}, type(value)"
+    )
+
+
+def test_exit_handler_that_is_registered_before_the_first_call_can_make_calls(shared) -> None:
+    program = f"""
+import atexit, concoord
+atexit.register(lambda: print(counter.increment(), counter.session.state))
+from concoord.proxy import Counter
+counter = Counter({shared.bootstrap!r}, name="exit handler")
+counter.increment()
+"""
+    assert "connected" in subprocess.check_output([sys.executable, "-c", program], text=True)
 
 
 def test_only_legacy_modules_import_legacy_modules() -> None:
@@ -78,10 +179,28 @@ def test_only_legacy_modules_import_legacy_modules() -> None:
     assert {name.split(".")[2] for name in users} == {"legacy"}
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("old", "new"), MOVED.items())
 def test_old_name_imports_the_moved_module(old: str, new: str) -> None:
-    program = f"import {old}, {new}; assert {old} is {new}"
-    subprocess.run([sys.executable, "-c", program], check=True)
+    loaded_by(f"import {old}, {new}; assert {old} is {new}")
+
+
+def test_pickles_name_the_modules_of_release_2_3() -> None:
+    from concoord._base import facets, index, search
+    from concoord._jobs.schedules import calls, rules
+    from concoord._values import forwarding
+
+    stored = {
+        "concoord._facets": facets.BeyondReachError,
+        "concoord._forwarding": forwarding.call,
+        "concoord._index": index.Each,
+        "concoord._mark": concoord.readonly,
+        "concoord._schedules.calls": calls.TimeLimitError,
+        "concoord._schedules.rules": rules.Rule,
+        "concoord._search": search.AnyOf,
+    }
+    for module, value in stored.items():
+        assert pickle.dumps(value, 0).startswith(f"c{module}\n{value.__name__}\n".encode())
 
 
 @pytest.mark.parametrize("package", ["concoord.object", "concoord.proxy"])

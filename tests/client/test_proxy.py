@@ -16,7 +16,7 @@ from support.scripted import ScriptedReplica
 
 import concoord
 from concoord import exception
-from concoord._interface import Interface, Method, Parameter
+from concoord._base.interface import Interface, Method, Parameter
 from concoord.proxy.counter import Counter
 from concoord.proxy.map import Map
 from concoord.testing import Cluster

@@ -17,8 +17,8 @@ from support.frames import WorkerProcess
 
 import concoord
 from concoord import aio
-from concoord._facets import Reach, reach_of
-from concoord._json.results import plain
+from concoord._base.facets import Reach, reach_of
+from concoord._host.json.results import plain
 from concoord._values import common, own_copies
 from concoord._values.adapter import add_attribute
 from concoord._values.effort import Budget

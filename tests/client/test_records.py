@@ -17,8 +17,9 @@ from booking import Booking, Category, Extras, Person, Place, Seat, SoldOut, Sta
 
 import concoord
 from concoord import aio, exception, standin
+from concoord._base import rules
+from concoord._base.interface import Parameter
 from concoord._concoord import decode, encode
-from concoord._host import rules
 from concoord.proxy.map import Map
 from concoord.proxy.priorityqueue import PriorityQueue
 from concoord.proxy.queue import Queue
@@ -162,9 +163,9 @@ def test_worker_creates_only_classes_that_its_modules_import(
 
     with concoord.proxy_for(Booking)(concoord_cluster_of_bookings.address) as proxy:
         # `concoord._host.worker` has imported this class, but the hosted module has not.
-        name, back = proxy.echo(concoord._interface.Parameter("a", 1, None, ""))
+        name, back = proxy.echo(Parameter("a", 1, None, ""))
         assert name == "Row"
-        assert type(back) is concoord._interface.Parameter
+        assert type(back) is Parameter
         assert proxy.echo(Local(3))[0] == "Record"
 
 

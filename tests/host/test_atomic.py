@@ -18,8 +18,8 @@ from teller import Account, Overdrawn
 from test_stored_objects import WAKE, continued
 
 import concoord
+from concoord._base.interface import callables_of
 from concoord._host.runtime.copies import detached
-from concoord._interface import callables_of
 from concoord.exception import ConcoordWarning, QuotaError, TooLargeError, UnblockingReturn
 from concoord.testing import Cluster, LocalObjects
 

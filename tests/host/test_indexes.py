@@ -9,8 +9,8 @@ from support.cluster import Cluster
 
 import concoord
 from concoord import Index, aio
+from concoord._base.interface import interface_of
 from concoord._host.code.load import LoadError
-from concoord._interface import interface_of
 from concoord._tools.check import check
 from concoord._tools.generate import Kinds, sources
 from concoord.exception import DuplicateError, EventsLostError, NoSuchObjectError, RefusedError

@@ -53,9 +53,9 @@ from support.dev import CONCOORD
 from support.frames import WorkerProcess
 
 import concoord
-from concoord import _traceback, standin
+from concoord import standin
+from concoord._base import rules, tracebacks
 from concoord._concoord import decode, encode
-from concoord._host import rules
 from concoord._values import effort, instances, kinds
 from concoord.proxy import Map, PriorityQueue, Queue
 from concoord.testing import Cluster, LocalObjects
@@ -440,7 +440,7 @@ def test_validation_error_has_no_address_of_a_key_or_tag(annotation: Any, value:
     with pytest.raises(pydantic.ValidationError) as raised:
         pydantic.TypeAdapter(annotation).validate_python(value)
     assert b"0x" not in encode(raised.value)
-    assert "0x" not in _traceback.text(raised.value)
+    assert "0x" not in tracebacks.text(raised.value)
     assert "<object object>" in str(decode(encode(raised.value)))
 
 

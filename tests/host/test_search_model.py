@@ -12,8 +12,8 @@ from support import frames
 from support.frames import CallInfo, Emitted, Raised, WorkerProcess
 
 from concoord import any_of
-from concoord._index import indexes_of
-from concoord._search import AnyOf, Search
+from concoord._base.index import indexes_of
+from concoord._base.search import AnyOf, Search
 
 SEEDS = int(os.environ.get("WORKER_SEEDS", "100"))
 CLASSES = [f"lending.{it}" for it in ("Author", "Book", "Desk", "Publisher")]

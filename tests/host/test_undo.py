@@ -11,14 +11,14 @@ import pydantic
 import pytest
 
 import concoord
-from concoord import _findings
+from concoord._host import findings
 from concoord._host.runtime import copies
 from concoord.testing import LocalObjects
 
 
 @pytest.fixture(autouse=True)
 def _without_warnings_of_functions_as_arguments(monkeypatch):
-    monkeypatch.setattr(_findings, "collectors", [_findings.Collector()])
+    monkeypatch.setattr(findings, "collectors", [findings.Collector()])
 
 
 class Box:

@@ -12,7 +12,7 @@ from support.frames import WorkerProcess
 from support.paths import CLASSES
 from unsendable import Shop
 
-from concoord import _findings as findings
+from concoord._host import findings as findings
 from concoord._tools.check import check
 from concoord.testing import Cluster, LocalObjects
 

@@ -12,7 +12,7 @@ from support.frames import CallInfo, Raised, WorkerProcess
 from support.paths import CLASSES
 
 import concoord
-from concoord import _findings
+from concoord._host import findings
 from concoord.testing import LocalObjects
 
 ORDER, INVOICE = "version3.Order", "version3.Invoice"
@@ -117,7 +117,7 @@ def test_traceback_has_the_frames_of_the_user_and_the_log_has_level_and_object(t
 
 
 def test_local_objects_warn_once_of_a_result_that_a_cluster_cannot_send(monkeypatch):
-    monkeypatch.setattr(_findings, "collectors", [collector := _findings.Collector()])
+    monkeypatch.setattr(findings, "collectors", [collector := findings.Collector()])
     order = LocalObjects(version3.Order).get(version3.Order)
     assert order.unsendable() == order.unsendable() == {"a": 1}
     (finding,) = collector.findings

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import cronsim
 import pytest
 
-from concoord._schedules.rules import StoredRule
+from concoord._jobs.schedules.rules import StoredRule
 from concoord.proxy.schedule import Schedule
 
 MINUTE, HOUR, DAY = 60, 3600, 86400

@@ -11,8 +11,9 @@ import pytest
 from support.frames import CallInfo, WorkerProcess
 
 import concoord
-from concoord import Caller, _findings, decode, encode
-from concoord._host import rules, waits
+from concoord import Caller, decode, encode
+from concoord._base import rules
+from concoord._host import findings, waits
 from concoord._host.runtime import functions, origins
 from concoord._host.waits import Client, Command
 from concoord._jobs import start
@@ -576,7 +577,7 @@ def test_bad_start_changes_nothing(objects, options):
 
 
 def test_id_with_a_lone_surrogate_is_refused_and_could_not_be_sent(objects, monkeypatch):
-    monkeypatch.setattr(_findings, "collectors", [collector := _findings.Collector()])
+    monkeypatch.setattr(findings, "collectors", [collector := findings.Collector()])
     with pytest.raises(ValueError, match="must have 1 to 255 bytes"):
         objects.get(Jobs).start("task", id="\ud83d")
     assert objects.names(Jobs) == objects.names(StoredJob) == []

@@ -21,7 +21,7 @@ from support.servers import reserved_port
 from support.waiting import until
 
 import concoord
-from concoord._schedules.rules import StoredRule
+from concoord._jobs.schedules.rules import StoredRule
 from concoord.exception import CallTimeoutError, LockLost, RefusedError, UnreachableError
 from concoord.object import schedule as hosted
 from concoord.proxy.counter import Counter

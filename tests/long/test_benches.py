@@ -41,6 +41,7 @@ LOADS = {
     "saving": ("--mib 10", "| many objects |"),
     "sleeping-jobs": (f"{JOBS} --sleepers 10 20", "| with sleeping jobs |"),
     "snapshots": ("--sizes '1 KB' --seconds 0.3 --backups 2", "| 1 KB | backups |"),
+    "starts": ("--rounds 1", "| import concoord |"),
     "state": ("1k --runs 1", "| call, cached object, ms |"),
     "tpcc": (TPCC, "1,000 transactions have equal results"),
     "transfers": ("--accounts 100 --rounds 1 --seconds 2", "All totals are right."),

@@ -27,7 +27,7 @@ echo 'ann ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ann
 /usr/bin/python3 -m venv --without-pip /opt/concoord
 cat >/usr/local/bin/concoord <<END
 #!/opt/concoord/bin/python
-from concoord._main import main
+from concoord._tools.main import main
 raise SystemExit(main())
 END
 chmod 755 /usr/local/bin/concoord

@@ -8,8 +8,8 @@ import socket
 import struct
 import threading
 
+from concoord._base.interface import interface_of
 from concoord._concoord import IS_PORTABLE, decode, encode
-from concoord._interface import interface_of
 from support.frames import Reader, frame, text, varint
 from support.raw_client import socket_name
 

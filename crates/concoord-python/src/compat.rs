@@ -1,4 +1,4 @@
-//! Passes the value of `CONCOORD_COMPAT` to `concoord._compat`.
+//! Passes the value of `CONCOORD_COMPAT` to `concoord._base.compat`.
 
 use concoord_os::Compat;
 use pyo3::exceptions::PyValueError;

@@ -1,4 +1,4 @@
-//! Converts interfaces to the tuples of `concoord._interface`, and back.
+//! Converts interfaces to the tuples of `concoord._base.interface`, and back.
 
 use concoord_protocol::interface::{Interface, Method, Parameter, ParameterKind};
 use pyo3::exceptions::PyValueError;

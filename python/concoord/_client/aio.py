@@ -8,16 +8,16 @@ import functools
 import time
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from concoord._argument_types import check_callable, wrong_type
-from concoord._block import open_block, outside_of_block, refuse_in_block
+from concoord._base.argument_types import check_callable, wrong_type
+from concoord._base.block import open_block, outside_of_block, refuse_in_block
+from concoord._base.duration import Duration, to_seconds
+from concoord._base.old_names import keep_old_name
 from concoord._client import class_identity, tracing
 from concoord._client.base_holder import HOLDER_SLOTS, BaseHolder
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.loop_calls import call, callers, task_caller
 from concoord._client.proxy import SESSION_ENDED, WATCH, lost_by_removal, parties
 from concoord._concoord import Client
-from concoord._duration import Duration, to_seconds
-from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
     LockLost,

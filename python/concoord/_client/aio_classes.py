@@ -5,15 +5,15 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, Protocol, overload
 
+from concoord._base.interface import interface_of
 from concoord._client import class_identity
 from concoord._client.aio import Proxy
 from concoord._client.proxy import check_class, class_from, functions_of
-from concoord._interface import interface_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-    from concoord._interface import Interface
+    from concoord._base.interface import Interface
 
     class AnyProxy(Proxy):
         """A proxy that may have any method. Each call must be awaited."""

@@ -10,8 +10,9 @@ import functools
 import typing
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 
-from concoord import _forwarding
-from concoord._block import open_block
+from concoord._base import hooks
+from concoord._base.block import open_block
+from concoord._base.facets import BINARY, OPERATORS, BeyondReachError, has_operator
 from concoord._client import class_identity, loop_calls, tracing
 from concoord._client.object_proxy import (
     BaseObjectProxy,
@@ -20,7 +21,7 @@ from concoord._client.object_proxy import (
     sendable,
     usual_proxy,
 )
-from concoord._facets import BINARY, OPERATORS, BeyondReachError, has_operator
+from concoord._values import forwarding
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
@@ -76,7 +77,7 @@ class Attribute:
         return f"<await {self._proxy!r}.{self._name}>"
 
     async def _read(self) -> Any:
-        *attempts, last = _forwarding.reads_of(self._proxy._concoord_class, self._name)  # noqa: SLF001
+        *attempts, last = forwarding.reads_of(self._proxy._concoord_class, self._name)  # noqa: SLF001
         for method in attempts:
             try:
                 return await _read(self._proxy, self._name, method)
@@ -126,25 +127,25 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
             is_operator = name in _BY_NAME and has_operator(cls, name)
             if name.startswith("_") and not is_operator:
                 return object.__getattribute__(self, name)
-            if is_operator or _forwarding.is_method(cls, name):
-                return functools.partial(_call, self, _forwarding.method_for(cls, name))
+            if is_operator or forwarding.is_method(cls, name):
+                return functools.partial(_call, self, forwarding.method_for(cls, name))
             if open_block() is not None:
-                return _read(self, name, _forwarding.reads_of(cls, name)[0])
+                return _read(self, name, forwarding.reads_of(cls, name)[0])
             return Attribute(self, name)
 
     async def __aiter__(self: AwaitedProxy[Iterable[R]]) -> AsyncIterator[R]:
         """Yield the items of the object, as they were at one moment."""
         if not has_operator(self._concoord_class, "__iter__"):
             raise TypeError(f"{self._concoord_class.__name__!r} object is not iterable")
-        for item in await _call(self, _forwarding.method_for(self._concoord_class, "__iter__")):
+        for item in await _call(self, forwarding.method_for(self._concoord_class, "__iter__")):
             yield item
 
 
 def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
     """Return the result of `get` for asyncio."""
     cls = typing.get_origin(cls) or cls
-    if usual := usual_proxy(cls, "concoord.aio"):
-        return usual(name=_forwarding.name_text(name), session=session, **arguments)
+    if usual := usual_proxy(cls, hooks.asyncio_proxy_class):
+        return usual(name=forwarding.name_text(name), session=session, **arguments)
     return new_proxy(_proxy_class(cls), session, name, arguments)
 
 
@@ -165,16 +166,16 @@ def call(
 
 def _call(proxy: AwaitedProxy[Any], method: str, /, *args: Any, **kwargs: Any) -> Any:
     sent = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - of this module
-    return _converted(sent, functools.partial(_forwarding.received, proxy))
+    return _converted(sent, functools.partial(forwarding.received, proxy))
 
 
 def _read(proxy: AwaitedProxy[Any], name: str, method: str) -> Any:
     sent = proxy._concoord_send(method, (), {})  # noqa: SLF001 - of this module
-    return _converted(sent, functools.partial(_forwarding.received_attribute, proxy, name, _call))
+    return _converted(sent, functools.partial(forwarding.received_attribute, proxy, name, _call))
 
 
 def _converted(sent: Any, convert: Callable[[Any], Any]) -> Any:
-    return _forwarding.converted(sent, convert) if open_block() else _awaited(sent, convert)
+    return forwarding.converted(sent, convert) if open_block() else _awaited(sent, convert)
 
 
 async def _awaited(sent: Awaitable[Any], convert: Callable[[Any], Any]) -> Any:
@@ -183,7 +184,7 @@ async def _awaited(sent: Awaitable[Any], convert: Callable[[Any], Any]) -> Any:
 
 @functools.lru_cache(maxsize=1024)
 def _proxy_class(cls: type) -> Any:
-    names = _forwarding.operators_of(cls)
+    names = forwarding.operators_of(cls)
     if has_operator(cls, "__bool__") or has_operator(cls, "__len__"):
         names.append("__bool__")
     operators = {name: _operator(name) for name in names if name != "__format__"}
@@ -196,7 +197,7 @@ def _operator(name: str) -> Callable[..., Any]:
         cls = proxy._concoord_class  # noqa: SLF001 - of this module
         joins = name in ("__setitem__", "__delitem__") and open_block() is not None
         if name in _EXPRESSIONS or joins:
-            return _call(proxy, _forwarding.method_for(cls, name), *args, **kwargs)
+            return _call(proxy, forwarding.method_for(cls, name), *args, **kwargs)
         awaited = name if has_operator(cls, name) else "__len__"
         advice = "async for" if name == "__iter__" else f"await proxy.{awaited}(...)"
         raise TypeError(f"Python can't await this operator: write `{advice}`")

@@ -6,8 +6,9 @@ import contextlib
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from concoord._argument_types import check_callable
-from concoord._block import open_block, refuse_in_block
+from concoord._base.argument_types import check_callable
+from concoord._base.block import open_block, refuse_in_block
+from concoord._base.duration import Duration
 from concoord._client.base_proxy import BaseProxy
 from concoord._client.ownership import (
     Ownership,
@@ -17,7 +18,6 @@ from concoord._client.ownership import (
     held_token,
 )
 from concoord._client.session import Session  # noqa: TC001 - for `typing.get_type_hints`
-from concoord._duration import Duration
 from concoord.exception import ConcoordError
 
 if TYPE_CHECKING:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, ClassVar, SupportsIndex
 
-from concoord._argument_types import check_type
+from concoord._base.argument_types import check_type
+from concoord._base.duration import Duration
+from concoord._base.interface import CREATE, INIT, is_declared_explicit, signature_of
 from concoord._client import class_identity
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.subscriptable import Subscriptable
-from concoord._duration import Duration
-from concoord._interface import CREATE, INIT, is_declared_explicit, signature_of
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:

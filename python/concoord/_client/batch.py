@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from concoord._block import refuse_in_block
+from concoord._base.block import refuse_in_block
 from concoord._client.green import wait_for
 from concoord.exception import TransactionError
 

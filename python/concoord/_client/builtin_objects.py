@@ -5,19 +5,19 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
+from concoord._base.duration import Duration, optional_seconds
+from concoord._base.interface import INIT, parse_interface
 from concoord._client.lock_proxy import Holder, native
 from concoord._client.pages import with_pages
 from concoord._client.proxy import Proxy, class_from
 from concoord._client.source import class_name
 from concoord._client.subscriptable import Subscriptable
 from concoord._concoord import LocalObject, builtin_interface, builtin_roles
-from concoord._duration import Duration, optional_seconds
-from concoord._interface import INIT, parse_interface
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from concoord._interface import Interface
+    from concoord._base.interface import Interface
 
 
 PROPERTIES = {"Barrier": ("parties", "n_waiting", "broken")}

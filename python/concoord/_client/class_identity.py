@@ -11,10 +11,10 @@ import functools
 import sys
 from typing import Any
 
-from concoord._block import outside_of_block
+from concoord._base.block import outside_of_block
+from concoord._base.interface import module_name
 from concoord._client.blocking import finish
 from concoord._concoord import Client
-from concoord._interface import module_name
 from concoord.exception import RefusedError
 
 INTERFACES = "__concoordinterfaces__"

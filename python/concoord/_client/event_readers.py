@@ -7,10 +7,10 @@ import math
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._block import refuse_in_block
+from concoord._base.block import refuse_in_block
+from concoord._base.duration import Duration, optional_seconds
 from concoord._client import class_identity
 from concoord._concoord import POLL_WAIT_SECONDS, decode_event
-from concoord._duration import Duration, optional_seconds
 from concoord.exception import ClosedError
 
 if TYPE_CHECKING:

@@ -2,19 +2,12 @@
 
 from __future__ import annotations
 
-import importlib
 from typing import TYPE_CHECKING, Any, NoReturn
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
 EXAMPLES = ("Bank", "BinaryTree", "JobManager", "MeshMembership", "NameserverCoord", "Stack")
-
-
-def example(name: str) -> type:
-    """Return one of `EXAMPLES`."""
-    cls: type = getattr(importlib.import_module(f"concoord.object.{name.lower()}"), name)
-    return cls
 
 
 def with_truth(proxy: Any, cls: type) -> None:

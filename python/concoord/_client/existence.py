@@ -1,28 +1,23 @@
-"""Tests whether the object of a proxy exists, creates it and removes it, also for asyncio."""
+"""Tests whether the object of a proxy exists, creates it and removes it, also for asyncio.
+
+Hosted methods call these functions too. So the part for the proxies of a client, which is in
+`remote_existence.py`, is imported only when it is needed.
+"""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast, overload
 
-from concoord._block import open_block, refuse_in_block
-from concoord._client import class_identity
-from concoord._client.object_names import ObjectNames
-from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy, sendable
-from concoord._client.proxy import Proxy
-from concoord._in_process import InProcess
-from concoord._interface import CREATE, ERASE, REMOVE
+from concoord._base.block import open_block, refuse_in_block
+from concoord._values.in_process import InProcess
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
     from concoord._client import aio
     from concoord._client.awaited_proxy import AwaitedProxy
-    from concoord._concoord import Client
 
     Awaited = aio.Proxy | AwaitedProxy[Any]
-
-BLOCKING = Proxy, ObjectProxy
-"""The proxies for threads."""
 
 
 @overload
@@ -40,21 +35,9 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     refuse_in_block("concoord.exists")
     if isinstance(proxy, InProcess):
         return proxy._concoord_exists()  # noqa: SLF001 - of this package
-    client, class_name = proxy_parts(proxy)
-    if isinstance(proxy, BLOCKING):
-        return bool(list(_search(client, class_name or client.default_class())))
-    return _awaited_exists(client, class_name)
+    from concoord._client import remote_existence
 
-
-async def _awaited_exists(client: Client, class_name: str) -> bool:
-    import asyncio  # other programs start faster without it
-
-    class_name = class_name or await asyncio.to_thread(client.default_class)
-    return bool([name async for name in _search(client, class_name)])
-
-
-def _search(client: Client, class_name: str) -> ObjectNames:
-    return ObjectNames._exact(client, class_name, client.name)  # noqa: SLF001 - of this package
+    return remote_existence.exists(proxy)
 
 
 @overload
@@ -71,25 +54,9 @@ def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
     if isinstance(proxy, InProcess):
         result = proxy._concoord_create(args, kwargs)  # noqa: SLF001 - of this package
         return result is not False if block is None else block.keep_last_result()
-    client, _ = proxy_parts(proxy)
-    if isinstance(proxy, BaseObjectProxy):
-        args, kwargs = sendable(args, kwargs)
-    if block is not None:
-        block.join(class_identity.hosted(client), CREATE, args, kwargs)
-        return block.keep_last_result()
-    if isinstance(proxy, BLOCKING):
-        return client.call(CREATE, *args, **kwargs) is not False
-    return _awaited_create(client, args, kwargs)
+    from concoord._client import remote_existence
 
-
-async def _awaited_create(client: Client, args: Any, kwargs: Any) -> bool:
-    return await _awaited(client, CREATE, args, kwargs) is not False
-
-
-async def _awaited(client: Client, method: str, args: Any, kwargs: Any) -> Any:
-    from concoord._client.loop_calls import call  # it imports asyncio
-
-    return await call(await class_identity.resolved(client, is_awaited=True), method, args, kwargs)
+    return remote_existence.create(proxy, args, kwargs)
 
 
 @overload
@@ -105,31 +72,10 @@ def remove(proxy: object, *, erase: bool = False) -> bool | Coroutine[Any, Any, 
     With `erase`, its events and its history go, too, even if it was removed earlier. That can't be
     undone, so it works neither in a method nor in a transaction.
     """
-    operation = ERASE if erase else REMOVE
     if erase:
         refuse_in_block("concoord.remove(erase=True)")
     if isinstance(proxy, InProcess):
         return proxy._concoord_erase() if erase else proxy._concoord_remove()  # noqa: SLF001 - of this package
-    client, _ = proxy_parts(proxy)
-    if isinstance(proxy, BLOCKING):
-        return cast("bool", client.call(operation))
-    # Join a transaction at once, so that a removal without `await` is not lost.
-    if (block := open_block()) is not None:
-        return cast(
-            "Coroutine[Any, Any, bool]", block.join(class_identity.hosted(client), REMOVE, (), {})
-        )
-    return _awaited(client, operation, (), {})
+    from concoord._client import remote_existence
 
-
-def proxy_parts(proxy: object) -> tuple[Client, str]:
-    """Return the client of a proxy, and its class. That is empty for the default class."""
-    if isinstance(proxy, BLOCKING):
-        client = class_identity.hosted(proxy._client)  # noqa: SLF001 - of this package
-        return client, client.class_name
-    if not isinstance(proxy, BaseObjectProxy):
-        from concoord._client import aio  # it imports asyncio
-
-        if not isinstance(proxy, aio.Proxy):
-            message = f"expected a proxy, not {type(proxy).__name__}"
-            raise TypeError(message)
-    return proxy._client, proxy._class  # noqa: SLF001 - of this package
+    return cast("bool | Coroutine[Any, Any, bool]", remote_existence.remove(proxy, erase=erase))

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any, TypeVar, cast
 
 from concoord._client.base_proxy import check_token
-from concoord._client.existence import proxy_parts
 from concoord._client.object_proxy import BaseObjectProxy
-from concoord._in_process import InProcess
+from concoord._client.remote_existence import proxy_parts
+from concoord._values.in_process import InProcess
 
 T = TypeVar("T")
 

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Any, Literal
 
-from concoord._block import refuse_in_block
+from concoord._base.block import refuse_in_block
+from concoord._base.duration import Duration, to_seconds
 from concoord._client import class_identity
 from concoord._concoord import OtherReplicas, history_page
-from concoord._duration import Duration, to_seconds
 from concoord.exception import HistoryLostError, NoHistoryError, NoSuchMethodError
 
 if TYPE_CHECKING:

@@ -5,19 +5,19 @@ from __future__ import annotations
 import collections
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import refuse_in_block
+from concoord._base.block import refuse_in_block
+from concoord._base.interface import FIND
+from concoord._base.search import PAGE_ROWS_MAX, Row, Search
 from concoord._client import class_identity
 from concoord._client.blocking import finish
 from concoord._client.object_names import class_client
-from concoord._interface import FIND
-from concoord._search import PAGE_ROWS_MAX, Row, Search
 from concoord.exception import NoSuchMethodError, RefusedError, ResultTooLargeError
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+    from concoord._base.index import Index
     from concoord._concoord import Client
-    from concoord._index import Index
 
 CALLED_ROWS = 100
 """The size of a page with `call=` and without a limit. Other calls wait while it is read."""

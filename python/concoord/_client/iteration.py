@@ -10,9 +10,9 @@ import collections.abc
 import itertools
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import refuse_in_block
-from concoord._facets import MISSING, Facet, Reach, declared, reach_of
-from concoord._program_warnings import show
+from concoord._base.block import refuse_in_block
+from concoord._base.facets import MISSING, Facet, Reach, declared, reach_of
+from concoord._base.program_warnings import show
 from concoord.exception import AccessDeniedError, NoSuchMethodError, ResultTooLargeError
 
 if TYPE_CHECKING:

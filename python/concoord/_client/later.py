@@ -8,14 +8,14 @@ import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import refuse_in_block
+from concoord._base.block import refuse_in_block
+from concoord._base.duration import Duration, optional_seconds
+from concoord._base.old_names import keep_old_name
 from concoord._client.batch import Call
 from concoord._client.green import wait_readable
 from concoord._client.ownership import closed_client
 from concoord._client.proxy import Proxy
 from concoord._concoord import Gather
-from concoord._duration import Duration, optional_seconds
-from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
     from concoord._concoord import Client

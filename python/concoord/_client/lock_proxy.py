@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from concoord._base.old_names import keep_old_name
 from concoord._client.base_holder import HOLDER_SLOTS, BaseHolder
 from concoord._client.proxy import Proxy
 from concoord._client.session import LostEvent
 from concoord._concoord import NativeMethod
-from concoord._old_names import keep_old_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -6,7 +6,7 @@ import asyncio
 import itertools
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import open_block
+from concoord._base.block import open_block
 from concoord._concoord import LoopCalls
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, overload
 
 from concoord._client.event_readers import AsyncEvents, Events
-from concoord._client.existence import BLOCKING, proxy_parts
+from concoord._client.remote_existence import BLOCKING, proxy_parts
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from concoord._client.existence import proxy_parts
 from concoord._client.history_records import History
+from concoord._client.remote_existence import proxy_parts
 
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from concoord._duration import Duration
+    from concoord._base.duration import Duration
 
 
 def history(

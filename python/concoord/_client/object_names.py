@@ -8,9 +8,9 @@ import functools
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import refuse_in_block
+from concoord._base.block import refuse_in_block
+from concoord._base.search import check_limit
 from concoord._client import class_identity
-from concoord._search import check_limit
 from concoord.exception import RefusedError
 
 if TYPE_CHECKING:

@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
-import importlib
 import typing
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
-from concoord import _forwarding
-from concoord._argument_types import check_type
+from concoord._base import hooks
+from concoord._base.argument_types import check_type
+from concoord._base.facets import Facet
+from concoord._base.interface import CREATE, is_declared_explicit
+from concoord._base.ready_made import READY_MADE
 from concoord._client import class_identity, tracing
 from concoord._client.batch import refuse_in_batch
 from concoord._concoord import BUILTIN_CLASSES, Client
-from concoord._facets import Facet
-from concoord._forwarding import Forwarding
-from concoord._interface import CREATE, is_declared_explicit
-from concoord._ready_made import READY_MADE
+from concoord._values import forwarding
+from concoord._values.forwarding import Forwarding
 from concoord._values.iterators import as_argument
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from typing_extensions import Self
 
 P = TypeVar("P", bound="BaseObjectProxy")
@@ -45,7 +47,7 @@ class BaseObjectProxy(Forwarding):
     @classmethod
     def _for_class(cls, hosted: type) -> type[Self]:
         """Return the subclass for the objects of a class."""
-        proxy: type[Self] = _forwarding.with_operators(typing.cast("type", cls), hosted)
+        proxy: type[Self] = forwarding.with_operators(typing.cast("type", cls), hosted)
         return proxy
 
     def _use(self, client: Client) -> None:
@@ -54,12 +56,12 @@ class BaseObjectProxy(Forwarding):
     def __setattr__(self, name: str, value: object) -> None:
         """Refuse the assignment. A batch replaces `_call`."""
         if name != "_call":
-            _forwarding.refuse_assignment(self, name)
+            forwarding.refuse_assignment(self, name)
         object.__setattr__(self, name, value)
 
     def __delattr__(self, name: str) -> None:
         """Refuse the deletion."""
-        _forwarding.refuse_assignment(self, name)
+        forwarding.refuse_assignment(self, name)
 
     def __dir__(self) -> list[str]:
         """Return the public names of the class."""
@@ -111,36 +113,36 @@ class ObjectProxy(BaseObjectProxy):
     def _concoord_need_result(self, what: str) -> None:
         refuse_in_batch(self, what)
 
-    __getattr__ = _forwarding.attribute
-    __bool__ = _forwarding.truth
-    __str__ = _forwarding.text
+    __getattr__ = forwarding.attribute
+    __bool__ = forwarding.truth
+    __str__ = forwarding.text
 
 
 def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
     """Return the result of `Session.get`."""
     cls = typing.get_origin(cls) or cls
-    if usual := usual_proxy(cls, "concoord.proxy"):
-        return usual(name=_forwarding.name_text(name), session=session, **arguments)
+    if usual := usual_proxy(cls, hooks.proxy_class):
+        return usual(name=forwarding.name_text(name), session=session, **arguments)
     proxy = new_proxy(ObjectProxy._for_class(cls), session, name, arguments)  # noqa: SLF001
     if arguments:
-        _forwarding.call(proxy, CREATE, **arguments)
+        forwarding.call(proxy, CREATE, **arguments)
     return proxy
 
 
-def usual_proxy(cls: Any, package: str) -> Any:
-    """Return the proxy class in a package for a built-in or ready-made class, and else `None`."""
+def usual_proxy(cls: Any, proxy_class: Callable[[str], Any]) -> Any:
+    """Return the proxy class of a built-in or ready-made class, and else `None`."""
     check_type("cls", cls, type, "a class")
     is_own = cls.__module__.startswith(("concoord.object.", "concoord.proxy", "concoord.aio"))
     built_in = (it.rpartition(".")[2] for it in BUILTIN_CLASSES)
     if is_own and cls.__name__ in {*READY_MADE, *built_in}:
-        return getattr(importlib.import_module(package), cls.__name__)
+        return proxy_class(cls.__name__)
     # A class that `proxy_for` or `concoord object` has made.
     return cls if hasattr(cls, "_open_client") else None
 
 
 def new_proxy(proxy: type[P], session: Any, name: Any, arguments: dict[str, Any]) -> P:
     """Return a proxy in a session. With arguments, its first call creates the object."""
-    name = _forwarding.name_text(name)
+    name = forwarding.name_text(name)
     check_type("name", name, str, "a str, an int or a UUID")
     client: Client = session._client.object(proxy, name)  # noqa: SLF001 - of this package
     if arguments and is_declared_explicit(proxy._concoord_class):  # noqa: SLF001 - of this module

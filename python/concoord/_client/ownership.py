@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import enum
 
-from concoord._compat import Compat
+from concoord._base.compat import Compat
 from concoord._concoord import Client
 from concoord.exception import ConcoordError
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import open_block
+from concoord._base.block import open_block
 from concoord.exception import ResultTooLargeError
 
 if TYPE_CHECKING:

@@ -10,8 +10,11 @@ import sys
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar, cast
 
-from concoord._argument_types import check_type
-from concoord._block import outside_of_block
+from concoord._base.argument_types import check_type
+from concoord._base.block import outside_of_block
+from concoord._base.duration import Duration
+from concoord._base.interface import CREATE, interface_of, parse_interface
+from concoord._base.old_names import keep_old_name
 from concoord._client import class_identity, iteration, tracing
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.batch import Batch
@@ -22,9 +25,6 @@ from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy
 from concoord._client.session import Session, connection_arguments
 from concoord._client.source import Style, class_name, class_source
 from concoord._concoord import Client
-from concoord._duration import Duration
-from concoord._interface import CREATE, interface_of, parse_interface
-from concoord._old_names import keep_old_name
 from concoord.exception import (
     ConcoordError,
     ObjectRemovedError,
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._interface import Interface
+    from concoord._base.interface import Interface
 
 WATCH = "__concoordwatch__"
 SESSION_ENDED = "the session ended, so changes were missed: read the object and watch it again"

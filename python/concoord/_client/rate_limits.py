@@ -6,8 +6,8 @@ import functools
 import time
 from typing import Any
 
+from concoord._base.duration import Duration, optional_seconds
 from concoord._client.upgrade_advice import outdated_class
-from concoord._duration import Duration, optional_seconds
 from concoord.exception import NoSuchMethodError
 
 # ruff: noqa: SLF001 - these functions are parts of the proxies

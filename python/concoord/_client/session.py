@@ -3,29 +3,29 @@
 from __future__ import annotations
 
 import contextlib
-import importlib
 import re
 import threading
 import time
 import weakref
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
-from concoord._argument_types import check_callable, check_type, wrong_type
+from concoord._base import hooks
+from concoord._base.argument_types import check_callable, check_type, wrong_type
+from concoord._base.compat import Compat
+from concoord._base.duration import Duration, to_seconds
+from concoord._base.index import AN_INDEX, Index
+from concoord._base.old_names import keep_old_name
+from concoord._base.program_warnings import warn
+from concoord._base.search import Search, only_name
 from concoord._client import object_proxy
 from concoord._client.blocking import finish
 from concoord._client.event_readers import OF_CLASS, AsyncEvents, Events
+from concoord._client.folder.presence import leave_unused_folders
 from concoord._client.history_records import History
 from concoord._client.index_rows import Rows
 from concoord._client.object_names import ObjectNames, _dotted_name, class_client
 from concoord._client.transaction import Transaction
-from concoord._compat import Compat
 from concoord._concoord import Client
-from concoord._duration import Duration, to_seconds
-from concoord._folder.presence import leave_unused_folders
-from concoord._index import AN_INDEX, Index
-from concoord._old_names import keep_old_name
-from concoord._program_warnings import warn
-from concoord._search import Search, only_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from concoord._base.index import IndexOf
+    from concoord._base.search import Where
     from concoord._client.awaited_proxy import AwaitedProxy
-    from concoord._client.session_types import AioProxy, AsyncJobs, Jobs
-    from concoord._forwarding import ObjectName
-    from concoord._index import IndexOf
-    from concoord._search import Where
+    from concoord._values.forwarding import ObjectName
+    from concoord._wiring_types import AioProxy, AsyncJobs, Jobs
 
 T = TypeVar("T")
 A = TypeVar("A", bound="AioProxy")
@@ -164,7 +164,7 @@ class Session:
 
     def jobs(self, name: str = "", *, strict_steps: bool = True) -> Jobs:
         """Return a queue of jobs. `strict_steps` is the default for its tasks."""
-        queue = importlib.import_module("concoord.proxy.jobs").Jobs
+        queue = hooks.proxy_class("Jobs")
         return cast("Jobs", queue(name=name, session=self, strict_steps=strict_steps))
 
     def objects(
@@ -363,7 +363,7 @@ class AsyncSession(Session):
 
     def jobs(self, name: str = "", *, strict_steps: bool = True) -> AsyncJobs:  # type: ignore[override]
         """Return a queue of jobs. `strict_steps` is the default for its tasks."""
-        queue = importlib.import_module("concoord.aio.jobs").Jobs
+        queue = hooks.asyncio_proxy_class("Jobs")
         return cast("AsyncJobs", queue(name=name, session=self, strict_steps=strict_steps))
 
     async def count(  # type: ignore[override]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from concoord._interface import Interface, Method, Parameter
+    from concoord._base.interface import Interface, Method, Parameter
 
 LINE_CHARS_MAX = 100
 

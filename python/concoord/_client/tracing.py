@@ -10,7 +10,7 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import open_block
+from concoord._base.block import open_block
 from concoord._concoord import __version__
 
 if TYPE_CHECKING:

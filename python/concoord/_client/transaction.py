@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import OTHER_SESSION, Block
+from concoord._base.block import OTHER_SESSION, Block
+from concoord._base.interface import CREATE, REMOVE
 from concoord._concoord import Client
-from concoord._interface import CREATE, REMOVE
 from concoord.exception import FailedCall, TooLargeError, TransactionError
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._block import Placeholder
+    from concoord._base.block import Placeholder
 
 TRANSACTION = "__concoordtransaction__"
 

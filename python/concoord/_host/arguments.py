@@ -10,12 +10,11 @@ import sys
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base.interface import CREATE, INIT, parameters_of
 from concoord._concoord import decode, encode_quietly
-from concoord._host import caller_warnings
 from concoord._host.runtime.determinism import Apart, unguarded
 from concoord._host.state import pickling
-from concoord._interface import CREATE, INIT, parameters_of
-from concoord._values import instances
+from concoord._values import caller_warnings, instances
 from concoord._values.annotated_classes import resolved
 from concoord.standin import Record, Row
 

@@ -8,12 +8,18 @@ import pickle
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord import _traceback, _waits
+from concoord._base import rules, tracebacks
+from concoord._base.interface import CREATE, INIT
+from concoord._base.search import Search
+from concoord._base.unrecorded import unrecorded_methods
 from concoord._concoord import JSON_MARK, Contents
-from concoord._host import arguments, caller_warnings, rules
+from concoord._host import (
+    arguments,
+    unsendable,  # noqa: F401 - loaded now, so that no method has to wait for it
+)
 from concoord._host.arguments import Arguments
-from concoord._host.migration import pages, stored_types
-from concoord._host.migration.rollback import Direction
+from concoord._host.json.methods import JsonMethods
+from concoord._host.json.results import plain, plain_outcome
 from concoord._host.platform_parts import platform_parts
 from concoord._host.runtime import (
     blas,
@@ -27,6 +33,7 @@ from concoord._host.runtime import (
     search_plans,
     searches,
     sorted_dict,
+    timers,
 )
 from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import headers, inspection, layouts, mappings, undo
@@ -40,12 +47,8 @@ from concoord._host.waits import (
     PlainCommand,
     report_dropped,
 )
-from concoord._interface import CREATE, INIT
-from concoord._json.methods import JsonMethods
-from concoord._json.results import plain, plain_outcome
-from concoord._search import Search
-from concoord._unrecorded import unrecorded_methods
 from concoord._values import (
+    caller_warnings,
     changed_copies,
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
     frozen,
@@ -60,10 +63,11 @@ from concoord._values.warning_signs import signs
 if TYPE_CHECKING:
     from collections import deque
 
+    from concoord._base.interface import Interface
     from concoord._concoord import Running
     from concoord._host.code.classes import Classes, HostedClass
     from concoord._host.code.renames import Renames
-    from concoord._interface import Interface
+    from concoord._host.migration.pages import MigratedPage, StoredPage, Upgrade
     from concoord.exception import UnblockingReturn
 
 FRAMES_RESERVED = 200
@@ -239,7 +243,7 @@ class Host:
     def unblock(self, signal: UnblockingReturn) -> Any:
         """Wake the calls that a method has named, and return its result."""
         for command, value in dict(signal.unblockeddict).items():
-            _waits.wake(command, value)
+            timers.wake(command, value)
         return signal.returnvalue
 
     def check_stack(self) -> None:
@@ -259,7 +263,7 @@ class Host:
     def report_failure(self, cls: type, name: str, method: str, error: BaseException) -> None:
         """Log the exception of a timer or a hook."""
         where = f"{method} of the {cls.__name__} object {name!r:.200}"
-        self.warn(f"{where} has failed:\n{_traceback.text(error)}")
+        self.warn(f"{where} has failed:\n{tracebacks.text(error)}")
         if self._failures is not None:
             self._failures.append(error)
 
@@ -374,22 +378,34 @@ class Host:
                 self._json_by_rule[rule] = JsonMethods(classes)
         return self._json_by_rule[rule]
 
-    def export_page(self, page: pages.StoredPage, renamed: dict[str, str], direction: int) -> bytes:
+    # Only an upgrade calls these four methods, so other workers start without `migration`.
+
+    def export_page(self, page: StoredPage, renamed: dict[str, str], direction: int) -> bytes:
         """Pickle records for a worker with other code."""
-        return pages.export_page(self.hosted, page, renamed, Direction(direction))
+        from concoord._host.migration import pages, rollback
+
+        return pages.export_page(self.hosted, page, renamed, rollback.Direction(direction))
 
     def describe_types(
         self, name: str, listed: bytes, renamed: dict[str, str], direction: int
     ) -> bytes:
         """Describe the types in the table of a class, for a worker with other code."""
-        return stored_types.describe(self.hosted, name, listed, renamed, Direction(direction))
+        from concoord._host.migration import rollback, stored_types
+
+        return stored_types.describe(
+            self.hosted, name, listed, renamed, rollback.Direction(direction)
+        )
 
     def compare_types(self, pipe: int) -> None:
         """Read such a description. Raise the reason if the table needs a migration."""
+        from concoord._host.migration import stored_types
+
         stored_types.compare(self.hosted, pipe)
 
-    def migrate_page(self, pipe: int, upgrade: pages.Upgrade) -> pages.MigratedPage:
+    def migrate_page(self, pipe: int, upgrade: Upgrade) -> MigratedPage:
         """Read such a page, and adapt its objects to this code."""
+        from concoord._host.migration import pages
+
         return pages.migrate_page(self.hosted, pipe, upgrade)
 
 

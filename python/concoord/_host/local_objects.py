@@ -13,23 +13,12 @@ import threading
 import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
-from concoord import _findings, _forwarding, _program_warnings
-from concoord._argument_types import check_type
-from concoord._block import OTHER_SESSION, Block, open_block, refuse_in_block
-from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
-from concoord._duration import Duration, with_units
-from concoord._host import caller_warnings, rules
-from concoord._host.arguments import Arguments, fit_local
-from concoord._host.code.classes import Classes, HostedClass
-from concoord._host.code.fingerprint import KnownModules, with_own_imports
-from concoord._host.host import Host
-from concoord._host.runtime import scope
-from concoord._host.runtime.callers import Caller
-from concoord._host.runtime.copies import copy, detached
-from concoord._host.state import pickling, sentinels
-from concoord._in_process import InProcess
-from concoord._index import AN_INDEX, Index
-from concoord._interface import (
+from concoord._base import program_warnings, rules
+from concoord._base.argument_types import check_type
+from concoord._base.block import OTHER_SESSION, Block, open_block, refuse_in_block
+from concoord._base.duration import Duration, with_units
+from concoord._base.index import AN_INDEX, Index
+from concoord._base.interface import (
     CREATE,
     ERASE,
     FIND,
@@ -38,11 +27,23 @@ from concoord._interface import (
     module_name,
     needed_by,
 )
-from concoord._module_classes import classes_in
-from concoord._search import Row, Search, only_name
+from concoord._base.search import Row, Search, only_name
+from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
+from concoord._host import findings
+from concoord._host.arguments import Arguments, fit_local
+from concoord._host.code.classes import Classes, HostedClass
+from concoord._host.code.fingerprint import KnownModules, with_own_imports
+from concoord._host.host import Host
+from concoord._host.runtime import scope
+from concoord._host.runtime.callers import Caller
+from concoord._host.runtime.copies import copy, detached
+from concoord._host.state import pickling, sentinels
+from concoord._values import caller_warnings, forwarding
 from concoord._values.effort import call_budget
+from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument
 from concoord._values.kinds import adapter_of, check_argument
+from concoord._values.module_classes import classes_in
 from concoord.exception import (
     BlockingReturn,
     ConflictError,
@@ -58,10 +59,10 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-    from concoord._block import Placeholder
-    from concoord._forwarding import ObjectName
-    from concoord._index import IndexOf
-    from concoord._search import Where
+    from concoord._base.block import Placeholder
+    from concoord._base.index import IndexOf
+    from concoord._base.search import Where
+    from concoord._values.forwarding import ObjectName
 
 T = TypeVar("T")
 
@@ -186,7 +187,7 @@ class LocalObjects:
         self._step = self._clock_ms = 0
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         hosted.resolve_references()
-        _findings.report(_findings.LOCAL_TITLE, hosted.warnings())
+        findings.report(findings.LOCAL_TITLE, hosted.warnings())
         sentinels.find_in(with_own_imports(hosted.modules()))
         self._hosted = hosted
         self._modules = KnownModules(hosted.modules())
@@ -205,7 +206,7 @@ class LocalObjects:
             raise TypeError(f"objects of {key.class_name} need concoord.create(proxy, ...)")
         if arguments:
             self._call(key, None, CREATE, **arguments)
-        return cast("T", _forwarding.with_operators(_Proxy, _hosted(cls))(self, key))
+        return cast("T", forwarding.with_operators(_Proxy, _hosted(cls))(self, key))
 
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
         """Return the names of the objects of a class in order, as `Session.objects` does."""
@@ -356,7 +357,7 @@ class LocalObjects:
             raise first
 
     def _key(self, cls: type, given: ObjectName) -> Key:
-        name = _forwarding.name_text(given)
+        name = forwarding.name_text(given)
         check_type("cls", cls, type, "a class")
         check_type("name", name, str, "a str, an int or a UUID")
         if (cls := _hosted(cls)) not in self._names:
@@ -375,9 +376,9 @@ class LocalObjects:
             for key in step.erased_children:
                 self._published.pop(key, None)
         new = [text for it, text in step.warnings.items() if it not in self._warned]
-        _findings.report(_findings.LOCAL_TITLE, new)
+        findings.report(findings.LOCAL_TITLE, new)
         self._warned.update(step.warnings)
-        _program_warnings.show(step.caller_warnings)
+        program_warnings.show(step.caller_warnings)
         return has_succeeded, step
 
     @contextlib.contextmanager
@@ -418,7 +419,7 @@ class LocalObjects:
                     given = fit_local(self._hosted[key.class_name], method, given, self._modules)
             finally:
                 warnings = caller_warnings.take()
-        _program_warnings.show(warnings)
+        program_warnings.show(warnings)
         return given
 
     def _is_unknown(self, cls: type) -> bool:
@@ -528,11 +529,11 @@ class _Proxy(InProcess):
     def __getattr__(self, name: str) -> Any:
         if name == "guarded_by" and not hasattr(self._concoord_class, name):
             return self._guarded_by
-        return _forwarding.attribute(self, name)
+        return forwarding.attribute(self, name)
 
     def __setattr__(self, name: str, value: object) -> None:
         if name not in _Proxy.__slots__:
-            _forwarding.refuse_assignment(self, name)
+            forwarding.refuse_assignment(self, name)
         super().__setattr__(name, value)
 
     def __eq__(self, other: object) -> bool:
@@ -549,4 +550,4 @@ class _Proxy(InProcess):
     def __bool__(self) -> bool:
         return True
 
-    __delattr__ = _forwarding.refuse_assignment
+    __delattr__ = forwarding.refuse_assignment

@@ -10,7 +10,7 @@ import copyreg
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._host.runtime import determinism
 from concoord._host.runtime.copies import IMMUTABLE
 

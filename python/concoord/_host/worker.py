@@ -13,13 +13,8 @@ import signal
 import sys
 from pathlib import Path
 
-from concoord import _duration
+from concoord._base import duration, hooks, rules
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
-from concoord._host import rules
-from concoord._host.code.classes import Classes
-from concoord._host.code.renames import Renames
-from concoord._host.host import Host
-from concoord._host.runtime import breakpoints, determinism, logs, prints
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"
@@ -80,14 +75,30 @@ def main() -> None:
     worker = Worker()
     with open(os.devnull, "rb") as devnull:  # noqa: PTH123
         os.dup2(devnull.fileno(), 0)
+    _serve(worker)
+
+
+def _serve(worker: Worker) -> None:
+    # Modules stay until the end, so no collection of garbage needs to look at their contents.
+    gc.disable()
+    from concoord._host.code.classes import Classes
+    from concoord._host.code.renames import Renames
+    from concoord._host.host import Host
+    from concoord._host.runtime import breakpoints, determinism, logs, prints
+
+    # Replicas must run a method alike, whether or not it is the first one to use a name.
+    hooks.load_names_for_methods()
     determinism.install()
     logs.install()
     prints.install()
     breakpoints.install()
+    gc.freeze()
     gc.set_threshold(YOUNG_CONTAINERS_MAX)
+    gc.enable()
     # The classes are loaded before any request tells the cluster version.
-    rules.is_worker, rules.current = True, rules.VERSION_1
-    _duration.needs_numbers = determinism.is_version_1
+    rules.is_worker = True
+    rules.current = rules.VERSION_1
+    duration.needs_numbers = determinism.is_version_1
     renames = Renames.parse(sys.argv[1:])
     # Hosted modules must see the same arguments in each worker.
     del sys.argv[1:]

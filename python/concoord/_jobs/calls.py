@@ -12,10 +12,10 @@ import math
 import time
 from typing import Any, Generic, Literal, TypeVar, cast
 
+from concoord._base.duration import Duration, to_seconds
+from concoord._base.ready_made import JOBS
 from concoord._client.upgrade_advice import outdated_class
-from concoord._duration import Duration, to_seconds
 from concoord._jobs.run import current
-from concoord._jobs.start import JOBS
 from concoord._jobs.values import encode_for_job, value_of
 from concoord.exception import NoSuchMethodError
 from concoord.object._jobterms import DONE, FINISHED, WAIT_SECONDS_MAX

@@ -11,7 +11,7 @@ import functools
 import inspect
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback
+from concoord._base import tracebacks
 from concoord._client import tracing
 from concoord._client.blocking import finish
 from concoord._jobs import attempt_end, failures, siblings, step_threads, strands
@@ -233,7 +233,7 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
     line = failures.line(next((it for it in leaves if isinstance(it, FatalJobError)), leaves[0]))
     if advice and advice not in line:
         line = f"{line[: max(100, ERROR_CHARS_MAX - len(advice) - 3)]} ({advice})"
-    traceback = failures.sendable(_traceback.user_text(error)[-TRACEBACK_CHARS_MAX:])
+    traceback = failures.sendable(tracebacks.user_text(error)[-TRACEBACK_CHARS_MAX:])
     await run.lease.fail(line, traceback, end.retried, is_fatal=end.is_fatal)
 
 

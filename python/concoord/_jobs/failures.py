@@ -11,8 +11,8 @@ import traceback
 import types
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from concoord._base.interface import module_name
 from concoord._concoord import basic_size, decode, encode
-from concoord._interface import module_name
 from concoord._values.exceptions import deserialize_exception, serialize_exception
 from concoord.exception import FatalJobError, RemoteError
 from concoord.object._jobterms import ERROR_CHARS_MAX

@@ -6,8 +6,8 @@ import collections
 import itertools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base.ready_made import JOBS
 from concoord._client.proxy import Proxy
-from concoord._jobs.start import JOBS
 from concoord._jobs.tasks import DEFINED, BaseTask
 from concoord._jobs.values import read_stored
 from concoord._values import dropped_values

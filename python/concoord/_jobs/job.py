@@ -6,9 +6,9 @@ import datetime
 import functools
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
+from concoord._base.duration import Duration, to_seconds
+from concoord._base.interface import signature_of
 from concoord._client.blocking import finish
-from concoord._duration import Duration, to_seconds
-from concoord._interface import signature_of
 from concoord._jobs import branches, races
 from concoord._jobs.lease import JobLease
 from concoord._jobs.retries import Retries

@@ -11,12 +11,12 @@ import enum
 import logging
 from typing import TYPE_CHECKING, Any
 
-from concoord._block import outside_of_block
+from concoord._base.block import outside_of_block
+from concoord._base.ready_made import JOBS
 from concoord._client import loop_calls
 from concoord._client.upgrade_advice import outdated_class
 from concoord._concoord import Client
 from concoord._jobs.scheduler import LoopScheduler, ThreadScheduler
-from concoord._jobs.start import JOBS
 from concoord.exception import (
     AccessDeniedError,
     CallCancelledError,

@@ -9,8 +9,8 @@ import contextvars
 import threading
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.duration import Duration
 from concoord._client import aio
-from concoord._duration import Duration
 from concoord._host.local_objects import LocalObjects
 from concoord._jobs import execution, step_threads
 from concoord._jobs.lease import JobLease

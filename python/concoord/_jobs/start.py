@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from concoord._base import rules
+from concoord._base.duration import Duration, to_seconds
+from concoord._base.ready_made import JOBS
 from concoord._concoord import encode
-from concoord._duration import Duration, to_seconds
-from concoord._host import rules
 from concoord._host.runtime import origins
 from concoord._host.runtime.functions import get, hosted_class
 from concoord._jobs.values import encode_for_job
-
-JOBS = "concoord.object.jobs.Jobs"
 
 _NOT_GIVEN: Any = object()
 """Below cluster version 4, this differs from None, which the queue gets to see."""

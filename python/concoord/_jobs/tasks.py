@@ -11,10 +11,10 @@ import uuid
 import weakref
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar
 
+from concoord._base.compat import Compat
+from concoord._base.duration import Duration, to_seconds
+from concoord._base.interface import signature_of
 from concoord._client import tracing
-from concoord._compat import Compat
-from concoord._duration import Duration, to_seconds
-from concoord._interface import signature_of
 from concoord._jobs.ledger import Strictness
 from concoord._jobs.run import Run, current
 from concoord._jobs.values import encode_for_job

@@ -22,15 +22,15 @@ import weakref
 from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.duration import Duration, to_seconds
+from concoord._base.ready_made import JOBS
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
 from concoord._client.upgrade_advice import outdated_class
-from concoord._duration import Duration, to_seconds
 from concoord._jobs import django_connections, execution, step_threads
 from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.shared_stores import SharedStores
-from concoord._jobs.start import JOBS
 from concoord._jobs.threads import Threads
 from concoord.exception import ClosedError, ConcoordError
 from concoord.object._jobterms import COUNT_MAX, check_number, time_limit

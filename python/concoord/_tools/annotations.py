@@ -15,13 +15,13 @@ import sys
 import textwrap
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from concoord._interface import CREATE, INIT
+from concoord._base.interface import CREATE, INIT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from types import ModuleType
 
-    from concoord._interface import Interface, Method
+    from concoord._base.interface import Interface, Method
 
 RETURN = "return"
 """The key of a result's annotation. No parameter can have this name."""

@@ -18,7 +18,9 @@ import re
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._compat import Compat
+from concoord._base.compat import Compat
+from concoord._base.index import indexes_of
+from concoord._base.interface import is_explicit
 from concoord._host.code import signatures
 from concoord._host.code.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.code.index_keys import KeyReader
@@ -26,8 +28,6 @@ from concoord._host.code.load import LoadError, load_classes
 from concoord._host.runtime import sorted_dict
 from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
-from concoord._index import indexes_of
-from concoord._interface import is_explicit
 from concoord._tools import check_state, check_timers
 from concoord._tools.check_get import Gets
 from concoord._tools.check_optional import may_be_none

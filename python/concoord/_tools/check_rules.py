@@ -13,8 +13,8 @@ import re
 import sys
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.compat import Compat
 from concoord._client import aio, proxy
-from concoord._compat import Compat
 from concoord._host.code import signatures
 from concoord._host.code.classes import GUARDS_HOOK
 from concoord._host.state.serializer import RESTORE, SNAPSHOT

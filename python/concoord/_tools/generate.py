@@ -15,10 +15,10 @@ from inspect import Parameter as Kind
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from concoord._base.interface import CREATE, INIT, Interface, Method, Parameter, interface_of
 from concoord._client.source import Style, class_name, class_source
 from concoord._host.code.class_names import class_name_error, classes_named, is_class_name
 from concoord._host.code.load import LoadError, load_class
-from concoord._interface import CREATE, INIT, Interface, Method, Parameter, interface_of
 from concoord._tools.annotations import Annotations
 from concoord._tools.terminal import complain, one_line, write
 

@@ -6,8 +6,8 @@ import logging
 import sys
 from typing import Any
 
+from concoord._client.folder.commands import address_for
 from concoord._client.ownership import Ownership
-from concoord._folder.commands import address_for
 from concoord._host.code import class_names
 from concoord._host.code.load import LoadError, load_module
 from concoord._jobs.tasks import Registry

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
+from concoord._base.interface import module_name
 from concoord._host.code.load import LoadError, load_classes_of_module
-from concoord._interface import module_name
 
 
 def main() -> int:

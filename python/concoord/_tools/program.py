@@ -11,7 +11,7 @@ import sys
 from collections import defaultdict
 from typing import TYPE_CHECKING, TypeVar
 
-from concoord._compat import Compat
+from concoord._base.compat import Compat
 from concoord._host.code.fingerprint import is_compared
 
 if TYPE_CHECKING:

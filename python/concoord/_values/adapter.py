@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Container
 from typing import Any, NamedTuple, Protocol
 
-from concoord._host import rules
+from concoord._base import rules
 
 Attributes = list[tuple[str, Any]]
 Values = dict[str, Any]

@@ -9,7 +9,7 @@ import types
 import typing
 from typing import TYPE_CHECKING, Any
 
-from concoord._host.runtime.determinism import Apart
+from concoord._base import hooks
 from concoord._values import checks
 from concoord._values.adapter import annotations_of
 from concoord._values.kinds import adapter_of, is_model
@@ -144,7 +144,7 @@ def _with_subclasses(cls: type) -> list[type]:
 @functools.lru_cache(maxsize=1024)
 def _field_annotations(cls: Any) -> dict[str, Any]:
     # Replicas get here in different steps, and annotations may run code.
-    with Apart():
+    with hooks.apart():
         found = {
             name: resolved(it, getattr(sys.modules.get(base.__module__), "__dict__", {}), base)
             for base in reversed(cls.__mro__)

@@ -24,7 +24,7 @@ import types
 import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord import _program_warnings
+from concoord._base import program_warnings
 from concoord._values import caches, opaque_copies
 
 if TYPE_CHECKING:
@@ -281,4 +281,4 @@ def _has_lasting_dict(instance: Any, first: dict[str, Any]) -> bool:
 
 def _warn_program(instance_id: int) -> None:
     if watched := _by_id.pop(instance_id, None):
-        _program_warnings.show(watched.warnings(), may_raise=False)
+        program_warnings.show(watched.warnings(), may_raise=False)

@@ -18,8 +18,8 @@ import operator
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host import caller_warnings, rules
-from concoord._values import generics
+from concoord._base import rules
+from concoord._values import caller_warnings, generics
 from concoord._values.core_schemas import CHILDREN, Schema, all_in, map_under
 from concoord._values.effort import Effort, call_budget
 

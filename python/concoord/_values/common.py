@@ -12,7 +12,7 @@ import sys
 from collections import abc
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._values import arrays
 from concoord._values.frozen import unfrozen as unfrozen
 from concoord._values.iterators import BUILT_IN_VIEWS, BYTES_MAX, MAPPING_VIEWS, Items, Substitute

@@ -7,7 +7,7 @@ import functools
 import inspect
 from typing import Any
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._values.adapter import (
     Attribute,
     Default,

@@ -9,7 +9,8 @@ import logging
 import sys
 from typing import TYPE_CHECKING
 
-from concoord._host import caller_warnings, rules
+from concoord._base import rules
+from concoord._values import caller_warnings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -10,7 +10,7 @@ import contextlib
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback
+from concoord._base import tracebacks
 from concoord._concoord import basic_size
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def parts(error: Any) -> tuple[tuple[str], Attributes]:
             line["ctx"] = {name: _sendable(_stable(each)) for name, each in line["ctx"].items()}
     message = str(error)
     if any(value is not sent for value, sent in sendable.values()):
-        message = _traceback.INPUT.sub("", message)
+        message = tracebacks.INPUT.sub("", message)
     return (_stable(message),), list(attributes.items())
 
 
@@ -94,7 +94,7 @@ def _details(core: Any, line: Values) -> Any:
 
 def _stable(value: Any) -> Any:
     """Remove addresses from a text. Pydantic puts the `repr` of keys and tags into its errors."""
-    return _traceback.ADDRESS.sub("", value) if isinstance(value, str) else value
+    return tracebacks.ADDRESS.sub("", value) if isinstance(value, str) else value
 
 
 def _sendable(value: Any) -> Any:
@@ -102,7 +102,7 @@ def _sendable(value: Any) -> Any:
     try:
         size = basic_size(value, ENCODED_BYTES_MAX)
         if size is not None:
-            return value if size <= INPUT_BYTES_MAX else _traceback.cut(value)
+            return value if size <= INPUT_BYTES_MAX else tracebacks.cut(value)
     except (TypeError, ValueError):
         pass
-    return _traceback.ADDRESS.sub("", repr(value))[:INPUT_BYTES_MAX]
+    return tracebacks.ADDRESS.sub("", repr(value))[:INPUT_BYTES_MAX]

@@ -7,8 +7,8 @@ import importlib
 from typing import Any, cast
 
 from concoord import exception
-from concoord._host import rules
-from concoord._interface import module_name
+from concoord._base import rules
+from concoord._base.interface import module_name
 from concoord._values import (
     attrs_classes,
     errors,

@@ -22,7 +22,7 @@ import types
 import uuid
 from typing import TYPE_CHECKING, Any
 
-from concoord import _program_warnings
+from concoord._base import program_warnings
 from concoord._values import caches, changed_copies, opaque_copies
 from concoord._values.warning_signs import signs
 
@@ -81,7 +81,7 @@ def _is_changed(container: Any) -> bool:
 
 def _warn_if_changed(self: Any) -> None:
     if _of_this_call is None and _is_changed(self):
-        _program_warnings.show([changed_copies.LIST_WARNING], may_raise=False)
+        program_warnings.show([changed_copies.LIST_WARNING], may_raise=False)
 
 
 def _note(container: Any) -> None:

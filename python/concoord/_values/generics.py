@@ -17,7 +17,7 @@ import typing
 import uuid
 from typing import TYPE_CHECKING, Any
 
-from concoord._interface import module_name
+from concoord._base.interface import module_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable

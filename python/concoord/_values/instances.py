@@ -18,11 +18,9 @@ import sys
 import uuid
 from typing import TYPE_CHECKING, Any, cast
 
-from concoord._block import Placeholder
-from concoord._host import rules
-from concoord._host.runtime import copies, sorted_dict
-from concoord._host.state import sentinels
-from concoord._interface import main_module, module_name
+from concoord._base import hooks, rules
+from concoord._base.block import Placeholder
+from concoord._base.interface import main_module, module_name
 from concoord._values import (
     attrs_classes,
     changed_copies,
@@ -147,16 +145,7 @@ def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attrib
 
 def advice(value: object) -> str | None:
     """Return what to send in place of a value that has no encoding."""
-    if not rules.current.explains_mistakes:
-        return None
-    if type(value) is sorted_dict.SortedDict or type(value).__module__ == sorted_dict.__name__:
-        return copies.NOT_SENT
-    bases = {it.__name__.lower() for it in type(value).__mro__}
-    if any(it.__module__ == "concoord._forwarding" for it in type(value).__mro__):
-        return "a proxy stays in its program. Pass the name of its object"
-    if "sentinel" in bases or sentinels.names_of(value):
-        return "a sentinel exists only in its own process. Use None or a member of an enum"
-    return "convert it with dict(...)" if bases & {"frozendict", "mappingproxy"} else None
+    return hooks.advice_on_unsendable(value)
 
 
 def deserialize(
@@ -293,10 +282,19 @@ def find_by_any(module: str, name: str, sent_names: list[former_names.Name]) -> 
 
 
 def find(module: str, name: str) -> type | None:
-    """Return an imported class by its name, without running any code."""
+    """Return an imported class by its name, without running any code of a user."""
     modules = _local_modules.get() or _modules
     if modules is not None and module not in modules:
         return None
+    found = _find_imported(module, name)
+    if found is None and (module == "concoord" or module.startswith("concoord._")):
+        # ConCoord loads its own classes lazily, which must not decide what a value becomes.
+        hooks.load_own_class(module, name)
+        found = _find_imported(module, name)
+    return found
+
+
+def _find_imported(module: str, name: str) -> type | None:
     found: Any = sys.modules.get("__main__" if module == main_module() else module)
     for part in name.split("."):
         # Not `getattr`: a module's `__getattr__` may import other modules.

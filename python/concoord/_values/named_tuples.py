@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._values.adapter import (
     Attribute,
     Fields,

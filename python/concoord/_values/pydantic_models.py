@@ -7,7 +7,7 @@ import sys
 import types
 from typing import Any
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._values import changed_models, checks, dropped_values, generics
 from concoord._values.adapter import (
     BUILT,

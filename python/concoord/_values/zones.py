@@ -10,9 +10,8 @@ import datetime
 import re
 import sys
 
-from concoord import _program_warnings
-from concoord._host import caller_warnings, rules
-from concoord._host.runtime.determinism import unguarded
+from concoord._base import hooks, program_warnings, rules
+from concoord._values import caller_warnings
 
 _NAME = re.compile(r"[A-Z][\w+-]{0,30}(?:/[A-Z][\w+-]{0,30}){0,2}", re.ASCII)
 """It rules out paths, and files such as `localtime`, which mean another zone on each host."""
@@ -65,7 +64,7 @@ def _show(text: str) -> None:
         caller_warnings.add(text)
     else:
         # An error would fail a job whose step has had its effect.
-        _program_warnings.show([text], may_raise=False)
+        program_warnings.show([text], may_raise=False)
 
 
 def parse(text: str) -> datetime.datetime:
@@ -88,7 +87,7 @@ def parse(text: str) -> datetime.datetime:
 def _zone(name: str) -> datetime.tzinfo | None:
     if not _NAME.fullmatch(name):
         return None
-    with unguarded():
+    with hooks.unguarded():
         import zoneinfo  # it takes a while, and most programs need none
 
         try:

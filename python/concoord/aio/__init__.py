@@ -14,18 +14,19 @@ client cancels the call, or undoes it if it has already acquired a lock or taken
 
 from __future__ import annotations
 
+import importlib
 from typing import Any
 
+from concoord._base.ready_made import READY_MADE
 from concoord._client.aio import ConditionHolder, Holder, Proxy, Watch
 from concoord._client.aio_classes import awaited_class, proxy_for
 from concoord._client.awaited_proxy import AwaitedProxy, call
 from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
 from concoord._client.class_modules import ready_made_proxy
-from concoord._client.example_proxies import EXAMPLES, example, with_awaited_operators
+from concoord._client.example_proxies import EXAMPLES, with_awaited_operators
+from concoord._client.opening import open_for_asyncio
 from concoord._client.pages import with_pages
 from concoord._client.session import AsyncSession as Session
-from concoord._open import open_for_asyncio
-from concoord._ready_made import READY_MADE
 
 __all__ = ["AwaitedProxy", "Holder", "Proxy", "Session", "Watch", "call", "proxy_for"]
 
@@ -37,7 +38,7 @@ def __getattr__(name: str) -> Any:
     if name in READY_MADE:
         return ready_made_proxy(__name__, name)
     if name in EXAMPLES:
-        cls = example(name)
+        cls = getattr(importlib.import_module(f"concoord.object.{name.lower()}"), name)
         globals()[name] = proxy = with_awaited_operators(proxy_for(cls), cls)
         return proxy
     interface = interface_by_name(name)

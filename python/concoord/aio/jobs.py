@@ -20,11 +20,11 @@ from typing import (
     overload,
 )
 
+from concoord._base.ready_made import JOBS
 from concoord._client.aio import Proxy
 from concoord._jobs import tasks
 from concoord._jobs.calls import BaseHandle, QueueCalls, State
 from concoord._jobs.job import AsyncJob, Job
-from concoord._jobs.start import JOBS
 from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, Worker, logged
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
     from typing_extensions import Unpack
 
+    from concoord._base.duration import Duration
     from concoord._client.session import Session
-    from concoord._duration import Duration
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]

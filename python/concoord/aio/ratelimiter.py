@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from concoord._base.duration import Duration, optional_seconds
 from concoord._client import rate_limits
 from concoord._client.aio import Proxy
-from concoord._duration import Duration, optional_seconds
 from concoord.object.ratelimiter import check_limit
 
 if TYPE_CHECKING:

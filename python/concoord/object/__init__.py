@@ -7,10 +7,9 @@ Python, such as `concoord.object.bank.Bank`.
 import sys
 from typing import Any
 
-from concoord._client.builtin_objects import local_class
+from concoord._base import rules as _rules
+from concoord._base.ready_made import READY_MADE
 from concoord._client.class_modules import ClassModules
-from concoord._host import rules as _rules
-from concoord._ready_made import READY_MADE
 
 # Last, so that the files of this package come first.
 sys.meta_path.append(ClassModules(__name__))
@@ -21,5 +20,8 @@ def __getattr__(name: str) -> Any:
     if name in READY_MADE and _rules.current.explains_missing_names:
         message = f"{name} is not built in: import it from {__name__}.{name.lower()}"
         raise AttributeError(message)
+    # It loads the whole client, which a worker with ready-made classes does not need.
+    from concoord._client.builtin_objects import local_class
+
     globals()[name] = cls = local_class(name)
     return cls

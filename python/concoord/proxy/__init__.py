@@ -7,9 +7,9 @@ only for the classes of release 2.0.
 import sys
 from typing import Any
 
+from concoord._base.ready_made import READY_MADE
 from concoord._client.builtin_objects import proxy_class
 from concoord._client.class_modules import ClassModules, ready_made_proxy
-from concoord._ready_made import READY_MADE
 
 # Last, so that the files of this package come first.
 sys.meta_path.append(ClassModules(__name__))

@@ -17,13 +17,13 @@ from typing import (
     overload,
 )
 
+from concoord._base.ready_made import JOBS
 from concoord._client.blocking import finish
 from concoord._client.proxy import Proxy
 from concoord._concoord import Client
 from concoord._jobs import tasks
 from concoord._jobs.calls import BaseHandle, QueueCalls, State
 from concoord._jobs.job import AsyncJob, Job
-from concoord._jobs.start import JOBS
 from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, in_thread, run_until_signal
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
     from typing_extensions import Unpack
 
+    from concoord._base.duration import Duration
     from concoord._client.session import Session
-    from concoord._duration import Duration
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]

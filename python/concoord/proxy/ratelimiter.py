@@ -5,14 +5,14 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.compat import Compat
+from concoord._base.duration import Duration, optional_seconds
 from concoord._client import rate_limits
 from concoord._client.blocking import finish
 from concoord._client.proxy import Proxy
 from concoord._client.rate_limits import FRESH_SECONDS as FRESH_SECONDS
 from concoord._client.rate_limits import is_stale as is_stale
-from concoord._compat import Compat
 from concoord._concoord import Client
-from concoord._duration import Duration, optional_seconds
 from concoord.object.ratelimiter import check_limit
 
 if TYPE_CHECKING:

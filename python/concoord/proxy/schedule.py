@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Any, overload
 from concoord._client.blocking import finish
 from concoord._client.existence import remove
 from concoord._client.proxy import Proxy
-from concoord._schedules.calls import (
+from concoord._jobs.schedules.calls import (
     CLASS,
     CLOSE_SECONDS,
     BaseRun,
     NotAwaitedError,
     ScheduleCalls,
 )
-from concoord._schedules.proxies import BaseSchedule
-from concoord._schedules.rules import Rule, StoredRule, read_rule
+from concoord._jobs.schedules.proxies import BaseSchedule
+from concoord._jobs.schedules.rules import Rule, StoredRule, read_rule
 
 if TYPE_CHECKING:
     import datetime
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from concoord._base.duration import Duration
     from concoord._client.session import Session
     from concoord._concoord import Client
-    from concoord._duration import Duration
-    from concoord._schedules.rules import CatchUp
+    from concoord._jobs.schedules.rules import CatchUp
 
 __all__ = ["Rule", "Run", "Schedule"]
 

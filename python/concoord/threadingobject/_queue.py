@@ -6,7 +6,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, NoReturn
 
 from concoord._host import waits
-from concoord._waits import wake
+from concoord._host.runtime.timers import wake
 from concoord.exception import BlockingReturn
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from decimal import Decimal
 from fuzzing.inputs import Input
 
 import concoord
+from concoord._base.search import Search
 from concoord._concoord import sort_key
 from concoord._host.runtime import searches
-from concoord._search import Search
 from concoord.testing import LocalObjects
 
 TIMES = [dt.datetime(2000 + it, 1, 1, it, tzinfo=dt.timezone.utc) for it in range(3)]

@@ -10,7 +10,7 @@ from typing import Any, Generic, Literal, overload
 
 from typing_extensions import Never, TypeVar
 
-from concoord._duration import Duration
+from concoord._base.duration import Duration
 
 # The types of items, keys and values, as in `Queue[Job]` and `Map[str, int]`. Only type checkers
 # know them: for replicas, such a parameter is an `object`, and such a result is `Any`.

@@ -75,6 +75,6 @@ fn converted<'py>(name: &str, duration: &Bound<'py, PyAny>) -> PyResult<Option<B
     if is_number || duration.is_none() || duration.is_exact_instance_of::<PyEllipsis>() {
         return Ok(None);
     }
-    let reader = duration.py().import("concoord._duration")?;
+    let reader = duration.py().import("concoord._base.duration")?;
     reader.call_method1("optional_seconds", (name, duration)).map(Some)
 }

@@ -363,6 +363,6 @@ pub(crate) struct Rules {
 impl Rules {
     /// Makes the Python part follow the rules of this version, and returns them.
     pub(crate) fn follow(py: Python<'_>, version: Version) -> PyResult<Self> {
-        py.import("concoord._host.rules")?.call_method1("follow", (version.0,))?.extract()
+        py.import("concoord._base.rules")?.call_method1("follow", (version.0,))?.extract()
     }
 }

@@ -68,13 +68,13 @@ fn cut<'py>(encoder: &mut Encoder<'py>, part: &Bound<'py, PyAny>, depth: usize) 
     if let Ok(bytes) = small.run(|small| small.object_or_repr(part, depth)) {
         return Ok(encoder.to.copy(&bytes, depth)?);
     }
-    let beginning = part.py().import("concoord._traceback")?.call_method1("cut", (part,))?;
+    let beginning = part.py().import("concoord._base.tracebacks")?.call_method1("cut", (part,))?;
     encoder.object_or_repr(&beginning, depth)
 }
 
-/// Formats the traceback with a function of `concoord._traceback`, and limits its size.
+/// Formats the traceback with a function of `concoord._base.tracebacks`, and limits its size.
 fn traceback(exception: &Bound<'_, PyBaseException>, function: &str, version: Version) -> String {
-    let module = exception.py().import("concoord._traceback");
+    let module = exception.py().import("concoord._base.tracebacks");
     let text = module.and_then(|module| module.call_method1(function, (exception,))?.extract());
     let mut text: String = text.unwrap_or_default();
     if text.len() <= TRACEBACK_BYTES_MAX {

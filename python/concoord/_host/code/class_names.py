@@ -11,7 +11,7 @@ import os
 import re
 from pathlib import Path
 
-from concoord._ready_made import READY_MADE
+from concoord._base.ready_made import READY_MADE
 
 
 def is_class_name(text: str) -> bool:

@@ -10,8 +10,21 @@ import sys
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._facets import Facet, Reach
-from concoord._host import rules
+from concoord._base import rules
+from concoord._base.facets import Facet, Reach
+from concoord._base.index import indexes_of
+from concoord._base.interface import (
+    ATOMIC,
+    EXPLICIT,
+    READ_ONLY,
+    callables_of,
+    interface_of,
+    is_explicit,
+    module_name,
+    needed_by,
+    wants_command,
+)
+from concoord._base.numbered_migrations import migrations_of
 from concoord._host.code import renames, signatures
 from concoord._host.code.facets import Facets
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
@@ -27,19 +40,6 @@ from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import model_state, pickling, sentinels
 from concoord._host.state.records import RecordFormat
 from concoord._host.state.serializer import ObjectSerializer, describe
-from concoord._index import indexes_of
-from concoord._interface import (
-    ATOMIC,
-    EXPLICIT,
-    READ_ONLY,
-    callables_of,
-    interface_of,
-    is_explicit,
-    module_name,
-    needed_by,
-    wants_command,
-)
-from concoord._numbered import migrations_of
 from concoord._values.instances import find_only_in
 from concoord.exception import NonDeterministicError
 

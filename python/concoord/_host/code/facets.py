@@ -1,4 +1,4 @@
-"""Runs the facets of hosted objects. `concoord._facets` says what these are."""
+"""Runs the facets of hosted objects. `concoord._base.facets` says what these are."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Sized
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._facets import (
+from concoord._base.facets import (
     BINARY,
     CONTAINERS,
     IN_PLACE,
@@ -22,11 +22,11 @@ from concoord._facets import (
     kind_of,
     reach_of,
 )
+from concoord._base.inherited_mark import INTERNAL, UNRECORDED
+from concoord._base.interface import ATOMIC
 from concoord._host.code.marked_code import MarkedCode
 from concoord._host.runtime import results
 from concoord._host.runtime.functions import atomic, without_atomic
-from concoord._inherited_mark import INTERNAL, UNRECORDED
-from concoord._interface import ATOMIC
 from concoord._values import instances, iterators
 from concoord._values.marks import Mark
 from concoord.exception import ResultTooLargeError

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import difflib
 import dis
 import functools
 import inspect
@@ -15,18 +14,18 @@ import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._concoord import index_key, sort_key
-from concoord._forwarding import name_text
-from concoord._host import caller_warnings
 from concoord._host.code.load import LoadError
 from concoord._host.runtime import key_kinds, zoned_keys
 from concoord._host.state.model_state import slots_of
+from concoord._values import caller_warnings
 from concoord._values.adapter import annotations_of
+from concoord._values.forwarding import name_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from concoord._base.index import Index
     from concoord._concoord import Clash
-    from concoord._index import Index
 
 NAME_CHARS_MAX = 100
 
@@ -227,6 +226,8 @@ def _check_known(cls: Any, name: str) -> None:
     for base in cls.__mro__:
         known.update(vars(base), _annotations(base), *map(assigned_in, vars(base).values()))
     if name not in known:
+        import difflib  # only for this mistake
+
         similar = difflib.get_close_matches(name, sorted(known), 1)
         advice = (
             f"did you mean '{similar[0]}'?" if similar else "set it in __init__, or annotate it"

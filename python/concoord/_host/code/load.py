@@ -12,20 +12,17 @@ import importlib.util
 import os
 import stat
 import sys
-from contextvars import ContextVar
 from importlib import machinery
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from concoord import _traceback
+from concoord._base import tracebacks
+from concoord._base.hosted_import import hosted_import
 from concoord._host.code.class_names import class_name_error, is_class_name, is_dotted_name
-from concoord._module_classes import classes_of
+from concoord._values.module_classes import classes_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from types import ModuleType
-
-is_hosted_import = ContextVar("is_hosted_import", default=False)
 
 
 class LoadError(Exception):
@@ -101,16 +98,6 @@ def _is_module(name: str) -> bool:
         return False
     # Any folder passes for a package.
     return spec is not None and spec.origin is not None
-
-
-@contextlib.contextmanager
-def hosted_import() -> Iterator[None]:
-    """Mark the import of a module whose classes are to be hosted."""
-    token = is_hosted_import.set(True)
-    try:
-        yield
-    finally:
-        is_hosted_import.reset(token)
 
 
 def load_module(module_name: str, name: str, *, is_local: bool = True) -> ModuleType:
@@ -205,7 +192,7 @@ def _failed(module_name: str, error: BaseException) -> str:
         spec = machinery.PathFinder.find_spec(module_name, folders)
         if spec and spec.origin and _is_utf16(Path(spec.origin).read_bytes()):
             return f"{spec.origin} is in UTF-16, which Python can't read: save it as UTF-8"
-    return f"module '{module_name}' can't be imported:\n{_traceback.user_text(error)}"
+    return f"module '{module_name}' can't be imported:\n{tracebacks.user_text(error)}"
 
 
 def _is_utf16(source: bytes) -> bool:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from concoord._inherited_mark import InheritedMark
+    from concoord._base.inherited_mark import InheritedMark
 
 _WRAPPERS: dict[type, str] = {
     types.MethodType: "__func__",

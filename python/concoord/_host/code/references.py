@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from concoord._base.index import parent_class
 from concoord._host.code.index_keys import KeyReader, Reference
 from concoord._host.code.load import LoadError
-from concoord._index import parent_class
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -16,8 +16,8 @@ import types
 import typing
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base.interface import callables_of
 from concoord._host.runtime.functions import without_atomic
-from concoord._interface import callables_of
 from concoord._values.instances import can_encode_subclass
 from concoord._values.kinds import is_named_tuple
 

@@ -6,7 +6,7 @@ import bisect
 import collections
 from typing import TYPE_CHECKING, Any
 
-from concoord import _waits
+from concoord._host.runtime import timers as timer_functions
 from concoord._host.waits import OWN, WALL_CLOCK, ObjectWaits
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ class Waits(ObjectWaits):
     """Its `key` is that of the running object."""
 
     # Pickle writes the same `str` object only once, and release 2.0 had only one.
-    __module__ = _waits.Command.__module__
+    __module__ = timer_functions.Command.__module__
 
     key: Any = None
     index = skips = 0
@@ -69,4 +69,4 @@ class Waits(ObjectWaits):
         return lambda key: ObjectWaits((*parts[key], self.last_number))
 
 
-vars(_waits)["Waits"] = Waits
+vars(timer_functions)["Waits"] = Waits

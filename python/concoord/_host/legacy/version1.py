@@ -15,8 +15,9 @@ import pickle
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
+from concoord._base import rules
+from concoord._base.interface import COMMAND, CREATE, INIT
 from concoord._concoord import Contents
-from concoord._host import rules
 from concoord._host.code.classes import CANCELLED_HOOK, LOST_HOOK
 from concoord._host.legacy.shared_waits import Waits
 from concoord._host.migration import by_name
@@ -27,7 +28,6 @@ from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling
 from concoord._host.state.records import Adopted, Unstored
 from concoord._host.waits import EndedCall, ObjectWaits
-from concoord._interface import COMMAND, CREATE, INIT
 from concoord.exception import BlockingReturn, ObjectRemovedError, UnblockingReturn
 
 if TYPE_CHECKING:

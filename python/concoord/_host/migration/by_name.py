@@ -28,7 +28,7 @@ import inspect
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._host.code.load import load_class
 from concoord._host.migration.checks import MIGRATE, MigrationError
 from concoord._host.runtime.determinism import draws

@@ -8,11 +8,10 @@ import inspect
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback
-from concoord._host import rules
+from concoord._base import rules, tracebacks
+from concoord._base.interface import signature_of
 from concoord._host.code.index_keys import assigned_in
 from concoord._host.runtime.functions import without_atomic
-from concoord._interface import signature_of
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
@@ -53,7 +52,7 @@ def migrating(instance: Any, name: str) -> Iterator[None]:
         yield
     except BaseException as error:
         which = f"the {type(instance).__name__} object" + (f" {name!r}" if name else "")
-        message = f"{which} can't be migrated:\n{_traceback.user_text(error)}"
+        message = f"{which} can't be migrated:\n{tracebacks.user_text(error)}"
         raise MigrationError(message) from error
 
 

@@ -7,6 +7,7 @@ import inspect
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base.numbered_migrations import migrations_of
 from concoord._host.code.index_keys import assigned_in
 from concoord._host.migration.checks import (
     MIGRATE,
@@ -17,7 +18,6 @@ from concoord._host.migration.checks import (
 )
 from concoord._host.migration.constants import Constant, constants_of
 from concoord._host.migration.rollback import Direction
-from concoord._numbered import migrations_of
 
 if TYPE_CHECKING:
     from concoord._host.code.classes import HostedClass

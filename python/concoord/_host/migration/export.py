@@ -8,8 +8,8 @@ import functools
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
+from concoord._base import rules
 from concoord._concoord import Definitions
-from concoord._host import rules
 from concoord._host.migration.by_name import (
     Format,
     Names,

@@ -9,9 +9,8 @@ import io
 import pickle
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
-from concoord import _traceback
+from concoord._base import rules, tracebacks
 from concoord._concoord import FIRST_TIMER_NUMBER, Contents, sort_key
-from concoord._host import rules
 from concoord._host.migration import by_name, rollback
 from concoord._host.migration.checks import (
     MIGRATE,
@@ -351,7 +350,7 @@ def _naming(item: str) -> Iterator[None]:
     except MigrationError as error:
         raise MigrationError(f"{item}: {str(error).replace(MIGRATE, MIGRATE_ITEM)}") from None
     except BaseException as error:
-        raise MigrationError(f"{item} can't be migrated:\n{_traceback.user_text(error)}") from error
+        raise MigrationError(f"{item} can't be migrated:\n{tracebacks.user_text(error)}") from error
 
 
 def _random_timer_number(upgrade: Upgrade, key: tuple[str, str]) -> int:

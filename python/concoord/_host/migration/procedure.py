@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from typing import TYPE_CHECKING, Any
 
-from concoord import _traceback
+from concoord._base import tracebacks
 from concoord._host.migration import by_name
 from concoord._host.migration.checks import (
     MigrationError,
@@ -31,7 +31,7 @@ def restore_error(error: BaseException, what: str) -> BaseException:
     """Return the exception for a failure to load what other code has written, with advice."""
     if isinstance(error, MigrationError):
         return error
-    message = f"the new code can't restore {what}:\n{_traceback.user_text(error)}"
+    message = f"the new code can't restore {what}:\n{tracebacks.user_text(error)}"
     if isinstance(error, ModuleNotFoundError):
         message += (
             "\nStored values have classes of that module. For this upgrade, keep a module "

@@ -14,6 +14,7 @@ import inspect
 import pickle
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.index import indexes_of
 from concoord._host.code.fingerprint import with_own_imports
 from concoord._host.migration.checks import (
     MigrationError,
@@ -26,7 +27,6 @@ from concoord._host.migration.procedure import open_pipe
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import layouts, sentinels
-from concoord._index import indexes_of
 from concoord._values.kinds import fields_of, is_model
 
 if TYPE_CHECKING:

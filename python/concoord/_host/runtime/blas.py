@@ -13,7 +13,7 @@ from importlib.machinery import ExtensionFileLoader
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._host.code.fingerprint import is_compared
 
 

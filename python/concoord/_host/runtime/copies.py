@@ -10,7 +10,7 @@ import uuid
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of

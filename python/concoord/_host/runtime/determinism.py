@@ -29,10 +29,10 @@ import uuid as uuid_module
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
+from concoord._base import rules
+from concoord._base.old_names import keep_old_name
 from concoord._concoord import Worker
-from concoord._host import rules
 from concoord._host.runtime import blas
-from concoord._old_names import keep_old_name
 from concoord.exception import NonDeterministicError
 
 if TYPE_CHECKING:
@@ -456,7 +456,9 @@ def _install_imports() -> None:
         if _loading is not None:
             with unguarded():
                 return load(spec)
-        if _in_step and not rules.current.isolates_steps:
+        # Release 2.0 had loaded all of ConCoord before the first step.
+        is_own = spec.name.startswith("concoord._")
+        if _in_step and not rules.current.isolates_steps and not is_own:
             return load(spec)
         time_ns, step_draws = _time_ns, draws.state()
         _time_ns = 0

@@ -7,23 +7,23 @@ import functools
 import gc
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from concoord import _forwarding
-from concoord._facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
-from concoord._host import caller_warnings, rules
+from concoord._base import rules
+from concoord._base.facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
+from concoord._base.interface import ATOMIC, is_declared_explicit
+from concoord._base.old_names import keep_old_name
 from concoord._host.runtime import copies, determinism, scope
 from concoord._host.runtime.callers import Caller
-from concoord._in_process import InProcess
-from concoord._interface import ATOMIC, is_declared_explicit
-from concoord._old_names import keep_old_name
+from concoord._host.runtime.timers import add_timer, check_timer
+from concoord._values import caller_warnings, forwarding
+from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument, is_iterator
 from concoord._values.marks import Mark
-from concoord._waits import add_timer, check_timer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from concoord._concoord import Running
-    from concoord._forwarding import ObjectName
+    from concoord._values.forwarding import ObjectName
 
 F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
@@ -94,7 +94,7 @@ def get(cls: type[T], name: ObjectName = "", **arguments: Any) -> T:
     if not rules.current.has_facets and arguments:
         raise TypeError(f"get() got an unexpected keyword argument {next(iter(arguments))!r}")
     is_converted = type(name) is not str and rules.current.has_facets
-    text: Any = _forwarding.name_text(name) if is_converted else name
+    text: Any = forwarding.name_text(name) if is_converted else name
     (scope.running or running_for("concoord.get")).check_get(cls, text)
     reference = Reference(cls, text)
     if arguments and is_declared_explicit(cls):
@@ -190,9 +190,9 @@ class Reference(InProcess):
     def __getattr__(self, method: str) -> Any:
         """Return a method, or a copy of an attribute."""
         if rules.current.has_facets and not method.startswith("_"):
-            if not _forwarding.is_method(self._concoord_class, method):
+            if not forwarding.is_method(self._concoord_class, method):
                 self._concoord_check(method)
-            return _forwarding.attribute(self, method)
+            return forwarding.attribute(self, method)
         if method.startswith("_") or not callable(getattr(self._concoord_class, method, None)):
             message = f"{self!r} has no public method '{method}'; its attributes are out of reach"
             raise AttributeError(message)
@@ -271,7 +271,7 @@ def _with_operators(cls: type) -> type[Reference]:
     members["_concoord_pickled_as"] = Reference
     for name in sorted(_FURTHER_OPERATORS):
         if has_operator(cls, name) and declared(cls, name) is not MISSING:
-            members[name] = _loop(name) if name in _LOOPS else _forwarding.operator(name)
+            members[name] = _loop(name) if name in _LOOPS else forwarding.operator(name)
         elif declared(cls, name) is None:
             members[name] = None
     # `__getattr__` would find these, too, but examine the class for each call.
@@ -287,7 +287,7 @@ def _method(name: str) -> property:
 
 def _call_method(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
     if kwargs or not _NO_ITERATORS.issuperset(map(type, args)):
-        return _forwarding.call(reference, method, *args, **kwargs)
+        return forwarding.call(reference, method, *args, **kwargs)
     cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
     running = scope.running or running_for("concoord.get")
     result = running.call(cls, name, method, args, kwargs)
@@ -319,7 +319,7 @@ def _loop(name: str) -> Callable[[Reference], Any]:
         if is_sequence and name == "__reversed__":
             return reversed(_Indexed(reference))
         try:
-            return _forwarding.operator(name)(reference)
+            return forwarding.operator(name)(reference)
         except RuntimeError as error:
             is_mapping = issubclass(cls, collections.abc.Mapping)
             is_refused = f"{name}, which is not read-only" in str(error)
@@ -343,7 +343,7 @@ def _as_argument(value: Any) -> Any:
 def _operate(reference: Reference, name: str, *args: Any) -> Any:
     cls = reference._concoord_class  # noqa: SLF001 - hidden from users
     if rules.current.has_facets and has_operator(cls, name):
-        return _forwarding.call(reference, _forwarding.method_for(cls, name), *args)
+        return forwarding.call(reference, forwarding.method_for(cls, name), *args)
     if rules.current.has_facets and name == "__contains__" and has_operator(cls, "__iter__"):
         return args[0] in iter(cast("Any", reference))
     if rules.current.has_facets and name == "__len__":

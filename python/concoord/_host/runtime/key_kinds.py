@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from concoord._host import caller_warnings
+from concoord._values import caller_warnings
 from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:

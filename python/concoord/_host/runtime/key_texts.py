@@ -14,18 +14,18 @@ import datetime
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base.search import RANGES_MAX
 from concoord._concoord import index_key, sort_key
 from concoord._host.runtime import text_forms
 from concoord._host.runtime.sorted_dict import AFTER_NONE, END
-from concoord._search import RANGES_MAX
 from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from concoord._base.index import Index
+    from concoord._base.search import Search
     from concoord._concoord import RecordRange
-    from concoord._index import Index
-    from concoord._search import Search
 
 TEXT_CHARS_MAX = 16_384
 MEANINGS_MAX = 64

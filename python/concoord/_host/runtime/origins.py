@@ -9,7 +9,7 @@ import collections
 import dataclasses
 import hashlib
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._host.runtime.determinism import entry_index
 
 

@@ -6,15 +6,15 @@ import functools
 import itertools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
+from concoord._base.index import Index, indexes_of
+from concoord._base.search import Search, check_none
 from concoord._concoord import index_key, sort_key
-from concoord._host import rules
 from concoord._host.runtime import key_kinds, key_texts
 from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.key_texts import Range
 from concoord._host.runtime.sorted_dict import AFTER_NONE, END, check_bound
 from concoord._host.runtime.zoned_keys import AWARE, Keys, joined
-from concoord._index import Index, indexes_of
-from concoord._search import Search, check_none
 
 if TYPE_CHECKING:
     from concoord._concoord import RecordRange

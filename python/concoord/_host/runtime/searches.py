@@ -7,21 +7,29 @@ import binascii
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from concoord._argument_types import check_type
-from concoord._host import rules
+from concoord._base import rules
+from concoord._base.argument_types import check_type
+from concoord._base.index import AN_INDEX, Index
+from concoord._base.interface import READ_ONLY
+from concoord._base.search import (
+    COUNTED_MAX,
+    PAGE_ROWS_MAX,
+    SINCE_2_3,
+    AnyOf,
+    Row,
+    Search,
+    only_name,
+)
 from concoord._host.runtime.functions import get, running_for
 from concoord._host.runtime.search_plans import Plan, check_keys, entries_of, plan_of
 from concoord._host.runtime.zoned_keys import AWARE, values_as_stored
-from concoord._index import AN_INDEX, Index
-from concoord._interface import READ_ONLY
-from concoord._search import COUNTED_MAX, PAGE_ROWS_MAX, SINCE_2_3, AnyOf, Row, Search, only_name
 from concoord.exception import TooLargeError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from concoord._index import IndexOf
-    from concoord._search import Where
+    from concoord._base.index import IndexOf
+    from concoord._base.search import Where
 
 T = TypeVar("T")
 

@@ -13,12 +13,12 @@ import sys
 from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, final, overload
 
+from concoord._base import rules
+from concoord._base.search import check_limit
 from concoord._concoord import sort_key
-from concoord._host import rules
 from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
 from concoord._host.runtime.zoned_keys import AWARE, Keys, as_stored
-from concoord._search import check_limit
 from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:

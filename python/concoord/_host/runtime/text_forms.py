@@ -14,8 +14,8 @@ import uuid
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import plain_json, sort_key
-from concoord._json.errors import MismatchError
-from concoord._json.shape import SINGLE
+from concoord._host.json.errors import MismatchError
+from concoord._host.json.shape import SINGLE
 from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:

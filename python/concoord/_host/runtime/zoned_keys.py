@@ -14,15 +14,16 @@ import operator
 import zoneinfo
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
 from concoord._concoord import index_key, sort_key
-from concoord._host import caller_warnings, rules
+from concoord._values import caller_warnings
 from concoord._values.sort_kinds import MICROSECOND, Kind, local_microseconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from concoord._base.index import Index
     from concoord._concoord import RecordRange
-    from concoord._index import Index
 
 AWARE = int(Kind.AWARE_DATETIME)
 """A sort key without this byte has no time zone."""

@@ -20,7 +20,7 @@ import sys
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._values import generics
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ import pickle
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
+from concoord._base import rules
 from concoord._concoord import Contents, PickleSpool
-from concoord._host import rules
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import mappings, model_state, pickling, undo

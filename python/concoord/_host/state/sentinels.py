@@ -10,7 +10,7 @@ import copyreg
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._host import rules
+from concoord._base import rules
 from concoord._host.state import pickling
 
 if TYPE_CHECKING:

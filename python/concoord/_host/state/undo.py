@@ -13,12 +13,12 @@ import io
 import pickle
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.interface import is_explicit
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
 from concoord._host.state.serializer import RESTORE
-from concoord._interface import is_explicit
 
 if TYPE_CHECKING:
     from concoord._concoord import KeptParts

@@ -1,0 +1,227 @@
+"""The block of a transaction: collects calls, and reports how they have ended.
+
+The open block is in a context variable, so each thread, green thread and task has its own. Every
+call of a proxy looks there first. It either joins the block or raises: none runs outside by
+accident. A task that starts inside the block inherits the variable, and its calls raise.
+"""
+
+from __future__ import annotations
+
+import abc
+import contextlib
+import contextvars
+import os
+import sys
+import threading
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from concoord._base.interface import CREATE
+from concoord._base.old_names import keep_old_name
+from concoord.exception import FailedCall, TransactionError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+
+    from typing_extensions import Self
+
+OTHER_SESSION = (
+    "this proxy has another session than the transaction, or is closed: create it with `session=`, "
+    "or call it outside of the block"
+)
+
+_block: contextvars.ContextVar[Block | None] = contextvars.ContextVar("transaction", default=None)
+
+inherited_block = _block.get
+"""Returns the block of this context, which may have ended. `src/transaction.rs` calls it."""
+
+# A forked process would lose the calls that it adds, or send those of its parent again.
+os.register_at_fork(after_in_child=lambda: _block.set(None))
+
+
+def open_block() -> Block | None:
+    """Return the transaction whose block the caller is in."""
+    block = _block.get()
+    return block if block is not None and block._owner is not None else None  # noqa: SLF001 - defined here
+
+
+def refuse_in_block(what: str) -> None:
+    """Raise an error in the block of a transaction."""
+    if open_block() is not None:
+        message = f"{what} can't be used in the block of a transaction"
+        raise TransactionError(message)
+
+
+@contextlib.contextmanager
+def outside_of_block() -> Iterator[None]:
+    """Let the calls that clean up run alone. The garbage collector may make them in any block."""
+    token = None if open_block() is None else _block.set(None)
+    try:
+        yield
+    finally:
+        if token is not None:
+            _block.reset(token)
+
+
+class Placeholder:
+    """What a call returns inside a transaction. It raises if it is taken for the result."""
+
+    __slots__ = ("_position",)
+
+    def __init__(self, position: int) -> None:
+        """Stand for the result at that position."""
+        self._position = position
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Return at once. The call has joined the transaction, whether it is awaited or not."""
+        yield from ()
+        return self
+
+    def _refuse(self, *_: object) -> NoReturn:
+        message = (
+            "a call in a transaction runs at the end of the block, and its result is then in "
+            f"`results[{self._position}]`. To decide by a result, write a method with "
+            "@concoord.atomic, or use compare_and_set"
+        )
+        raise TransactionError(message)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        """Refuse the attributes of the result. Libraries probe for private ones."""
+        if name.startswith("_"):
+            raise AttributeError(name)
+        self._refuse()
+
+    __call__ = _refuse
+    __bool__ = __eq__ = __lt__ = __le__ = __gt__ = __ge__ = _refuse
+    __index__ = __float__ = __len__ = __iter__ = __contains__ = __getitem__ = _refuse
+    __add__ = __radd__ = __sub__ = __rsub__ = _refuse
+    __str__ = __format__ = __reduce__ = _refuse
+    # `asyncio.gather` puts its arguments into a dict.
+    __hash__ = object.__hash__
+
+    def __repr__(self) -> str:
+        """Return where the result will be."""
+        return f"<results[{self._position}] of a transaction>"
+
+
+class Block(abc.ABC):
+    """Collects the calls of a `with` block, and reports how they have ended."""
+
+    def __init__(self) -> None:
+        """Start without calls."""
+        self._owner: tuple[int, object] | None = None
+        """The thread and the task, while the block is open."""
+        self._is_used = False
+        self._calls: list[Any] = []
+        self._described: list[tuple[int | None, tuple[str, str], str]] = []
+        """For each call: its position among the results if it has one, its object, its method."""
+        self._count = 0
+        self._results: list[Any] | None = None
+        self._conversions: dict[int, Callable[[Any], Any]] = {}
+        self._starting_watches: set[Any] = set()
+        """The tasks that begin watches of its asyncio proxies. These must not miss its changes."""
+        self.failed: int | None = None
+        """The position of the call that has raised, from 0. `None` for a constructor."""
+
+    @property
+    def results(self) -> list[Any]:
+        """The result of each call, in their order, once the transaction has succeeded."""
+        if self._results is None:
+            message = "a transaction has results only after its block, and if it has succeeded"
+            raise TransactionError(message)
+        return self._results
+
+    def __enter__(self) -> Self:
+        """Collect the calls of this thread or task from now on."""
+        refuse_in_block("another transaction")
+        if self._is_used:
+            message = "a transaction has one block: call transaction() again"
+            raise TransactionError(message)
+        self._is_used, self._owner = True, _caller()
+        _block.set(self)
+        return self
+
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        """Run the calls, and raise the first exception. Drop them if the block raised."""
+        calls = self._end_block(kind)
+        if kind is None:
+            try:
+                ended = self._run(calls) if calls else []
+            except FailedCall as failure:
+                ended = failure
+            self._finish(ended)
+
+    @abc.abstractmethod
+    def _run(self, calls: list[Any]) -> Any:
+        """Return the results of the calls, or raise `FailedCall`."""
+
+    @abc.abstractmethod
+    def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
+        """Add a call, or raise an error if it can't be part of this transaction."""
+
+    def keep_last_result(self) -> Placeholder:
+        """Give the creation that was just added a result, since the program has asked for it."""
+        self._described[-1] = self._count, *self._described[-1][1:]
+        self._count += 1
+        return Placeholder(self._count - 1)
+
+    def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
+        """Pass the result of the call that was just added through a function."""
+        if (position := self._described[-1][0]) is not None:
+            self._conversions[position] = convert
+
+    def _add(self, call: Any, target: tuple[str, str], method: str) -> Placeholder:
+        """Add a call. The creation of an object has no result."""
+        if self._owner != _caller():
+            message = (
+                "a task or thread that was started in the block of a transaction can't make calls "
+                "until the block ends: make them in the block itself"
+            )
+            raise TransactionError(message)
+        position = None if method == CREATE else self._count
+        self._count += position is not None
+        self._calls.append(call)
+        self._described.append((position, target, method))
+        return Placeholder(position or 0)
+
+    def _end_block(self, kind: object) -> list[Any]:
+        """Return the calls. `kind` is the class of the exception that ends the block, if any."""
+        calls, self._calls, self._owner = self._calls, [], None
+        if _block.get() is self:
+            _block.set(None)
+        elif kind is None:
+            message = (
+                "a transaction must end in the thread, task and process that began it. It was not "
+                "sent, and calls that were made elsewhere have run alone"
+            )
+            raise TransactionError(message)
+        return calls
+
+    def _finish(self, ended: list[Any] | FailedCall) -> None:
+        if not isinstance(ended, FailedCall):
+            pairs = zip(self._described, ended, strict=True)
+            self._results = [
+                result is not False if method == CREATE else result
+                for (position, _, method), result in pairs
+                if position is not None
+            ]
+            for position, convert in self._conversions.items():
+                self._results[position] = convert(self._results[position])
+            return
+        at, error = ended.args
+        self.failed, (class_name, name), method = self._described[at]
+        target = f"{class_name.rpartition('.')[2] or 'the object'} {name!r:.200}"
+        call = f"call {self.failed} ({method})" if method != CREATE else "the constructor"
+        note = f"The transaction has no effect: it failed at {call} of {target}."
+        # As `add_note` of Python 3.11, but also for a frozen exception.
+        vars(error)["__notes__"] = [*vars(error).get("__notes__", ()), note]
+        raise error
+
+
+def _caller() -> tuple[int, object]:
+    """Return the running thread and task."""
+    asyncio = sys.modules.get("asyncio")
+    is_in_loop = asyncio is not None and asyncio._get_running_loop() is not None  # noqa: SLF001 - documented
+    return threading.get_ident(), asyncio.current_task() if asyncio and is_in_loop else None
+
+
+keep_old_name(__name__)

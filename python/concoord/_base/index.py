@@ -1,0 +1,129 @@
+"""The declaration of an index."""
+
+from __future__ import annotations
+
+import copy
+from typing import TYPE_CHECKING, Generic, Literal, NamedTuple, TypeVar, cast
+
+from concoord._base.argument_types import check_type
+from concoord._base.old_names import keep_old_name
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+T = TypeVar("T")
+
+AN_INDEX = "an index, such as Order.by_customer"
+
+
+class Each(NamedTuple):
+    """An attribute whose items are indexed."""
+
+    attribute: str
+
+
+def each(attribute: str, /) -> Each:
+    """Give an object an entry for each distinct item of a list, tuple or set.
+
+    >>> by_tag = concoord.Index(concoord.each("tags"), "created")
+    """
+    check_type("the attribute of each", attribute, str, "its name, as a str")
+    return Each(attribute)
+
+
+class Index:
+    """Finds the objects of a hosted class by the values of their attributes.
+
+    >>> class Order:
+    ...     by_number = concoord.Index("number", unique=True)
+    ...     by_customer = concoord.Index("customer", "data.created", references=Customer)
+
+    A call that would give a second object the key of a `unique` index is undone, and raises
+    `DuplicateError`. An object with `None` in one of the attributes is left out, unless `keep_none`
+    is set.
+
+    With `references`, the first attribute is `None` or names an object of that class. If that
+    object is removed, `on_remove` either refuses this, or removes the objects that name it, too.
+    """
+
+    def __init__(
+        self,
+        attribute: str | Each,
+        /,
+        *further: str | Each,
+        unique: bool = False,
+        keep_none: bool = False,
+        references: type | str | None = None,
+        on_remove: Literal["refuse", "cascade"] = "refuse",
+    ) -> None:
+        """Take the names of stored attributes. Dots lead to nested ones, and to keys of dicts."""
+        given = attribute, *further
+        self.attributes = tuple(it.attribute if isinstance(it, Each) else it for it in given)
+        positions = [at for at, it in enumerate(given) if isinstance(it, Each)]
+        if len(positions) > 1:
+            raise ValueError("an index may have only one attribute with each")
+        self.each_position = next(iter(positions), None)
+        check_type("unique", unique, bool, "a bool")
+        check_type("keep_none", keep_none, bool, "a bool")
+        check_type("references", references, type | str | None, "a hosted class, or its name")
+        if on_remove not in ("refuse", "cascade"):
+            raise ValueError(f"on_remove must be 'refuse' or 'cascade', not {on_remove!r:.80}")
+        if on_remove == "cascade" and references is None:
+            raise ValueError("on_remove needs references=, the class of the parents")
+        for name in self.attributes:
+            check_type("each attribute of an Index", name, str, "its name, as a str")
+            if not all(map(str.isidentifier, name.split("."))):
+                message = f"{name!r} is no name of an attribute, such as 'email' or 'data.status'"
+                raise ValueError(message)
+        self.unique = unique
+        self.keep_none = keep_none
+        self.references = references
+        self.on_remove = on_remove
+        self.owner: type = object
+        self.name = ""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        """Note where it is declared."""
+        self.owner, self.name = owner, name
+
+    def __get__(self, instance: object, owner: type[T]) -> IndexOf[T]:
+        """Return the index of that class. A subclass has objects of its own."""
+        if owner is self.owner:
+            return cast("IndexOf[T]", self)
+        inherited = copy.copy(self)
+        inherited.owner = owner
+        return cast("IndexOf[T]", inherited)
+
+    def __repr__(self) -> str:
+        """Return the class and the name."""
+        return f"{self.owner.__name__}.{self.name}"
+
+
+if TYPE_CHECKING:
+
+    class IndexOf(Index, Generic[T]):
+        """Tells type checkers the class of the objects in an index."""
+
+        owner: type[T]
+
+
+def indexes_of(cls: type) -> dict[str, Index]:
+    """Return the indexes of a class by their names."""
+    members = {name: it for base in reversed(cls.__mro__) for name, it in vars(base).items()}
+    return {name: it.__get__(None, cls) for name, it in members.items() if type(it) is Index}
+
+
+def parent_class(classes: Mapping[str, type], index: Index) -> str:
+    """Return the name of the hosted class that an index references, or raise `LookupError`."""
+    wanted = index.references
+    found = [name for name, cls in classes.items() if wanted in (cls, name, cls.__name__)]
+    if len(found) > 1:
+        found = [it for it in found if classes[it].__module__ == index.owner.__module__] or found
+    if len(found) == 1:
+        return found[0]
+    shown = getattr(wanted, "__name__", wanted)
+    reason = f"is one of {', '.join(found)}: name it in full" if found else "is not hosted"
+    raise LookupError(f"the index {index} references {shown}, which {reason}")
+
+
+keep_old_name(__name__)

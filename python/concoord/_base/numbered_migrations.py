@@ -1,0 +1,59 @@
+"""Numbered migrations: the decorator, and how a class lists them."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from concoord._base.inherited_mark import INTERNAL
+from concoord._base.old_names import keep_old_name
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+F = TypeVar("F", bound="Callable[[Any], object]")
+
+NUMBER_MAX = (1 << 63) - 1
+LISTED = "__concoord_migrations__"
+
+
+def migration(number: int) -> Callable[[F], F]:
+    """Mark a method that an upgrade runs once for each existing object, in the order of numbers.
+
+    Clients can't call it. New objects start with the highest number of their class.
+    """
+    if type(number) is not int:
+        raise TypeError("concoord.migration needs a number, as in @concoord.migration(1)")
+    if not 1 <= number <= NUMBER_MAX:
+        raise ValueError(f"the number of a migration must be from 1 to {NUMBER_MAX}")
+
+    def mark(method: F) -> F:
+        # The class lists it, since a further decorator or a method of the same name may hide it.
+        body = sys._getframe(1).f_locals  # noqa: SLF001 - the class does not exist yet
+        is_lazy = inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method)
+        if "__qualname__" not in body or not inspect.isfunction(method) or is_lazy:
+            raise TypeError("concoord.migration needs a plain method in the body of a class")
+        _add(body.setdefault(LISTED, {}), number, method)
+        INTERNAL.put_on(method)
+        return method
+
+    return mark
+
+
+def migrations_of(cls: type) -> dict[int, Any]:
+    """Return the functions by their numbers, in order."""
+    found: dict[int, Any] = {}
+    for base in cls.__mro__:
+        for number, method in vars(base).get(LISTED, {}).items():
+            _add(found, number, method)
+    return dict(sorted(found.items()))
+
+
+def _add(found: dict[int, Any], number: int, method: Any) -> None:
+    if (other := found.setdefault(number, method)) is not method:
+        names = f"{other.__qualname__} and {method.__qualname__}"
+        raise TypeError(f"{names} are both migration {number}: each needs its own number")
+
+
+keep_old_name(__name__)

@@ -1,0 +1,197 @@
+"""What a search in an index takes and returns."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from concoord._base.argument_types import check_type
+from concoord._base.index import AN_INDEX, Index
+from concoord._base.old_names import keep_old_name
+from concoord._concoord import sort_key
+from concoord.exception import TooLargeError
+
+PAGE_ROWS_MAX = 1000
+COUNTED_MAX = 100_000
+"""One request returns or counts at most so many objects."""
+
+RANGES_MAX = 1000
+"""The values of `any_of` may have so many combinations, in the search and in each condition."""
+
+CONDITIONS_MAX = 8
+OFFSET_MAX = 200_000
+
+_VALUES_MAX = 512
+"""No key has more values."""
+
+_CURSOR_CHARS_MAX = 8192
+
+SINCE_2_3 = "where", "prefix", "offset", "args", "is_distinct"
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    Where = Iterable[Sequence[object]]
+    """Each condition is an index, followed by the values of its first attributes."""
+
+
+class AnyOf:
+    """Several values for one attribute."""
+
+    __slots__ = ("values",)
+
+    def __init__(self, values: list[object]) -> None:
+        """Take them as they are."""
+        self.values = values
+
+    def __repr__(self) -> str:
+        """Return the expression for it."""
+        return f"any_of({self.values!r})"
+
+
+class Row(NamedTuple):
+    """An object that a search has found."""
+
+    name: str
+    key: tuple[Any, ...]
+    """Its value for each attribute of the index."""
+    result: Any
+    """What the method of `call=` has returned."""
+    cursor: str
+    """With `after=cursor`, the same search continues after this row."""
+
+
+# Objects may store rows.
+Row.__module__ = "concoord"
+
+
+class Search(NamedTuple):
+    """A request for one page. Its fields are the keyword arguments of the operation."""
+
+    index_name: str
+    values: tuple[Any, ...] = ()
+    """A list stands for any of its items."""
+    start: Any = None
+    stop: Any = None
+    reverse: bool = False
+    limit: int | None = None
+    after: str | None = None
+    call: str | None = None
+    counts: bool = False
+    """Whether the page is only the number of its rows."""
+    has_texts: bool = False
+    """Whether the values and bounds are texts that a person has typed, and `args` is JSON."""
+    is_plain: bool = False
+    """Whether the results become plain JSON."""
+    where: tuple[tuple[str, tuple[Any, ...]], ...] = ()
+    """The names of further indexes, each with values."""
+    prefix: str | None = None
+    offset: int = 0
+    args: Sequence[Any] = ()
+    is_distinct: bool = False
+    """Whether the page has the values of the next attribute in place of rows."""
+
+    @classmethod
+    def of(
+        cls,
+        index: Index | str,
+        values: tuple[object, ...],
+        where: Where | None,
+        *,
+        advises: bool = True,
+        **options: Any,
+    ) -> Search:
+        """Take the arguments of `find`, and check them. An error may advise an option of 2.3."""
+        check_type("index", index, Index | str, "an index, or a name such as 'shop.User.by_email'")
+        conditions = tuple(_condition(index, it) for it in where or ())
+        name = index.rpartition(".")[2] if isinstance(index, str) else index.name
+        search = cls(name, _with_lists(index, values, advises), where=conditions, **options)
+        search.check()
+        return search
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the fields, without the unused ones that release 2.2 lacks."""
+        fields = self._asdict()
+        for name in SINCE_2_3:
+            if fields[name] == self._field_defaults[name]:
+                del fields[name]
+        return fields
+
+    def check(self) -> None:
+        """Raise an error for an argument that no index would take."""
+        check_type("reverse", self.reverse, bool, "a bool")
+        check_type("after", self.after, str | None, "the cursor of a row")
+        check_type("call", self.call, str | None, "the name of a read-only method")
+        check_type("prefix", self.prefix, str | None, "a str")
+        check_type("args", self.args, tuple | list, "a tuple, such as (viewer,)")
+        check_limit(self.limit)
+        if not isinstance(self.offset, int) or self.offset < 0:
+            raise ValueError(f"offset must be a whole number from 0 on, not {self.offset!r:.80}")
+        if self.offset > OFFSET_MAX:
+            raise TooLargeError(f"offset may be at most {OFFSET_MAX:,}: continue with after=")
+        if len(self.after or "") > _CURSOR_CHARS_MAX:
+            raise ValueError(f"{self.after!r:.80} is no cursor of this search")
+        if self.args and self.call is None:
+            raise TypeError("args needs call=, the method that gets them")
+        if len(self.where) > CONDITIONS_MAX:
+            raise TooLargeError(f"where may have at most {CONDITIONS_MAX} conditions")
+        for values in self.values, *(values for _, values in self.where):
+            if _combinations(values[:_VALUES_MAX]) > RANGES_MAX:
+                message = f"any_of may have at most {RANGES_MAX:,} values, or their combinations"
+                raise TooLargeError(message)
+
+
+def _combinations(values: tuple[Any, ...]) -> int:
+    return math.prod(len(it) or 1 for it in values if type(it) is list)
+
+
+def _condition(searched: Index | str, given: Any) -> tuple[str, tuple[Any, ...]]:
+    if not isinstance(given, tuple | list) or not given[1:]:
+        raise TypeError("where takes a list of conditions, such as [(Article.by_tag, 'tea')]")
+    index, *values = given
+    check_type("the first part of a condition", index, Index | str, AN_INDEX)
+    if isinstance(index, str):
+        return index.rpartition(".")[2], _with_lists(index, values)
+    if isinstance(searched, Index) and not issubclass(searched.owner, index.owner):
+        raise TypeError(f"where needs an index of {searched.owner.__name__}, not {index}")
+    return index.name, _with_lists(index, values)
+
+
+def _with_lists(
+    index: Index | str, values: Sequence[object], advises: bool = True
+) -> tuple[Any, ...]:
+    for value in (it for it in values if type(it) is list):
+        try:
+            sort_key(value)
+        except TypeError as error:
+            advice = ": for any of its items, use any_of" if advises else ""
+            raise TypeError(f"{error}{advice}") from None
+    converted = tuple(it.values if type(it) is AnyOf else it for it in values)
+    if isinstance(index, Index):
+        check_none(index, converted, advises)
+    return converted
+
+
+def check_none(index: Index, values: tuple[Any, ...], advises: bool) -> None:
+    """Refuse a search for `None` that could find nothing."""
+    items = (item for it in values for item in (it if type(it) is list else (it,)))
+    if not index.keep_none and any(it is None for it in items):
+        advice = ": give it keep_none=True" if advises else ""
+        raise TypeError(f"an index leaves out the objects with None, so it can't find them{advice}")
+
+
+def only_name(index: Index, rows: list[Row]) -> str | None:
+    """Return the name of the object that `one` has found, given the first two rows."""
+    if len(rows) > 1:
+        raise LookupError(f"several objects have these values in {index}: use find")
+    return rows[0].name if rows else None
+
+
+def check_limit(limit: object) -> None:
+    """Raise an error unless this is `None` or a count."""
+    if limit is not None and (not isinstance(limit, int) or limit < 0):
+        message = f"limit must be None or a whole number from 0 on, not {limit!r:.80}"
+        raise ValueError(message)
+
+
+keep_old_name(__name__)

@@ -1,0 +1,91 @@
+"""Brings the code in a folder to that of the program that opens it."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from concoord._base.hosted_import import hosted_import
+from concoord._base.interface import main_module
+from concoord._base.program_warnings import warn
+from concoord._client.folder.launcher import READY_MADE
+from concoord._concoord import Client
+from concoord.exception import FolderError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from concoord._client.folder.presence import Opening
+
+_PACKAGE_ROOT = Path(__file__).parents[3]
+
+
+def install(opening: Opening, classes: Sequence[str]) -> None:
+    """Upgrade to the local files of these classes, or warn if others use the running code.
+
+    Without classes, this only adds the ready-made ones that the folder lacks.
+    """
+    # The user's session opens at its own first call.
+    with contextlib.closing(Client.patient(opening.folder.address, opening.client.timeout)) as own:
+        hosted, sources = own.code()
+    differences = [name for name in (*classes, *READY_MADE) if name not in hosted]
+    if classes:
+        roots = [*opening.launcher.module_path, _PACKAGE_ROOT, Path.cwd()]
+        differences += [file for file, text in sources.items() if _differs(file, text, roots)]
+    if not differences:
+        return
+    path = opening.folder.path
+    if opening.is_shared:
+        warn(
+            f"another program has {path} open, so it keeps its running code, without your version "
+            f"of {', '.join(differences)}. End the others, or run `concoord upgrade -b {path}`"
+        )
+        return
+    named = [*classes, *READY_MADE] if classes else differences
+    named += _moves(hosted, classes)
+    backups = str(opening.folder.own_path)
+    output = opening.launcher.run(
+        ["upgrade", *named, "--json", "--backups", backups, "--python", sys.executable]
+    )
+    if not output.result:
+        reason = output.notes.partition("concoord: ")[2].strip() or "the upgrade was killed"
+        reason = reason.replace(opening.folder.address, str(path))
+        raise FolderError(
+            f"the classes can't be installed in {path}: {reason}\n"
+            f"For options, run `concoord upgrade -b {path} {' '.join(classes)} ...`."
+        )
+    for line in output.notes.splitlines():
+        if line.startswith(("Warning: ", "The data before")):
+            sys.stderr.write(f"concoord: {line}\n")
+
+
+def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
+    """Return the options for classes that have moved. Each would otherwise lose its objects."""
+    options = []
+    for new in (it for it in classes if it not in hosted):
+        for old in (it for it in hosted if it not in (*classes, *READY_MADE)):
+            if _imported(old) is _imported(new) is not None:
+                options += ["--rename", f"{old}={new}"]
+            elif old.rpartition(".")[2] == new.rpartition(".")[2]:
+                warn(f"{new} is a new class, so it lacks the objects of {old}")
+    return options
+
+
+def _imported(name: str) -> object:
+    """Return the class that the replica would get for a name, or `None`."""
+    module, _, cls = name.rpartition(".")
+    try:
+        with hosted_import():
+            found = importlib.import_module("__main__" if module == main_module() else module)
+    except (Exception, SystemExit):  # the upgrade explains it
+        return None
+    return getattr(found, cls, None)
+
+
+def _differs(file: str, text: bytes, roots: Sequence[Path]) -> bool:
+    """Compare a stored file with the one that an import would find. It may be another program's."""
+    local = next((root / file for root in roots if (root / file).is_file()), None)
+    return local is not None and local.read_bytes() != text

@@ -1,0 +1,121 @@
+"""`concoord.open`: a session with a folder, or with the replicas at some addresses."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from concoord._base import rules
+from concoord._base.argument_types import check_type
+from concoord._base.hosted_import import is_hosted_import
+from concoord._base.interface import module_name
+from concoord._base.old_names import keep_old_name
+from concoord._client.base_proxy import BaseProxy
+from concoord._client.folder.files import FOLDER_STARTS
+from concoord._client.folder.install import install
+from concoord._client.folder.presence import opening
+from concoord._client.session import DEFAULT_TIMEOUT, AsyncSession, Session, connection_arguments
+from concoord._concoord import BUILTIN_CLASSES, Client
+from concoord._values.module_classes import classes_in
+from concoord.exception import BootstrapError, FolderError
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from types import ModuleType
+
+    from concoord._base.duration import Duration
+
+_UNLIMITED_SECONDS = 1e9
+
+
+def open(  # noqa: A001 - as in `gzip` and `shelve`
+    place: str | os.PathLike[str], /, *classes: type | ModuleType, timeout: Duration | None = None
+) -> Session:
+    """Return a session with a data folder, or with the replicas at some addresses.
+
+    >>> db = concoord.open("./data", shop)  # in production: "host1,host2,host3"
+
+    A folder is a `Path`, or text that begins with `.`, `/` or `~`. It is created if necessary, and
+    hosts these classes, those of these modules, and the ready-made ones. Programs that open the
+    same folder share one replica, which ends after the last of them. If no other program has the
+    folder open, changed code is installed, as by `concoord upgrade`.
+
+    With addresses, no code is installed, and the first call connects.
+
+    `timeout` limits each call. The default is 60 seconds. For a folder, a program at a terminal has
+    no limit, since a call may wait at a breakpoint.
+    """
+    return Session._of(_client(place, classes, timeout))  # noqa: SLF001 - of this package
+
+
+def open_for_asyncio(
+    place: str | os.PathLike[str], /, *classes: type | ModuleType, timeout: Duration | None = None
+) -> AsyncSession:
+    """Return a session for asyncio, as `concoord.open` does. It blocks while a folder opens."""
+    return AsyncSession._of(_client(place, classes, timeout))  # noqa: SLF001 - of this package
+
+
+def _client(
+    place: str | os.PathLike[str], given: Sequence[type | ModuleType], timeout: Duration | None
+) -> Client:
+    check_type("place", place, str | os.PathLike, "a folder such as './data', or addresses")
+    classes = classes_in(given)
+    text = os.fspath(place)
+    is_folder = isinstance(place, os.PathLike) or text.startswith(FOLDER_STARTS)
+    if timeout is None:
+        timeout = _UNLIMITED_SECONDS if is_folder and os.isatty(0) else DEFAULT_TIMEOUT
+    _, seconds = connection_arguments(text, timeout)
+    if not is_folder:
+        _refuse_folder_as_address(text)
+        return Client.patient(text, seconds)
+    _refuse_in_hosted_code(text)
+    names = [name for name in map(_hosted_name, classes) if name not in BUILTIN_CLASSES]
+    with opening(Path(text).expanduser().resolve(), names, seconds) as opened:
+        install(opened, names)
+    return opened.client
+
+
+def _refuse_folder_as_address(text: str) -> None:
+    addresses = text.partition("?")[0]
+    if "://" in addresses:
+        raise BootstrapError(
+            f"{addresses!r} is a URL: write addresses as 'host1:14000,host2:14000'"
+        )
+    if "/" in addresses or (addresses and os.path.isdir(addresses)):  # noqa: PTH112 - never raises
+        raise BootstrapError(
+            f"{addresses!r} looks like a folder: write './{addresses}'. For a host with that name, "
+            "add its port"
+        )
+
+
+def _refuse_in_hosted_code(folder: str) -> None:
+    if rules.is_worker or is_hosted_import.get():
+        raise FolderError(
+            f"the replica imports the modules of hosted classes, so these can't open {folder}: put "
+            'the call under `if __name__ == "__main__":`, or move the classes to another module'
+        )
+
+
+def _hosted_name(cls: type) -> str:
+    """Return the name by which the replica imports a class. A proxy class stands for its object."""
+    if issubclass(cls, BaseProxy):
+        return cls._class
+    if cls.__module__ == "__main__" and not _is_main_a_file():
+        raise FolderError(
+            f"{cls.__name__} is defined in a notebook or at a prompt, but the replica imports its "
+            "classes from files: save it in a module, as `%%writefile shop.py` does"
+        )
+    if cls.__qualname__ != cls.__name__:
+        raise FolderError(f"the replica can't import {cls.__qualname__}: move it to the top level")
+    return f"{module_name(cls)}.{cls.__name__}"
+
+
+def _is_main_a_file() -> bool:
+    file = getattr(sys.modules["__main__"], "__file__", None) or ""
+    # From Python 3.13 on, the prompt itself is such a file.
+    return file.endswith(".py") and Path(file).parent.name != "_pyrepl"
+
+
+keep_old_name(__name__)

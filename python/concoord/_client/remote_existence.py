@@ -1,0 +1,89 @@
+"""Tests, creates and removes the object of a proxy in its cluster. See `existence.py`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from concoord._base.block import open_block
+from concoord._base.interface import CREATE, ERASE, REMOVE
+from concoord._client import class_identity
+from concoord._client.object_names import ObjectNames
+from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy, sendable
+from concoord._client.proxy import Proxy
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from concoord._concoord import Client
+
+BLOCKING = Proxy, ObjectProxy
+"""The proxies for threads."""
+
+
+def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
+    """Return whether the object exists."""
+    client, class_name = proxy_parts(proxy)
+    if isinstance(proxy, BLOCKING):
+        return bool(list(_search(client, class_name or client.default_class())))
+    return _awaited_exists(client, class_name)
+
+
+async def _awaited_exists(client: Client, class_name: str) -> bool:
+    import asyncio  # other programs start faster without it
+
+    class_name = class_name or await asyncio.to_thread(client.default_class)
+    return bool([name async for name in _search(client, class_name)])
+
+
+def _search(client: Client, class_name: str) -> ObjectNames:
+    return ObjectNames._exact(client, class_name, client.name)  # noqa: SLF001 - of this package
+
+
+def create(proxy: object, args: Any, kwargs: Any) -> Any:
+    """Create the object. Return False if it exists."""
+    block = open_block()
+    client, _ = proxy_parts(proxy)
+    if isinstance(proxy, BaseObjectProxy):
+        args, kwargs = sendable(args, kwargs)
+    if block is not None:
+        block.join(class_identity.hosted(client), CREATE, args, kwargs)
+        return block.keep_last_result()
+    if isinstance(proxy, BLOCKING):
+        return client.call(CREATE, *args, **kwargs) is not False
+    return _awaited_create(client, args, kwargs)
+
+
+async def _awaited_create(client: Client, args: Any, kwargs: Any) -> bool:
+    return await _awaited(client, CREATE, args, kwargs) is not False
+
+
+async def _awaited(client: Client, method: str, args: Any, kwargs: Any) -> Any:
+    from concoord._client.loop_calls import call  # it imports asyncio
+
+    return await call(await class_identity.resolved(client, is_awaited=True), method, args, kwargs)
+
+
+def remove(proxy: object, *, erase: bool) -> Any:
+    """Remove the object, and return whether it existed."""
+    operation = ERASE if erase else REMOVE
+    client, _ = proxy_parts(proxy)
+    if isinstance(proxy, BLOCKING):
+        return client.call(operation)
+    # Join a transaction at once, so that a removal without `await` is not lost.
+    if (block := open_block()) is not None:
+        return block.join(class_identity.hosted(client), REMOVE, (), {})
+    return _awaited(client, operation, (), {})
+
+
+def proxy_parts(proxy: object) -> tuple[Client, str]:
+    """Return the client of a proxy, and its class. That is empty for the default class."""
+    if isinstance(proxy, BLOCKING):
+        client = class_identity.hosted(proxy._client)  # noqa: SLF001 - of this package
+        return client, client.class_name
+    if not isinstance(proxy, BaseObjectProxy):
+        from concoord._client import aio  # it imports asyncio
+
+        if not isinstance(proxy, aio.Proxy):
+            message = f"expected a proxy, not {type(proxy).__name__}"
+            raise TypeError(message)
+    return proxy._client, proxy._class  # noqa: SLF001 - of this package

@@ -1,3 +1,0 @@
-"""The hosted classes that come with ConCoord, and have proxies for threads and for asyncio."""
-
-READY_MADE = ("Jobs", "RateLimiter", "Schedule")

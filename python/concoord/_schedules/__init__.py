@@ -1,1 +1,0 @@
-"""What the proxies of a schedule share: its rules, and their calls."""

@@ -1,0 +1,52 @@
+"""Makes the copies of a test cluster differ if a class allows that, and reports the differences.
+
+The replicas compare their copies often. One of them caches no objects, and replaces its worker now
+and then. So it loses whatever a class keeps outside of its objects.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from typing import TYPE_CHECKING
+
+from concoord._host import findings
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+TITLE = "the copies of concoord's objects have differed"
+UNSAVED_TITLE = "concoord could not save some objects"
+
+_INTERVAL_SECONDS = 0.25
+_FORGETFUL_REPLICA = 1
+"""The first replica leads until a test ends it."""
+
+_LOGGED = re.compile(
+    r"difference at entry \d+: (?P<difference>.*)"
+    r"|objects diverged from the other replicas at entry \d+, (?P<call>a call of \S+)"
+)
+_UNSAVED = re.compile(r"the state can't be saved: (.*)")
+
+
+def options(chosen: Sequence[str], replica_index: int) -> list[str]:
+    """Return what a replica needs besides the options that the test has chosen."""
+    added = ["--forgetful"] if replica_index == _FORGETFUL_REPLICA else []
+    if not any(str(option).startswith("--compare-every") for option in chosen):
+        added += ["--compare-every", f"{_INTERVAL_SECONDS}s"]
+    return added
+
+
+def report(classes: Sequence[str], read_logs: Callable[[], str]) -> None:
+    """Wait for a last comparison, and show what the replicas have logged."""
+    if all(name.startswith("concoord.") for name in classes):
+        return
+    time.sleep(3 * _INTERVAL_SECONDS)
+    logs = read_logs()
+    found = map(_describe, _LOGGED.finditer(logs))
+    findings.report(TITLE, list(dict.fromkeys(found)))
+    findings.report(UNSAVED_TITLE, list(dict.fromkeys(_UNSAVED.findall(logs))))
+
+
+def _describe(match: re.Match[str]) -> str:
+    return match["difference"] or f"{match['call']} had another result than at the leader"

@@ -1,0 +1,21 @@
+"""The `concoord` command of the Python package. It runs the same program as the command in Rust."""
+
+from __future__ import annotations
+
+import signal
+import sys
+
+from concoord._concoord import run
+
+
+def main() -> int:
+    """Run the command line. Replicas that it starts host their objects with this Python."""
+    # Python's own handler only sets a flag, which nothing checks while the Rust program runs.
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    if not any(word.removeprefix("--boot=").startswith((".", "/", "~")) for word in sys.argv[2:]):
+        return run(sys.argv, sys.executable)
+    from concoord._client.folder.commands import (
+        run_with_folder,  # other commands start faster without it
+    )
+
+    return run_with_folder(sys.argv)
