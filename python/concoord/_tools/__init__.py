@@ -1,1 +1,5 @@
-"""The commands `concoord check` and `concoord object`."""
+"""The commands that need Python, and the helpers of `concoord.testing`.
+
+`main.py` starts each command. `concoord check` is in `check*.py`, `concoord object` in
+`generate.py`, and `concoord worker` in `job_worker.py`.
+"""
