@@ -17,6 +17,9 @@ sys.meta_path.append(ClassModules(__name__))
 
 def __getattr__(name: str) -> Any:
     """Create a class at its first use."""
+    if name.startswith("_"):
+        # `from concoord.object import _timetable` asks for this attribute before it imports.
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if name in READY_MADE and _rules.current.explains_missing_names:
         message = f"{name} is not built in: import it from {__name__}.{name.lower()}"
         raise AttributeError(message)

@@ -83,7 +83,8 @@ class Importer:
         scanned: set[str] = set()
         while self._is_collecting and (files := self.sources.keys() - scanned):
             scanned |= files
-            for file in files:
+            # The ready-made classes import only ConCoord and the standard library.
+            for file in (it for it in files if not it.startswith("concoord/object/")):
                 for name in _imports(file, self.sources[file]):
                     self._collect_without_import(name)
         self._is_collecting = False

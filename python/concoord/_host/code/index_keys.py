@@ -224,7 +224,11 @@ def _check_path(cls: Any, path: list[str]) -> None:
 def _check_known(cls: Any, name: str) -> None:
     known: set[str] = set()
     for base in cls.__mro__:
-        known.update(vars(base), _annotations(base), *map(assigned_in, vars(base).values()))
+        known.update(vars(base), _annotations(base))
+    # The methods are slow to disassemble, so stop at the first one that assigns the name.
+    members = [it for base in cls.__mro__ for it in vars(base).values()]
+    while members and name not in known:
+        known |= assigned_in(members.pop(0))
     if name not in known:
         import difflib  # only for this mistake
 
