@@ -1,4 +1,7 @@
 # How the steps of `scripts/test` run: selected by name, timed, and some in the background.
+#
+# A failed step stops only the steps that need it. The script that sources this file defines
+# `needs_of STEP`, which prints the names of the steps that STEP needs. It ends with `summary`.
 # shellcheck shell=bash
 
 # Parts of the names of the steps to run. If it is empty, all run.
@@ -8,7 +11,10 @@ again=scripts/test
 job=
 notes=$(mktemp -d)
 trap 'end_background; rm -rf "$notes"' EXIT
-touch "$notes"/{steps,output,skipped}
+# Some programs turn Ctrl-C into an exit code. Without this trap, the next step would then begin.
+trap 'exit 130' INT
+# A line of `failed` or `not-run` has the name of a step, a tab, and a text for the summary.
+touch "$notes"/{steps,output,skipped,failed,not-run}
 # Each skipped test appends a line to this file: the reason, a tab, and its name.
 export CONCOORD_TEST_SKIPPED="$notes/skipped"
 
@@ -17,21 +23,40 @@ is_selected() {
 }
 
 step() {
-    local name=$1 start=$EPOCHSECONDS
+    local name=$1 start=$EPOCHSECONDS needed
     shift
     is_selected "$name" || return 0
-    # Report a failure in the background early.
+    # Show the output of the background early.
     if [[ -n $job ]] && ! kill -0 "$job" 2>/dev/null; then
         await_background
     fi
+    for needed in $(needs_of "$name"); do
+        if has_failed "$needed"; then
+            printf '%s\tneeds %s\n' "$name" "$needed" >>"$notes/not-run"
+            return 0
+        fi
+    done
     printf '\n== %s: %s\n' "$name" "$*"
     # A pipeline would also wait for processes that a test has left behind.
     "$@" > >(tee -a "$notes/output") || {
-        sleep 1 # for the last output of tee
-        printf '\n%s failed; again with: %s\n' "$name" "$again $name" >&2
-        exit 1
+        sleep 0.2 # for the last output of tee
+        record_failure "$name" "$again $name"
     }
     printf '%5d s  %s%s\n' $((EPOCHSECONDS - start)) "$name" "${remark-}" >>"$notes/steps"
+}
+
+# A step that did not run for lack of another step also counts as failed.
+has_failed() {
+    grep -q -- "^$1"$'\t' "$notes"/{failed,not-run}
+}
+
+count_failures() {
+    cat "$notes"/{failed,not-run} | wc -l
+}
+
+record_failure() {
+    printf '\n%s failed; again with: %s\n' "$1" "$2" >&2
+    printf '%s\t%s\n' "$1" "$2" >>"$notes/failed"
 }
 
 skip() {
@@ -62,7 +87,8 @@ await_background() {
     wait "$job" || status=$?
     job=
     cat "$notes/background"
-    ((status == 0)) || exit "$status"
+    # Steps record their own failures. This status is that of a command between the steps.
+    ((status == 0)) || record_failure "$job_name" "$again${selected[*]:+ ${selected[*]}}"
 }
 
 end_background() {
@@ -77,7 +103,7 @@ end_background() {
 }
 
 summary() {
-    if [[ ! -s $notes/steps && ! -s $notes/skipped ]]; then
+    if [[ ! -s $notes/steps && ! -s $notes/skipped && ! -s $notes/failed ]]; then
         echo "no step matches: $again ${selected[*]}" >&2
         exit 2
     fi
@@ -92,10 +118,23 @@ summary() {
         sort -u "$notes/skipped" |
             awk -F '\t' '$1 != reason { reason = $1; print "  " $1 } { print "      " $2 }'
     fi
+    if [[ -s $notes/not-run ]]; then
+        printf '\nNot run:\n'
+        print_table "$notes/not-run"
+    fi
+    if [[ -s $notes/failed ]]; then
+        printf '\nFailed, each with the command that repeats it:\n'
+        print_table "$notes/failed"
+        exit 1
+    fi
     if [[ -n ${CI-} ]] && ((EUID == 0)) && hash apt-get 2>/dev/null &&
         grep -q '^needs ' "$notes/skipped"; then
         printf '\nIn CI, as root on Debian, each test must get what it needs.\n' >&2
         exit 1
     fi
     printf '\nAll good.\n'
+}
+
+print_table() {
+    awk -F '\t' '{ printf "  %-20s %s\n", $1, $2 }' "$1"
 }
