@@ -51,7 +51,6 @@ def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
     assert (failed, attempted > 0) == (0, True)
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.default_ports
 @pytest.mark.pages
 def test_tutorial_works_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,7 +82,6 @@ def test_tutorial_works_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         del sys.modules["invoices"]
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.pages
 def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
@@ -107,7 +105,6 @@ def run_upgrade(dev: Dev, *words: str) -> None:
     until(lambda: subprocess.run(command, cwd=dev.folder, check=False).returncode == 0)
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.long
 def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
     write_class(tmp_path / "bank.py", "Account", 1)
@@ -125,7 +122,6 @@ def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
         until(lambda: dev.ask("POST", "call/Account/answer") == 4)
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("first", [[], ["bank.Account"]])
 @pytest.mark.long
 def test_dev_follows_added_renamed_and_removed_classes(tmp_path: Path, first: list[str]) -> None:

@@ -21,6 +21,7 @@ import jsonschema
 import pytest
 from support.dev import CONCOORD, Api
 from support.needs import require
+from support.stopwatch import takes_less_than
 from support.waiting import until
 from tencounter import TenCounter
 
@@ -415,11 +416,10 @@ def test_stuck_worker_delays_only_the_first_query(shared, address: str, session)
         lock.release()
         seen, until = methods()
         assert (seen, until is None) == (["acquire"], False)
-        start = time.monotonic()
         # Another replica may have given out this position.
         ahead = f"{metric(address, 'applied_index', 'concoord'):.0f}.0"
-        assert methods(after=ahead) == ([], until)
-        assert time.monotonic() - start < 2
+        with takes_less_than(2):
+            assert methods(after=ahead) == ([], until)
         assert "wait for a slow method" in run(address, "objects", "history").stderr
     assert methods() == (["release", "acquire"], None)
 

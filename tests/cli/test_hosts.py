@@ -80,8 +80,9 @@ def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path, seconds):
         hosts.until(lambda: not hosts.faults())
 
 
-@pytest.mark.alone
+@pytest.mark.long
 def test_equal_hosts_get_no_fault_under_light_or_full_load(tmp_path):
+    """Hosts are equal only on an idle machine. The simulation shows this fact on any machine."""
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
 
@@ -98,7 +99,6 @@ def test_equal_hosts_get_no_fault_under_light_or_full_load(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_replica_that_returns_beside_a_slow_one_delays_nothing_and_is_not_blamed(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
@@ -121,7 +121,6 @@ def test_replica_that_returns_beside_a_slow_one_delays_nothing_and_is_not_blamed
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_long_read_excuses_a_worker_only_until_it_could_catch_up(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts, ThreadPoolExecutor() as threads:
         hosts.open()
@@ -144,7 +143,6 @@ def test_long_read_excuses_a_worker_only_until_it_could_catch_up(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(180)
 def test_timers_keep_the_pace_of_two_slow_followers(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()

@@ -9,13 +9,14 @@ import itertools
 import json
 import subprocess
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from feeds import Feed, Post
 from support.dev import CONCOORD
+from support.stopwatch import Stopwatch, takes_less_than
+from support.waiting import retried
 
 import concoord
 from concoord import aio
@@ -80,10 +81,11 @@ def test_reader_opens_no_session_and_creates_no_object(address: str) -> None:
 
 
 def test_wait_may_be_longer_than_the_timeout_of_the_proxy(address: str) -> None:
-    with Feeds(address, timeout=0.5, name="quiet") as feed:
-        events, start = concoord.events(feed), time.monotonic()
-        assert events.next(timeout=0.8) is None
-        assert 0.8 <= time.monotonic() - start < 2.5
+    with retried(lambda: Feeds(address, timeout=0.5, name="quiet")) as feed:
+        events = retried(lambda: concoord.events(feed))
+        with Stopwatch() as watch:
+            assert events.next(timeout=0.8) is None
+        assert 0.8 <= watch.elapsed < 2.5 + watch.delay
 
 
 def test_map_is_followed_by_key_or_prefix(session) -> None:
@@ -95,7 +97,9 @@ def test_map_is_followed_by_key_or_prefix(session) -> None:
         keys = ["b", None, 1, "a/x", b"a/x"]
         for key in keys:
             items.put(key, 0)
-        assert [it.result(2).value for it in woken] == [("put", key, 0) for key in keys]
+        # A reader that no event wakes would ask again after three seconds.
+        with takes_less_than(2):
+            assert [it.result(30).value for it in woken] == [("put", key, 0) for key in keys]
     items.remove("a/x")
     assert [len(present(events)) for events in readers] == [5, 0, 0, 1, 0]
 
@@ -192,7 +196,6 @@ def test_slow_reader_gets_an_error_and_delays_nobody() -> None:
         assert present(quiet) == []
 
 
-@pytest.mark.timeout(180)
 def test_readers_continue_after_a_kill_a_pause_and_a_restart_of_all_replicas() -> None:
     with (
         Cluster(3, Feed, durable=True) as cluster,

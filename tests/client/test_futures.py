@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 from support.paths import CLASSES
+from support.waiting import retried
 
 from concoord import aio
 from concoord._client.batch import Call
@@ -291,14 +292,13 @@ def test_ten_thousand_tasks_can_wait_for_a_lock(shared: Cluster) -> None:
 
 
 def test_asyncio_call_without_reply_times_out(cluster: Cluster) -> None:
-    cluster.start(COUNTER, 3)
+    cluster.start(COUNTER)
+    counter = aio.Counter(cluster.bootstrap, timeout=0.5)
 
-    async def work() -> None:
-        counter = aio.Counter(cluster.bootstrap, timeout=0.5)
+    async def increment() -> None:
         await counter.increment()
-        for replica in cluster.replicas:
-            replica.kill()
-        with pytest.raises((CallTimeoutError, UnreachableError)):
-            await counter.increment()
 
-    asyncio.run(work())
+    retried(lambda: asyncio.run(increment()))
+    cluster.kill(0)
+    with pytest.raises((CallTimeoutError, UnreachableError)):
+        asyncio.run(increment())

@@ -8,7 +8,6 @@ import pickle
 import subprocess
 import sys
 import threading
-import time
 from typing import TYPE_CHECKING
 
 import pytest
@@ -391,14 +390,10 @@ time.sleep(0.1)
 """
 
 
-@pytest.mark.alone
-def test_lock_is_released_when_its_program_exits(cluster: Cluster) -> None:
-    ended = run(EXIT, cluster.address)
-    start = time.monotonic()
-    lock = Lock(cluster.address, name="exit")
-    assert lock.acquire(timeout=LONG)
-    assert time.monotonic() - start < 2, (
-        "the lock was only released by the session timeout, after 10 seconds"
-    )
-    assert (ended.returncode, ended.stderr) == (0, "")
-    lock.close()
+def test_lock_is_released_when_its_program_exits() -> None:
+    with Cluster(1, options=["--session-timeout", "1h"]) as cluster:
+        ended = run(EXIT, cluster.address)
+        lock = Lock(cluster.address, name="exit")
+        assert lock.acquire(timeout=LONG), "only the session timeout would release the lock"
+        assert (ended.returncode, ended.stderr) == (0, "")
+        lock.close()

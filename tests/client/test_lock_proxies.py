@@ -10,10 +10,10 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from typing import TYPE_CHECKING
 
 import pytest
+from support.stopwatch import takes_less_than
 
 from concoord import Session, aio, exception
 from concoord.object.lock import Lock as LocalLock
@@ -201,16 +201,15 @@ def test_guarded_calls_are_refused_once_the_lock_is_released(shared: Cluster) ->
         assert counter.getvalue() == 1
 
 
-@pytest.mark.alone
 def test_lock_of_a_killed_process_goes_to_the_next_waiter(cluster: Cluster) -> None:
     cluster.start(COUNTER, 1, "--session-timeout", "3")
     holder = hold(cluster.bootstrap)
     lock = Lock(cluster.bootstrap, name="deploy")
-    start = time.monotonic()
-    holder.kill()
     try:
-        assert lock.acquire()
-        assert time.monotonic() - start < 3 + 1, "at most a second after the session timeout"
+        # At most a second after the session timeout.
+        with takes_less_than(3 + 1):
+            holder.kill()
+            assert lock.acquire()
     finally:
         end(holder)
         lock.close()

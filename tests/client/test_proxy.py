@@ -7,12 +7,13 @@ import pickle
 import signal
 import sys
 import threading
-import time
 from typing import TYPE_CHECKING
 
 import pytest
 import tencounter
 from support.scripted import ScriptedReplica
+from support.stopwatch import takes_less_than
+from support.waiting import retried
 
 import concoord
 from concoord import exception
@@ -215,7 +216,7 @@ def test_connection_error_names_the_address() -> None:
 
 
 def test_call_without_reply_times_out(replica: ScriptedReplica) -> None:
-    with concoord.proxy_for(Bank)(replica.address, timeout=0.3) as bank:
+    with retried(lambda: concoord.proxy_for(Bank)(replica.address, timeout=0.3)) as bank:
         with pytest.raises(exception.CallTimeoutError, match="not known") as raised:
             bank.hang()
         assert isinstance(raised.value, TimeoutError)
@@ -230,12 +231,10 @@ def test_ctrl_c_ends_a_call_at_once(bank: Bank, replica: ScriptedReplica) -> Non
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     thread = threading.Thread(target=interrupt)
     thread.start()
-    start = time.monotonic()
-    with pytest.raises(KeyboardInterrupt):
+    with takes_less_than(5), pytest.raises(KeyboardInterrupt):
         bank.hang()
     thread.join()
     signal.signal(signal.SIGINT, before)
-    assert time.monotonic() - start < 5
     assert bank.increment() == 10
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import faulty
 import pytest
 from support.needs import require
-from support.waiting import until
+from support.waiting import retried, until
 
 from concoord import exception, proxy_for
 from concoord.object.counter import Counter as LocalCounter
@@ -122,7 +122,7 @@ def test_minority_cannot_serve_until_the_partition_heals(concoord_cluster: Clust
     with Counter(concoord_cluster.address) as counter:
         counter.increment()
     assert concoord_cluster.leader is not isolated
-    with Counter(isolated.address, timeout=0.5) as alone:
+    with retried(lambda: Counter(isolated.address, timeout=0.5)) as alone:
         # The isolated replica has the value 0. On a busy host, the client may reach another.
         with contextlib.suppress(exception.CallTimeoutError):
             assert alone.getvalue() == 1

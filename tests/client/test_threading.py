@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import itertools
+import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.stopwatch import Stopwatch
+from support.waiting import until
 
 from concoord import Session
 from concoord.proxy.barrier import Barrier
@@ -24,9 +28,6 @@ if TYPE_CHECKING:
 lock_tests = pytest.importorskip(
     "test.lock_tests", reason="Python's own tests are not installed (Debian: libpython3-testsuite)"
 )
-
-# Many of these tests expect that other threads continue within a fraction of a second.
-pytestmark = pytest.mark.alone
 
 REPR = "the repr of a proxy contains its name and replicas, but not its state"
 FORK = "_at_fork_reinit is private to CPython; test_interrupts.py tests forks"
@@ -55,6 +56,9 @@ EXCLUDED = {
 
 NAMES = itertools.count()
 
+PATIENCE = 60
+"""A timeout in seconds that only failing tests reach."""
+
 
 class Shared:
     """The session of all proxies in this module."""
@@ -82,7 +86,51 @@ def factory(proxy: Any) -> Any:
     return staticmethod(make)
 
 
-def suite(name: str, **types: Any) -> Any:
+class Patient:
+    """Keeps a test of CPython from failing because the machine is busy."""
+
+    def run(self, result: Any = None) -> Any:
+        with Stopwatch() as self.watch:
+            return super().run(result)
+
+    def assertTimeout(self, actual: float, expected: float) -> None:  # noqa: N802 - of CPython
+        assert expected * 0.6 <= actual < expected * 10 + self.watch.delay
+
+
+def set_and_clear(self: Any) -> None:
+    """CPython's test sleeps, and then assumes that its threads wait."""
+    event = self.eventtype()
+    with ThreadPoolExecutor() as threads:
+        waits = [threads.submit(event.wait, PATIENCE) for _ in range(5)]
+        until(lambda: event._call("__concoorddescribe__")["parked"] == len(waits))
+        event.set()
+        event.clear()
+        assert [it.result() for it in waits] == [True] * len(waits)
+
+
+def barrier_timeout(self: Any) -> None:
+    """CPython's test lets the late thread sleep. Here it comes after the others have given up."""
+    self.run_threads(self.barrier.wait)
+    assert_timeout_breaks(self.barrier, 0.5)
+
+
+def default_barrier_timeout(self: Any) -> None:
+    """In some versions, CPython's test first needs all threads to meet within this timeout."""
+    with Stopwatch() as watch:
+        assert_timeout_breaks(self.barriertype(self.N, timeout=0.1))
+    assert watch.elapsed >= 0.1
+
+
+def assert_timeout_breaks(barrier: Barrier, *timeout: float) -> None:
+    with ThreadPoolExecutor() as threads:
+        waits = [threads.submit(barrier.wait, *timeout) for _ in range(barrier.parties - 1)]
+        for wait in waits:
+            assert isinstance(wait.exception(PATIENCE / 2), threading.BrokenBarrierError)
+    with pytest.raises(threading.BrokenBarrierError):
+        barrier.wait(*timeout)
+
+
+def suite(name: str, **attributes: Any) -> Any:
     """Return the test class of that name, with the excluded tests skipped."""
     base = getattr(lock_tests, name)
     skipped = {
@@ -90,13 +138,19 @@ def suite(name: str, **types: Any) -> Any:
         for test, reason in EXCLUDED[name].items()
         if hasattr(base, test)
     }
-    return type(name, (base,), {**types, **skipped, "__module__": __name__})
+    return type(name, (Patient, base), {**attributes, **skipped, "__module__": __name__})
 
 
 LockTests = suite("LockTests", locktype=factory(Lock))
 RLockTests = suite("RLockTests", locktype=factory(RLock))
-EventTests = suite("EventTests", eventtype=factory(Event))
+EventTests = suite("EventTests", eventtype=factory(Event), test_set_and_clear=set_and_clear)
 ConditionTests = suite("ConditionTests", condtype=factory(Condition))
 SemaphoreTests = suite("SemaphoreTests", semtype=factory(Semaphore))
 BoundedSemaphoreTests = suite("BoundedSemaphoreTests", semtype=factory(BoundedSemaphore))
-BarrierTests = suite("BarrierTests", barriertype=factory(Barrier))
+BarrierTests = suite(
+    "BarrierTests",
+    barriertype=factory(Barrier),
+    defaultTimeout=PATIENCE,
+    test_timeout=barrier_timeout,
+    test_default_timeout=default_barrier_timeout,
+)

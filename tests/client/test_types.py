@@ -14,7 +14,6 @@ from support.paths import CLASSES, ROOT
 
 PROGRAMS = Path(__file__).with_name("typed_programs")
 
-pytestmark = pytest.mark.timeout(180)
 
 Reports = dict[tuple[str, int], dict[str, str]]
 """For each file and line: the codes of the errors, with their messages."""

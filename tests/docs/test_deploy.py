@@ -105,7 +105,6 @@ def test_learner_runs_reads_and_gets_no_vote_even_after_a_restart(pods: Pods) ->
     assert len(ids(pods.status())) == 3
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.long
 def test_stateful_set_is_restarted_scaled_and_repaired_without_a_failed_call(pods: Pods) -> None:
     a, b, c, d, e = (f"concoord-{n}" for n in range(5))

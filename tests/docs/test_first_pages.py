@@ -169,7 +169,6 @@ def web(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[httpx.Clien
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_service_is_deployed_blocked_and_repaired(web: httpx.Client) -> None:
     def order() -> dict:
         return web.get("/customers/ada/orders").json()["orders"][0]

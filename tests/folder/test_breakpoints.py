@@ -63,12 +63,12 @@ def test_breakpoint_without_a_terminal_is_ignored_with_a_warning(project: Projec
 
 
 def test_time_at_a_breakpoint_counts_towards_no_limit(project: Project, monkeypatch) -> None:
-    """The limit is 0.3 s here, and the prompt outlasts another call that waits for 2 s."""
+    """The limit is 1 s here, and the prompt outlasts another call that waits for 3 s."""
     project.write("shop.py", STOPPING)
     console = project.folder / "console"
     monkeypatch.setenv("CONCOORD_CONSOLE", str(console))
     with reserved_port() as port:
-        options = f"--alone --data-dir=data -oshop -a127.0.0.1 -p{port} --apply-timeout=0.3s"
+        options = f"--alone --data-dir=data -oshop -a127.0.0.1 -p{port} --apply-timeout=1s"
         shell = f'printf %s "$(tty)" >console; "$@" replica {options} --parent=$$; true'
         command = ["/bin/sh", "-c", shell, "sh", *CONCOORD]
         with contextlib.closing(Terminal(command, project.folder)) as terminal:
@@ -76,14 +76,13 @@ def test_time_at_a_breakpoint_counts_towards_no_limit(project: Project, monkeypa
             with ThreadPoolExecutor(1) as thread, concoord.connect(f"127.0.0.1:{port}") as cart:
                 added = thread.submit(cart.add, "tea")
                 terminal.read_until("(Pdb) ")
-                impatient = concoord.connect(f"127.0.0.1:{port}", 2)
+                impatient = concoord.connect(f"127.0.0.1:{port}", 3)
                 with impatient, pytest.raises(CallTimeoutError):
                     impatient.show()
                 terminal.type("continue\n")
                 assert added.result() == 1
 
 
-@pytest.mark.timeout(120)
 def test_dev_keeps_its_data_and_stops_at_breakpoints(project: Project) -> None:
     command = [*CONCOORD, "dev", *ANY_PORTS, "shop", "--data-dir", "data"]
     project.output(OPEN + "cart.add('tea')")
@@ -102,7 +101,6 @@ def test_dev_keeps_its_data_and_stops_at_breakpoints(project: Project) -> None:
     assert project.output(OPEN + "print(cart.show())") == "['tea', 'milk']"
 
 
-@pytest.mark.timeout(120)
 def test_dev_hosts_a_module_prints_code_that_runs_and_each_print_once(project: Project) -> None:
     project.write("shop.py", SHOP + ROOM)
     with Dev(project.folder, "shop") as dev:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-import pytest
 from support.folders import OPEN, SHOP
 
 if TYPE_CHECKING:
@@ -20,7 +19,6 @@ class Box:
 WITH_BOX = "import shapes" + SHOP + "\n    def pack(self): self.items.append(shapes.Box())\n"
 
 
-@pytest.mark.timeout(120)
 def test_dry_run_warns_of_what_would_refuse_the_upgrade(project: Project) -> None:
     with project.running(OPEN) as program:
         assert program.ask("cart.add(1)") == "1"
@@ -36,7 +34,6 @@ def test_dry_run_warns_of_what_would_refuse_the_upgrade(project: Project) -> Non
         assert program.ask("cart.show()") == "[1]"
 
 
-@pytest.mark.timeout(120)
 def test_migration_after_a_renaming_names_that(project: Project) -> None:
     project.write("shapes.py", SHAPES)
     project.write("shop.py", WITH_BOX)

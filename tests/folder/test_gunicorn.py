@@ -152,7 +152,6 @@ def grown(project: Project) -> Iterator[tuple[str, list[subprocess.Popen]]]:
         yield ",".join(addresses), replicas
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("options", [[], ["--preload"]], ids=["plain", "preload"])
 def test_workers_share_a_folder_through_kills(project: Project, options: list[str]) -> None:
     project.write("web.py", WEB)

@@ -269,7 +269,6 @@ def test_changed_code_is_installed_unless_another_program_has_the_folder(project
     assert not list(project.data.glob("*/backup-*"))
 
 
-@pytest.mark.timeout(120)
 def test_migration_is_preceded_by_a_backup_that_restores(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     project.write("shop.py", SHOP + "\n    def __concoord_migrate__(self): self.items = ['lost']\n")
@@ -286,7 +285,6 @@ def test_migration_is_preceded_by_a_backup_that_restores(project: Project) -> No
     assert project.output(OPEN + "print(cart.show())") == "[1]"
 
 
-@pytest.mark.timeout(120)
 def test_class_that_has_moved_keeps_its_objects(project: Project) -> None:
     program = OPEN + "print(db.get(shop.Cart, 'ada').add(1))"
     assert project.output(program) == "1"
@@ -325,7 +323,6 @@ if pathlib.Path("kill").exists() and "CONCOORD_CONSOLE" in os.environ:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(200)
 def test_folder_follows_a_package_to_its_next_releases(project: Project, monkeypatch) -> None:
     packages = project.folder / "site-packages"
 

@@ -76,7 +76,6 @@ def counting(site: Site, class_name: str):
         caller.result()
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("stage", ["migration", "request", "commit"])
 @pytest.mark.long
 def test_classes_come_and_go_without_a_failed_call(site: Site, stage: str) -> None:

@@ -16,8 +16,6 @@ from concoord import aio
 from concoord.exception import ObjectCrashedError
 from concoord.proxy import Lock
 
-pytestmark = pytest.mark.timeout(180)
-
 SHORT = "--apply-timeout=1s"
 ENDLESS = "--apply-timeout=1h"
 

@@ -112,7 +112,6 @@ def counting(cluster):
     assert results == [*range(1, len(results)), "ended"]
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.usefixtures("unchecked_reads")
 def test_each_pattern_is_equal_or_refused_or_named_and_repaired(monkeypatch, tmp_path):
     names = [*EQUAL, *DIFFERENT, *EITHER, "Thread"]
@@ -210,7 +209,6 @@ def test_look_up_in_a_defaultdict_undoes_no_deposit():
         assert bank.balance("bob") == 100
 
 
-@pytest.mark.timeout(300)
 def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
     with Cluster(3, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as unsaved:
         session = unsaved.session

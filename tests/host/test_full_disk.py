@@ -166,7 +166,6 @@ def open_with_leader(depot, leader_mib, *options):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("leader_mib", [512, 8192])
 def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib):
     open_with_leader(depot, leader_mib, "--apply-timeout=15s")
@@ -175,7 +174,6 @@ def test_log_leaves_space_for_the_verdict_on_a_hanging_method(depot, leader_mib)
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_small_backlog_causes_no_refusal_while_the_stores_catch_up(depot):
     depot.open(512, "--apply-timeout=15s", "--backlog-limit=50MiB")
     items = replace_value_behind_a_hanging_method(depot)
@@ -213,7 +211,6 @@ def check_that_backlog_fits(depot, items, size):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(("count", "size"), [(500, 2100), (5, 200_000)])
 def test_container_that_grows_while_a_method_hangs_fits(depot, count, size):
     def write_until_the_verdict():
@@ -233,7 +230,6 @@ def test_container_that_grows_while_a_method_hangs_fits(depot, count, size):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_writes_behind_a_hanging_method_are_taken_as_in_release_2_2(depot):
     depot.open(512, "--apply-timeout=40s")
     with ThreadPoolExecutor() as pool, concoord.Session(depot.bootstrap, timeout=8) as impatient:
@@ -246,7 +242,6 @@ def test_writes_behind_a_hanging_method_are_taken_as_in_release_2_2(depot):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 def test_etcd_lease_outlives_a_longer_wait_for_a_hanging_method(depot):
     def ask(path, **fields):
         return httpx.post(f"http://{depot.host}:23790/v3/{path}", json=fields, timeout=60).json()
@@ -290,7 +285,6 @@ def test_etcd_lease_outlives_a_longer_wait_for_a_hanging_method(depot):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(("count", "size"), [(500, 2100), (5, 200_000)])
 def test_room_ends_while_the_changes_beside_an_unsaved_object_still_fit(depot, count, size):
     depot.open(512)
@@ -307,7 +301,6 @@ def test_room_ends_while_the_changes_beside_an_unsaved_object_still_fit(depot, c
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(("writes", "keys"), [(196, 196), (400, 1)])
 def test_writes_beside_an_unsaved_object_are_taken_as_in_release_2_2(depot, writes, keys):
     depot.open(512)

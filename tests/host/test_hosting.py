@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,7 +15,8 @@ import pytest
 import tencounter
 import waiting
 from support.processes import children_of, runs
-from support.waiting import until
+from support.stopwatch import takes_less_than
+from support.waiting import retried, until
 
 import concoord
 from concoord import exception
@@ -179,7 +179,6 @@ def test_parked_calls_survive_the_death_of_workers_and_the_leader(cluster: Clust
             waiter.close()
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.long
 def test_timer_that_crashes_workers_is_dropped(cluster: Cluster) -> None:
     cluster.start("waiting.CrashingTimer", 2)
@@ -264,7 +263,6 @@ except KeyboardInterrupt:
 """
 
 
-@pytest.mark.alone
 def test_ctrl_c_ends_a_call_that_waits_for_a_quorum(cluster: Cluster) -> None:
     cluster.start(COUNTER, 2)
     command = [sys.executable, "-c", WAITER, cluster.bootstrap]
@@ -278,26 +276,27 @@ def test_ctrl_c_ends_a_call_that_waits_for_a_quorum(cluster: Cluster) -> None:
         waiter.stdin.flush()
         with pytest.raises(subprocess.TimeoutExpired):
             waiter.wait(0.3)
-        start = time.monotonic()
-        waiter.send_signal(signal.SIGINT)
-        assert waiter.stdout.readline() == "interrupted\n"
+        with takes_less_than(1):
+            waiter.send_signal(signal.SIGINT)
+            assert waiter.stdout.readline() == "interrupted\n"
+            # The zombie keeps the figures that the stopwatch reads.
+            until(lambda: not runs(waiter.pid))
         assert waiter.wait() == 0
-        assert time.monotonic() - start < 1
 
 
 def test_error_names_each_unreachable_replica(cluster: Cluster) -> None:
     cluster.start(COUNTER, 2)
-    with Counter(cluster.bootstrap, timeout=2) as c:
-        c.increment()
+    with retried(lambda: Counter(cluster.bootstrap, timeout=2)) as c:
+        retried(c.increment)
         cluster.kill(0)
         cluster.kill(1)
-        start = time.monotonic()
-        for call in (c.increment, lambda: Counter(cluster.bootstrap, timeout=1)):
-            with pytest.raises((exception.UnreachableError, exception.CallTimeoutError)) as raised:
-                call()
-            for address in cluster.addresses:
-                assert f"{address}: connection refused" in str(raised.value)
-        assert time.monotonic() - start < 5
+        errors = exception.UnreachableError, exception.CallTimeoutError
+        with takes_less_than(5):
+            for call in (c.increment, lambda: Counter(cluster.bootstrap, timeout=1)):
+                with pytest.raises(errors) as raised:
+                    call()
+                for address in cluster.addresses:
+                    assert f"{address}: connection refused" in str(raised.value)
 
 
 def test_children_of_a_crashed_worker_end_with_it(cluster: Cluster, tmp_path: Path) -> None:

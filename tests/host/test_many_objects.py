@@ -88,7 +88,6 @@ def test_objects_survive_a_restart_a_join_and_a_backup_with_new_code(site: Site)
     assert on_each(site.address(), "all") == [each and [*each, "migrated"] for each in expected]
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.long
 def test_calls_continue_while_objects_migrate_and_a_failure_changes_none(site: Site) -> None:
     fill(site, 3)

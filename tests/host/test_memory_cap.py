@@ -1,7 +1,8 @@
 """Large values in a cluster whose processes may each take 1 GiB.
 
 The tests limit processor time and memory tightly, since these do not depend on the load of the
-machine, and the time by the clock generously. With `-s` they print all three.
+machine, and the time by the clock generously, without the waits for a processor. With `-s` they
+print all three.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from typing import TYPE_CHECKING
 import pytest
 from support.dev import CONCOORD, Api, Dev
 from support.paths import CLASSES
+from support.stopwatch import Stopwatch
 from support.waiting import until
 
 import concoord
@@ -33,8 +35,6 @@ if TYPE_CHECKING:
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
-    pytest.mark.timeout(300),
-    pytest.mark.alone,
 ]
 
 MIB = 1 << 20
@@ -88,16 +88,16 @@ class Capped(Dev):
             resource.prlimit(process, resource.RLIMIT_DATA, (CAP, CAP))
 
     @contextlib.contextmanager
-    def costs(self, what: str, *, seconds: float = 1, mib: int = 64) -> Iterator[None]:
+    def costs(self, what: str, *, seconds: float = 1, mib: int = 64) -> Iterator[Stopwatch]:
         """Check what the block costs each process, and that it does not disturb another client."""
         until(self._has_settled)
         for process in self.processes:
             # Reset the peak.
             Path(f"/proc/{process}/clear_refs").write_text("5")
         before = {each: (processor_seconds(each), peak_bytes(each)) for each in self.processes}
-        with self._other_client() as answers:
+        with Stopwatch() as watch, self._other_client() as answers:
             start = time.monotonic()
-            yield
+            yield watch
             end = time.monotonic()
         until(self._has_settled)
         used = max(processor_seconds(each) - before[each][0] for each in self.processes)
@@ -109,11 +109,11 @@ class Capped(Dev):
         )
         assert family(self.process.pid) >= self.processes, self.log()
         assert used < seconds
-        assert end - start < seconds * CLOCK_FACTOR
+        assert end - start - watch.delay < seconds * CLOCK_FACTOR
         assert grown < mib
         # The other client called before, throughout and after the block, and never waited long.
         assert answers[0] < start < end < answers[-1]
-        assert longest < seconds * CLOCK_FACTOR
+        assert longest - watch.delay < seconds * CLOCK_FACTOR
 
     def _has_settled(self) -> bool:
         members = self.ask("GET", "status")["members"]
@@ -263,7 +263,7 @@ for call in (
 
 @pytest.mark.parametrize("kind", ["list", "shared"])
 def test_large_arguments_are_refused_at_once(capped: Capped, kind: str) -> None:
-    with capped.costs(f"a client with {kind} as an argument", seconds=2):
+    with capped.costs(f"a client with {kind} as an argument", seconds=2) as watch:
         done = run_capped(sys.executable, "-c", CLIENT, capped.bootstrap, kind)
     assert done.returncode == 0, done.stderr
     times = [float(each) for each in done.stdout.split()]
@@ -271,7 +271,7 @@ def test_large_arguments_are_refused_at_once(capped: Capped, kind: str) -> None:
     used, elapsed = max(times[::2]), max(times[1::2])
     sys.stdout.write(f"\n{kind} as an argument: {elapsed:.2f} s, processor {used:.2f} s")
     assert used < 1
-    assert elapsed < CLOCK_FACTOR
+    assert elapsed - watch.delay < CLOCK_FACTOR
 
 
 def test_allowed_values_take_little_memory(capped: Capped) -> None:

@@ -11,8 +11,6 @@ import concoord.aio
 from concoord.exception import CallTimeoutError, OverloadedError
 from concoord.proxy import Lock
 
-pytestmark = pytest.mark.timeout(180)
-
 
 def test_refused_calls_never_run_although_the_leader_dies(office):
     office.open()

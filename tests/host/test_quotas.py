@@ -17,6 +17,7 @@ from hoard import Hoard
 from support.cluster import DURABLE, NEVER_ALONE, THIS_BUILD, Cluster
 from support.dev import Api
 from support.paths import CLASSES
+from support.stopwatch import takes_less_than
 
 import concoord
 from concoord.exception import QuotaError, RefusedError
@@ -26,7 +27,6 @@ from concoord.proxy.schedule import Schedule
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-pytestmark = pytest.mark.timeout(180)
 
 MIB = 1 << 20
 BLOB = bytes(50_000)
@@ -246,9 +246,8 @@ def test_refusal_survives_failover_and_restart_until_data_is_deleted(replicas: L
     replicas.until(lambda: warning in replicas.log(0))
     for number in range(10, count):
         values.remove(number)
-    deleted = time.monotonic()
-    replicas.until(lambda: works(lambda: values.put(-1, 0)))
-    assert time.monotonic() - deleted < 5
+    with takes_less_than(5):
+        replicas.until(lambda: works(lambda: values.put(-1, 0)))
     replicas.compare()
 
 

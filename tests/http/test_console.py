@@ -89,7 +89,6 @@ def test_count_continues_after_the_leader_is_killed_in_the_console(dev: Dev, pag
     expect(card(page, leader)).to_contain_text("Up to date")
 
 
-@pytest.mark.timeout(120)
 def test_console_shows_holder_waiter_load_and_lag(dev: Dev, page: Page) -> None:
     page.goto(f"/#token={dev.token}")
     lock = rows(panel(page, "Held objects"))

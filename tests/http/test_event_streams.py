@@ -284,7 +284,6 @@ def test_browser_is_not_turned_away_while_the_cluster_is_unreachable() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("seed", [1, 2])
 def test_each_event_arrives_once_through_kills_of_gateways_workers_and_replicas(seed: int) -> None:
     choice = random.Random(seed)

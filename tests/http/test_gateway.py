@@ -292,7 +292,6 @@ def test_openapi_document_can_be_limited_to_the_classes_of_the_user(dev: Dev) ->
     assert "/v1/call/Map/put" in whole["paths"].keys() - own["paths"].keys()
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.long
 def test_generated_typescript_client_compiles_and_runs(dev: Dev, tmp_path: Path) -> None:
     require("npm")

@@ -17,7 +17,8 @@ from pathlib import Path
 import pydantic
 import pytest
 from support.dev import CONCOORD
-from support.waiting import until
+from support.stopwatch import takes_less_than
+from support.waiting import retried, until
 
 import concoord
 from concoord._concoord import IS_PORTABLE
@@ -38,8 +39,6 @@ from concoord.exception import (
 )
 from concoord.proxy.jobs import Jobs
 from concoord.testing import Cluster, LocalObjects
-
-pytestmark = pytest.mark.timeout(120)
 
 SESSION_TIMEOUT = 3
 
@@ -414,16 +413,15 @@ def test_asyncio_runs_both_kinds_of_tasks_and_hands_jobs_back(cluster):
     asyncio.run(main())
 
 
-def test_job_of_a_killed_worker_moves_on_in_time(jobs, spawn):
+def test_job_of_a_killed_worker_moves_on_in_time(cluster, jobs, spawn):
     handle, first = jobs.start("dialogue"), spawn()
     first.stdin.write("one\n")
     _, token, key = asked(first, "second")
     second = spawn()
-    wait_for_workers(jobs, 3)
-    first.kill()
-    killed = time.monotonic()
-    attempt, later_token, later_key = asked(second, "second")
-    assert time.monotonic() - killed < SESSION_TIMEOUT + 2
+    until(lambda: parked(cluster, jobs))
+    with takes_less_than(SESSION_TIMEOUT + 2):
+        first.kill()
+        attempt, later_token, later_key = asked(second, "second")
     assert (attempt, later_key) == (2, key)
     assert later_token > token
     second.kill()
@@ -653,7 +651,7 @@ def test_jobs_in_each_state_survive_a_migration_and_a_restart(tmp_path, monkeypa
 def test_worker_and_jobs_survive_an_outage(concoord_cluster_of):
     is_down, steps = threading.Event(), []
     cluster = concoord_cluster_of(Jobs, size=1, durable=True)
-    with Jobs(cluster.address, timeout=1, name="outage") as jobs:
+    with retried(lambda: Jobs(cluster.address, timeout=1, name="outage")) as jobs:
 
         @jobs.task(max_attempts=9)
         def task(job, number):

@@ -18,7 +18,7 @@ import pytest
 from support.dev import CONCOORD
 from support.frames import WorkerProcess
 from support.servers import reserved_port
-from support.waiting import until
+from support.waiting import retried, until
 
 import concoord
 from concoord._schedules.rules import StoredRule
@@ -191,7 +191,7 @@ def test_forked_child_does_not_end_the_run_of_its_parent(cluster, connect):
 
 def test_runs_that_end_during_an_outage_end_in_the_cluster_after_it():
     with Cluster(1, Schedule, durable=True) as cluster:
-        done = Schedule(cluster.address, timeout=1, name="done", every=DAY)
+        done = retried(lambda: Schedule(cluster.address, timeout=1, name="done", every=DAY))
         failed = Schedule(session=done.session, name="failed", every=DAY)
         cluster.advance(days=1)
         first, second = done.take(), failed.take()

@@ -28,7 +28,6 @@ from concoord.proxy.schedule import Schedule
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.timeout(300)
 
 RECORDED = recorded_by("2.0")
 TOKENS = RECORDED["fencing_tokens"]

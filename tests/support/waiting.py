@@ -12,3 +12,18 @@ def until(is_done: Callable[[], Any], seconds: float = 60) -> Any:
         assert time.monotonic() < end, "the wait has timed out"
         time.sleep(0.05)
     return result
+
+
+def retried(call: Callable[[], Any], seconds: float = 60) -> Any:
+    """Repeat a call while it times out, and return its result.
+
+    A test that needs a proxy with a short timeout prepares that proxy with this function. On a busy
+    machine, a healthy replica can miss the timeout.
+    """
+    end = time.monotonic() + seconds
+    while True:
+        try:
+            return call()
+        except (ConnectionError, TimeoutError):
+            if time.monotonic() > end:
+                raise
