@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 settings.register_profile("concoord", deadline=None)
 settings.load_profile("concoord")
 
+# The check only prints warnings. A test that reads them sets this attribute on its own cluster.
+Cluster.checks_classes = False
+
 
 def pytest_configure(config: pytest.Config) -> None:
     # As a plugin, it also gets the tests in `examples`.
@@ -99,6 +102,14 @@ def _own_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """Use neither the key file of the user nor that of another process of pytest-xdist."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _quick_inner_pytest() -> Iterator[None]:
+    """Keep Hypothesis out of each pytest that a test starts, where it can take seconds to load."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTEST_ADDOPTS", "-p no:hypothesispytest", prepend=" ")
         yield
 
 

@@ -88,6 +88,7 @@ def test_dev_shows_findings_at_the_start_and_after_a_reload(tmp_path: Path) -> N
 def test_first_start_and_upgrade_warn_and_continue(site: Site) -> None:
     warning = "os.getpid differs between replicas. Get the value in the client"
     source = with_method("pid(self)", "return os.getpid()")
+    site.cluster.checks_classes = True
     site.write(0, source)
     site.start(0, "-o", "ledger.Ledger")
     until(lambda: warning in site.log(0))

@@ -97,6 +97,7 @@ def test_source_is_checked_and_gets_its_proxy(form):
 
 @pytest.mark.parametrize("form", FORMS)
 def test_source_is_hosted_upgraded_and_written_back(cluster, tmp_path, form):
+    cluster.checks_classes = True
     Path("shop.py").write_bytes(FORMS[form](SHOP))
     cluster.start("shop.Shop", folder=tmp_path)
     with concoord.connect(cluster.bootstrap) as shop:

@@ -299,7 +299,9 @@ def served_names(replicas: Cluster) -> dict[str, Names]:
             keys[f"concoord {command}"] = sorted(set(_keys(printed)))
     return {
         "environment": {
-            "concoord lock": sorted(set(variables) - {*os.environ, *replicas.environment})
+            "concoord lock": sorted(
+                set(variables) - {*os.environ, *replicas.environment, "CONCOORD_CHECKED"}
+            )
         },
         "exit codes": codes,
         "JSON keys": keys,

@@ -11,10 +11,10 @@ import re
 import select
 import signal
 import subprocess
-import time
 from typing import TYPE_CHECKING, Any
 
 from support.paths import CLASSES, CONCOORD
+from support.waiting import attempts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -49,6 +49,9 @@ class Cluster(contextlib.ExitStack):
         size: so many replicas have their addresses in advance. Later ones take a free port.
         program: the words that run `concoord`, of any release.
     """
+
+    checks_classes = True
+    """Whether first starts and upgrades run `concoord check`, which costs a start of Python."""
 
     def __init__(
         self,
@@ -232,11 +235,10 @@ class Cluster(contextlib.ExitStack):
 
     def until(self, is_done: Callable[[], Any], seconds: float = PATIENCE_SECONDS) -> Any:
         """Wait for a true result, and return it. A failure shows the logs."""
-        end = time.monotonic() + seconds
-        while not (result := is_done()):
-            assert time.monotonic() < end, f"the wait has timed out\n{self.logs()}"
-            time.sleep(0.05)
-        return result
+        for _ in attempts(seconds):
+            if result := is_done():
+                return result
+        raise AssertionError(f"the wait has timed out\n{self.logs()}")
 
     def _await_serving(self, n: int) -> None:
         has_output, _, _ = select.select([self.replicas[n].stdout], [], [], START_SECONDS)
@@ -250,6 +252,8 @@ class Cluster(contextlib.ExitStack):
         inherited = {**os.environ, "PYTHONPATH": str(CLASSES)}
         if folder := folder or self.folder:
             del inherited["PYTHONPATH"]
+        if not self.checks_classes:
+            inherited["CONCOORD_CHECKED"] = "1"
         return {"cwd": folder, "env": inherited | self.environment, "text": True}
 
     def _kill_all(self) -> None:
