@@ -116,6 +116,7 @@ def random_program(chance: random.Random, depth: int, *, is_atomic: bool) -> lis
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.long_after(1)
 def test_failing_methods_leave_what_a_model_with_copies_leaves(seed: int) -> None:
     chance, model, clock_ms = random.Random(seed), Model(), 0
     with contextlib.ExitStack() as stack:

@@ -192,7 +192,7 @@ def test_failed_timer_is_kept_if_its_arguments_load_only_with_the_object(office)
 
 
 def test_undo_for_a_unique_index_restores_the_arguments_of_a_timer(office):
-    office.open("-oreports.Desk")
+    office.open("-oreports.Desk", size=1)
     one, two = (concoord.proxy_for(Desk)(session=office.session, name=it) for it in "12")
     one.move([7])
     two.move_later([7])
@@ -203,7 +203,7 @@ def test_undo_for_a_unique_index_restores_the_arguments_of_a_timer(office):
 
 
 def test_block_needs_a_method_and_the_right(office):
-    office.open()
+    office.open(size=1)
     for wrong in "Report.rendr", "Reprt.render", "render", "Lock.acquire":
         assert office.run("calls", "block", wrong, "-b", office.bootstrap).returncode, wrong
     writer = office.bootstrap_of("shop")
@@ -264,7 +264,7 @@ def test_failed_timers_stay_until_they_are_retried_or_deleted(office):
 
 
 def test_object_cancels_its_failed_timer(office):
-    office.open()
+    office.open(size=1)
     office.report().plan(time.time(), ["raise"])
     (failed,) = office.until(lambda: office.json("timers", "list"))
     assert not office.report().cancel(failed["number"])
@@ -331,13 +331,13 @@ def test_call_stays_cancelled_although_its_object_could_not_be_loaded(office):
 
 
 def test_memory_error_of_a_raise_statement_reaches_the_caller(office):
-    office.open()
+    office.open(size=1)
     with pytest.raises(MemoryError):
         office.report().render("pretend")
 
 
 def test_calls_run_between_due_timers(office):
-    office.open(SHORT)
+    office.open(SHORT, size=1)
     reports, when = [office.report(str(name)) for name in range(10)], time.time() + 1
     for report in reports:
         report.plan(when, [0.02] * 20)
@@ -350,7 +350,7 @@ def test_calls_run_between_due_timers(office):
 
 
 def test_top_ranks_methods_by_their_own_time(office):
-    office.open("--slow-call=0.3s")
+    office.open("--slow-call=0.3s", size=1)
     slow = office.threads.submit(office.report("large").render, 1, "x" * 100_000)
     while not slow.done():
         office.till.sell()

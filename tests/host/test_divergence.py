@@ -97,7 +97,7 @@ def counting(cluster):
 
     def count():
         with Counter(cluster.address, name="bystander") as counter:
-            while not is_over.wait(0.01):
+            while not is_over.wait(0.05):
                 counter.increment()
                 results.append(counter.getvalue())
         results.append("ended")

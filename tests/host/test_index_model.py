@@ -210,7 +210,7 @@ def run(seed, replicas):
 @pytest.mark.heavy
 @pytest.mark.parametrize(
     "seeds",
-    [range(5), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
+    [range(2), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
 )
 def test_indexes_and_items_equal_their_model(seeds):
     with contextlib.ExitStack() as stack:

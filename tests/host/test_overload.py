@@ -30,7 +30,7 @@ def test_refused_calls_never_run_although_the_leader_dies(office):
 
 
 def test_burst_is_refused_although_its_method_was_quick(office):
-    office.open()
+    office.open(size=1)
     for _ in range(100):
         office.report().render()
     report = office.report("burst", office.new_session(timeout=3))
@@ -40,7 +40,7 @@ def test_burst_is_refused_although_its_method_was_quick(office):
 
 
 def test_flood_leaves_room_for_locks_and_other_tokens(office):
-    office.open()
+    office.open(size=1)
     light = office.bootstrap_of("light")
 
     def call_lightly():
@@ -77,7 +77,7 @@ def test_calls_beyond_the_limit_of_bytes_wait_in_the_client(office):
 
 
 def test_gateway_answers_overload_with_503(office):
-    office.open("--apply-timeout=1h")
+    office.open("--apply-timeout=1h", size=1)
     api = office.api("--timeout=3s")
     assert api.ask("POST", "call/Report/render", [0.3]) == 1
     office.threads.map(office.report().render, ["hang"] * 3)

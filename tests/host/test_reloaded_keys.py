@@ -1,5 +1,6 @@
 """Indexes and mappings agree with their objects, whatever these are loaded as."""
 
+import copy
 import io
 import itertools
 import struct
@@ -51,6 +52,27 @@ def diary(tmp_path, monkeypatch):
         return worker
 
     return start
+
+
+@pytest.fixture(scope="module")
+def booked_tables():
+    """The tables that `booked` has made, by their offset."""
+    return {}
+
+
+@pytest.fixture
+def booked(diary, booked_tables):
+    """Return a function that returns the tables of a diary with two keys at 10:00 in a zone."""
+
+    def tables(hours):
+        if hours not in booked_tables:
+            with diary(hours) as old:
+                old.call("book", 10)
+                old.apply(call("ann", "begin", 10))
+                booked_tables[hours] = old.snapshot()
+        return copy.deepcopy(booked_tables[hours])
+
+    return tables
 
 
 @pytest.mark.parametrize("cls", [version4.Member, version4.OpaqueMember])
@@ -150,12 +172,10 @@ def test_keys_of_an_index_are_found_with_other_zone_data(diary):
         (-8, 9, False),
     ],
 )
-def test_local_time_of_a_moved_key_warns_its_caller(diary, capfd, method, hours, hour, warns):
-    with diary(-8) as old:
-        old.call("book", 10)
-        old.apply(call("ann", "begin", 10))
-        tables = old.snapshot()
-    with diary(hours, tables) as new:
+def test_local_time_of_a_moved_key_warns_its_caller(
+    diary, booked, capfd, method, hours, hour, warns
+):
+    with diary(hours, booked(-8)) as new:
         new.call(method, hour)
     assert ("stored under other rules of its time zone" in capfd.readouterr().err) == warns
 
@@ -164,12 +184,8 @@ def test_local_time_of_a_moved_key_warns_its_caller(diary, capfd, method, hours,
     "method", ["has_slot", "count_at", "count_at_any", "slots_from", "count_from"]
 )
 @pytest.mark.parametrize(("before", "now"), [(-4.5, -4), (8, 11), (-11, 13)])
-def test_key_long_after_a_large_change_warns_its_caller(diary, capfd, method, before, now):
-    with diary(before) as old:
-        old.call("book", 10)
-        old.apply(call("ann", "begin", 10))
-        tables = old.snapshot()
-    with diary(now, tables, until_2016=before) as new:
+def test_key_long_after_a_large_change_warns_its_caller(diary, booked, capfd, method, before, now):
+    with diary(now, booked(before), until_2016=before) as new:
         new.call(method, 10)
         (taken,) = new.apply(call("bob", "begin", 10))
     assert isinstance(taken.error, DuplicateError)

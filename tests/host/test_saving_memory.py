@@ -39,7 +39,8 @@ def test_replica_and_worker_together_make_one_copy_of_the_changes(site: Site, sh
     site.write(0, with_method("size(self)", "return len(self.blobs)", source=SHAPES[shape]))
     site.start(0, "-o", "ledger.Ledger")
     with concoord.connect(site.address()) as ledger:
-        with memory_samples(site.cluster.replicas[0].pid) as samples:
+        # Each sample visits all pages. The copy exists for the whole checkpoint.
+        with memory_samples(site.cluster.replicas[0].pid, pause_seconds=0.03) as samples:
             for method in ledger.fill, ledger.size:
                 method()
                 site.cluster.ask("snapshot", "save", site.folder / "backup")

@@ -253,7 +253,7 @@ def run(seed, replicas):
 @pytest.mark.heavy
 @pytest.mark.parametrize(
     "seeds",
-    [range(3), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
+    [range(1), pytest.param(range(SEEDS), marks=[pytest.mark.long, pytest.mark.timeout(3600)])],
 )
 def test_searches_and_references_equal_their_model(seeds):
     with contextlib.ExitStack() as stack:

@@ -99,16 +99,15 @@ def test_frame_may_arrive_byte_by_byte(worker: WorkerProcess) -> None:
     assert worker.answer() == ("done", [(1, 10)], None)
 
 
-@pytest.mark.parametrize(
-    "method",
-    ["_private", "__init__", "__class__", "__dict__", "made", "tens", "helper", "seen", "value",
-     "__str__", "__reduce__", "nothing", ""],
-)  # fmt: skip
-def test_only_public_methods_can_be_called(worker: WorkerProcess, method: str) -> None:
-    outcome = worker.call(method)
+def test_only_public_methods_can_be_called(worker: WorkerProcess) -> None:
     no_such_method = 4
-    assert isinstance(outcome, Refused)
-    assert outcome.kind == no_such_method
+    for method in [
+        *("_private", "__init__", "__class__", "__dict__", "made", "tens", "helper", "seen"),
+        *("value", "__str__", "__reduce__", "nothing", ""),
+    ]:
+        outcome = worker.call(method)
+        assert isinstance(outcome, Refused), method
+        assert outcome.kind == no_such_method, method
 
 
 def test_exception_is_the_outcome_of_its_call_only(

@@ -128,7 +128,7 @@ class Site:
 
         def add(address: str) -> None:
             with concoord.connect(address) as ledger:
-                while not stop.wait(0.01):
+                while not stop.wait(0.03):
                     item = next(items)
                     positions[item] = ledger.add(item)
                     assert len(ledger.all()) >= positions[item]

@@ -1,4 +1,4 @@
-"""Three durable replicas with the classes of `reports.py`."""
+"""Durable replicas with the classes of `reports.py`."""
 
 import contextlib
 import json
@@ -21,8 +21,10 @@ class Office(Cluster):
         self.threads = ThreadPoolExecutor(100)
         self.callback(self.threads.shutdown, wait=False)
 
-    def open(self, *options):
-        self.serve(range(3), *options)
+    def open(self, *options, size=3):
+        """Start the replicas. One is enough for a test that neither compares nor kills any."""
+        del self.addresses[size:]
+        self.serve(range(size), *options)
         self.session = self.new_session()
         self.till = concoord.proxy_for(Till)(session=self.new_session())
 

@@ -58,14 +58,14 @@ def memory_of(pid: int, field: str = "Pss") -> int:
 
 
 @contextlib.contextmanager
-def memory_samples(pid: int) -> Iterator[list[int]]:
+def memory_samples(pid: int, pause_seconds: float = 0.005) -> Iterator[list[int]]:
     """Sample how much a process and its descendants have grown in memory that no file backs."""
     is_over = threading.Event()
     before = memory_of(pid, "Pss_Anon")
     samples = [0]
 
     def sample() -> None:
-        while not is_over.wait(0.005):
+        while not is_over.wait(pause_seconds):
             samples.append(memory_of(pid, "Pss_Anon") - before)
 
     thread = threading.Thread(target=sample)
