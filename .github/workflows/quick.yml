@@ -31,8 +31,8 @@ jobs:
           - scripts/test format spelling unused-dependencies licenses ruff mypy
           - scripts/test clippy
           - cargo clippy --workspace --no-default-features -- -D warnings
-          # The tests of concoord-python are in Python.
-          - cargo test --workspace --exclude concoord-python --lib
+          # The tests of the excluded crates are in Python.
+          - cargo test --workspace --exclude concoord-convert --exclude concoord-driver --exclude concoord-python --lib
     steps:
       - uses: actions/checkout@v6
         with:

@@ -36,3 +36,4 @@ pub mod value;
 pub mod version;
 pub mod view;
 pub mod warnings;
+pub mod worker;

@@ -22,7 +22,11 @@ use concoord::{
     Bootstrap, CallOptions, Creation, Error, Guard, KnownToken, ObjectName, Options, PreparedCall,
     SessionHealth, SessionState, WholeReply,
 };
+use concoord_convert::arguments::Arguments;
+use concoord_convert::interface::{self, InterfaceTuple};
+use concoord_convert::value::{Receiver, encode_arguments, to_python};
 use concoord_core::builtin::map;
+use concoord_driver::check_client_is_allowed;
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
@@ -38,10 +42,6 @@ use self::durations::{in_seconds, warn_of_misplaced_timeout};
 use self::exceptions::to_exception;
 use self::gather::Gather;
 use self::sent_calls::SentCalls;
-use crate::driver::python::Arguments;
-use crate::interface::{self, InterfaceTuple};
-use crate::value::{Receiver, encode_arguments, to_python};
-use crate::worker::check_client_is_allowed;
 
 /// A call's method, arguments and keyword arguments.
 type CallTuple<'py> = (Bound<'py, PyString>, Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);

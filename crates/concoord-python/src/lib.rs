@@ -4,24 +4,16 @@
 //! ```text
 //! proxy ─ client ─▶ the Rust client, without the interpreter
 //! local object ─ client::local_object ─▶ the built-in objects, as on replicas
-//! replica ─ socket ─▶ worker ─┬─▶ driver ─▶ an object of a Python class
-//! unit test ─ local_driver ───┘
 //! ```
 //!
-//! Apart from `driver`, each module is a thin layer: it converts values (`value`), releases the
-//! interpreter, calls Rust code, and raises exceptions.
+//! Each module is a thin layer: it converts values, releases the interpreter, calls Rust code, and
+//! raises exceptions. The extension module also contains the crates `concoord-convert`, which converts
+//! the values, and `concoord-driver`, which runs hosted objects.
 
 mod cli;
 mod client;
 mod compat;
-mod definitions;
-mod driver;
 mod format1;
-mod interface;
-mod local_driver;
-mod sort_key;
-mod value;
-mod worker;
 
 use pyo3::prelude::*;
 
@@ -51,34 +43,7 @@ mod _concoord {
     #[pymodule_export]
     use super::compat::compat_release;
     #[pymodule_export]
-    use super::definitions::Definitions;
-    #[pymodule_export]
-    use super::driver::contents::Contents;
-    #[pymodule_export]
-    use super::driver::functions::Running;
-    #[pymodule_export]
-    use super::driver::items::StoredItems;
-    #[pymodule_export]
-    use super::driver::pickles::PickleSpool;
-    #[pymodule_export]
-    use super::driver::plain::PlainPickles;
-    #[pymodule_export]
-    use super::driver::record_range::RecordRange;
-    #[pymodule_export]
-    use super::driver::runner::KeptParts;
-    #[pymodule_export]
     use super::format1::convert_old_object;
-    #[pymodule_export]
-    use super::local_driver::LocalDriver;
-    #[pymodule_export]
-    use super::sort_key::{joined, sort_key};
-    #[pymodule_export]
-    use super::value::{
-        basic_size, decode, decode_event, encode, encode_quietly, encode_to_store, encode_within,
-        plain_json,
-    };
-    #[pymodule_export]
-    use super::worker::Worker;
 
     /// Returns the ids of the processes that a thread has started, and of their descendants.
     #[pyfunction]
@@ -88,6 +53,8 @@ mod _concoord {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        concoord_convert::add_to(module)?;
+        concoord_driver::add_to(module)?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))?;
         module.add("IS_PORTABLE", concoord_os::IS_PORTABLE)?;
         module.add("OPEN_FILES_FOLDER", concoord_os::OPEN_FILES_FOLDER)?;
@@ -95,7 +62,6 @@ mod _concoord {
         module.add("FINGERPRINT_BYTES_MAX", concoord_protocol::limits::FINGERPRINT_BYTES_MAX)?;
         module.add("POLL_WAIT_SECONDS", concoord_protocol::message::POLL_WAIT_MAX.as_secs_f64())?;
         module.add("TRANSACTION_CALLS_MAX", concoord_protocol::limits::TRANSACTION_CALLS_MAX)?;
-        module.add("FIRST_TIMER_NUMBER", super::driver::objects::table::FIRST_TIMER_NUMBER)?;
         module.add("JSON_MARK", concoord_protocol::json_mark::JSON_MARK)?;
         let classes: Vec<_> = concoord_protocol::builtin::class_names().collect();
         module.add("BUILTIN_CLASSES", classes)?;

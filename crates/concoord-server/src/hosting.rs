@@ -9,5 +9,5 @@ pub mod python_process;
 pub(crate) mod record_service;
 pub(crate) mod statistics;
 pub(crate) mod worker;
-pub mod worker_secret;
+pub(crate) mod worker_secret;
 pub(crate) mod worker_switch;

@@ -217,10 +217,8 @@ const PLAIN_MODULES: &[&str] = &[
     "crates/concoord-core/src/replica/health",
     "crates/concoord-core/src/replica/requests",
     "crates/concoord-core/src/replica/space",
+    "crates/concoord-driver/src",
     "crates/concoord-pickle/src/outline",
-    "crates/concoord-python/src/driver",
-    "crates/concoord-python/src/local_driver",
-    "crates/concoord-python/src/worker",
 ];
 
 /// Returns the statements that assign several values at once, or hide a condition in an `Option`.
@@ -283,13 +281,32 @@ fn each_statement_states_one_fact() {
     }
 }
 
+/// ARCHITECTURE.md has a table with a row for each layer of the driver, from the top down.
+#[test]
+fn driver_uses_only_lower_layers() {
+    let page = text("ARCHITECTURE.md");
+    let table = page.split("\n\n").find(|it| it.starts_with("| driver |")).unwrap();
+    let layers: Vec<_> = table.lines().filter_map(|row| row.split('|').nth(1)).collect();
+    let row_of = |module: &str| {
+        let top = module.split("::").nth(1).unwrap();
+        let row = layers.iter().position(|names| names.contains(&format!("[{top}]")));
+        row.unwrap_or_else(|| panic!("ARCHITECTURE.md has no row for {top}"))
+    };
+    for (module, named) in imports("concoord-driver").iter().filter(|it| it.0 != "crate") {
+        for other in named.iter().filter(|other| *other != "crate") {
+            assert!(row_of(module) <= row_of(other), "{module} uses {other}");
+        }
+    }
+}
+
 /// The types of its cells keep Python from running while one is locked. These words would bypass them.
 #[test]
 fn driver_locks_its_state_only_in_cells() {
-    let folder = "crates/concoord-python/src/driver";
+    let folder = "crates/concoord-driver/src";
     let mut sources = files(&[folder], ".rs");
-    sources.push(format!("{folder}.rs"));
-    assert!(text(&format!("{folder}/cells.rs")).contains("Mutex"));
+    // The mutex of the worker holds only its socket, until the driver starts.
+    sources.retain(|file| *file != format!("{folder}/worker.rs"));
+    assert!(text(&format!("{folder}/python/cells.rs")).contains("Mutex"));
     for file in sources.iter().filter(|file| !file.ends_with("/cells.rs")) {
         for word in ["Mutex", "RwLock", "RefCell", "Python::attach", "Python::try_attach"] {
             assert!(!text(file).contains(word), "{file} has {word}");

@@ -1,13 +1,12 @@
 //! Converts the errors of the client to the exceptions of `concoord.exception`.
 
 use concoord::{Error, Loss, Refusal};
+use concoord_convert::value::Decoder;
 use concoord_protocol::transaction::failed_call;
 use concoord_protocol::value::common::TOO_NEW;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
-
-use crate::value::Decoder;
 
 pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
     let name = match error {

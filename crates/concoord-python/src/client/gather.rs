@@ -4,12 +4,12 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use concoord::{Completion, CompletionQueue, WholeReply};
+use concoord_convert::value::to_python;
 use concoord_os::Event;
 use pyo3::prelude::*;
 
 use super::exceptions::to_exception;
 use super::warnings;
-use crate::value::to_python;
 
 /// The results of calls for which no thread waits.
 #[pyclass(frozen, module = "concoord._concoord")]

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use concoord::{Error, history};
+use concoord_convert::value::Decoder;
 use concoord_protocol::history::{Kept, Record, Status};
 use concoord_protocol::history_query::{Page, Query, no_history};
 use concoord_protocol::value::Value;
@@ -10,7 +11,6 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 use super::{Client, interruptible};
-use crate::value::Decoder;
 
 /// The arguments of a query, as [`Query::to_arguments`] has them.
 type Arguments = (Text, Text, Text, Option<u64>, Option<u64>, Text, Text, usize);

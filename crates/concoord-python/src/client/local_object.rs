@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use concoord_convert::interface::{self, InterfaceTuple};
+use concoord_convert::value::{Decoder, Receiver, encode_arguments};
 use concoord_core::builtin;
 use concoord_core::object::{Context, Object, ObjectEffect, Output, Reply, Step};
 use concoord_protocol::builtin::{Declaration, Role, declarations};
@@ -14,8 +16,6 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyString, PyTuple};
 
 use super::durations::in_seconds;
-use crate::interface::{self, InterfaceTuple};
-use crate::value::{Decoder, Receiver, encode_arguments};
 
 /// A waiting call checks for signals at this interval.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);

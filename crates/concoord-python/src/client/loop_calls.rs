@@ -29,6 +29,7 @@ use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use concoord::{Completion, PreparedCall, ReleasableReply};
+use concoord_convert::value::to_python;
 use pyo3::exceptions::PyException;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -39,7 +40,6 @@ use super::Client;
 use super::exceptions::to_exception;
 use super::exit;
 use super::gather::Inbox;
-use crate::value::to_python;
 
 /// Limit for the calls in one write. If a turn makes more, it sends early, so that the replicas
 /// work while the event loop runs other tasks. Measured with 100 tasks: limits from 34 to 50 gave

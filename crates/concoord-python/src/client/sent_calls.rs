@@ -12,11 +12,11 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use concoord::{Client, Completion, Error, PreparedCall, StartedCall};
+use concoord_convert::value::to_python;
 use pyo3::prelude::*;
 
 use super::exceptions::to_exception;
 use super::gather::Inbox;
-use crate::value::to_python;
 
 /// For each call, whether it raised, and the exception or the result.
 type Outcomes<'py> = Vec<(bool, Bound<'py, PyAny>)>;

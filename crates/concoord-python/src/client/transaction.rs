@@ -1,11 +1,10 @@
 //! Finds the transaction whose block a call is made in. `_block.py` collects its calls.
 
+use concoord_convert::value::own_error;
 use concoord_protocol::transaction::Flaw;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-
-use crate::value::own_error;
 
 const MODULE: &str = "concoord._block";
 

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use concoord_os::PolledSocket;
+use concoord_protocol::worker::SECRET_TABLE;
 use concoord_store::remote::Request;
 use concoord_store::{Table, Tables};
 
-use crate::hosting::worker_secret::SECRET_TABLE;
 use crate::storage::SharedStore;
 
 /// A read that takes longer waits for the disk. Shorter ones count towards the limit of their unit, or a

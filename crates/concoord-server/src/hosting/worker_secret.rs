@@ -6,14 +6,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use aws_lc_rs::hmac;
+use concoord_protocol::worker::{SECRET_KEY, SECRET_TABLE};
 use concoord_store::remote::Request;
 use concoord_store::{NamedChanges, Store, StoreError, Table};
-
-/// The table that a worker asks for. No class has such a name.
-pub const SECRET_TABLE: &str = "secret of the cluster";
-
-/// The key of the only record in that table.
-pub const SECRET_KEY: &[u8] = b"";
 
 /// Results depend on this text, so it is a rule of the cluster version.
 const PURPOSE: &[u8] = b"concoord: random numbers of hosted methods";

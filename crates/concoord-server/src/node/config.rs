@@ -217,7 +217,7 @@ pub struct WorkerSpec {
 
 impl WorkerSpec {
     /// The environment variable that tells the process its [`WorkerSpec::spool_folder`].
-    pub const SPOOL_VARIABLE: &str = "CONCOORD_SPOOL";
+    pub const SPOOL_VARIABLE: &str = concoord_protocol::worker::SPOOL_VARIABLE;
 
     /// How long it may take until a unit at which workers hang is skipped, with a margin.
     pub(crate) fn diagnosis_timeout(&self) -> Duration {

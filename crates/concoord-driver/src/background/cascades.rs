@@ -1,0 +1,140 @@
+//! Removes the children of removed objects.
+//!
+//! That happens after the work of a step, when nothing can be undone any more. A step removes a limited
+//! number, so other calls don't wait long. The header of the parent's class keeps each unfinished cascade,
+//! and the steps that fire timers continue it. Children go depth first, so few cascades are open at a time.
+
+use pyo3::prelude::*;
+use pyo3::types::PyString;
+
+use super::timer_calls;
+use crate::base::classes::{Key, REMOVING_HOOK};
+use crate::calls::methods;
+use crate::objects::headers::Cascade;
+use crate::objects::references::{self, OnRemove};
+use crate::runner::Runner;
+use crate::runner::duties::Kind;
+use crate::runner::steps::{self, Seed};
+use crate::runner::unit::{Access, Unit};
+
+/// A step removes at most so many children, with their own children.
+const REMOVED_MAX: usize = 250;
+
+/// A child with a hook counts as so many.
+const HOOK_WEIGHT: usize = 10;
+
+/// The work of one step.
+pub(crate) struct Cascades<'a, 'py> {
+    py: Python<'py>,
+    runner: &'a Runner,
+    left: usize,
+}
+
+impl<'a, 'py> Cascades<'a, 'py> {
+    pub(crate) const fn new(py: Python<'py>, runner: &'a Runner) -> Self {
+        Self { py, runner, left: REMOVED_MAX }
+    }
+
+    /// Begins with the objects that were just removed.
+    pub(crate) fn begin_new(&mut self) -> PyResult<()> {
+        for parent in self.runner.new_cascades().take_parents() {
+            self.remove_children(&parent)?;
+        }
+        Ok(())
+    }
+
+    /// Continues those that earlier steps have left.
+    pub(crate) fn resume(&mut self) -> PyResult<()> {
+        let objects = self.runner.objects();
+        while self.left > 0
+            && let Some(parent) = objects.headers().find_cascade(objects.classes(), |_| true)
+        {
+            self.remove_children(&parent)?;
+        }
+        Ok(())
+    }
+
+    /// Ends the cascade of a parent, or uses up the share of this step.
+    fn remove_children(&mut self, parent: &Key) -> PyResult<()> {
+        let objects = self.runner.objects();
+        let headers = objects.headers();
+        let Some(cascade) = headers.cascade(parent) else { return Ok(()) };
+        // An undo may have brought the parent back.
+        if objects.exists(parent) {
+            headers.end_cascade(parent);
+            return Ok(());
+        }
+        let own_name = Cascade::root_for(parent);
+        let root = cascade.root.as_ref().unwrap_or(&own_name);
+        let is_root = cascade.root.is_none();
+        // Its name stays taken until the cascades of its descendants have ended, too.
+        while is_root
+            && cascade.has_begun
+            && self.left > 0
+            && let Some(descendant) =
+                headers.find_cascade(objects.classes(), |it| it.root.as_ref() == Some(root))
+        {
+            self.remove_children(&descendant)?;
+        }
+        let mut has_begun = cascade.has_begun;
+        loop {
+            let count = self.left.max(1);
+            let children =
+                references::children(self.py, objects, parent, OnRemove::Cascade, count)?;
+            let may_have_descendants = is_root && has_begun && self.left == 0;
+            if children.is_empty() && !may_have_descendants {
+                headers.end_cascade(parent);
+                return Ok(());
+            }
+            if self.left == 0 {
+                return Ok(());
+            }
+            has_begun = true;
+            headers.change_cascade(parent, |it| it.has_begun = true);
+            objects.fetch(&Vec::from_iter(children.iter().map(|child| child.key.clone())));
+            for child in children {
+                // The hook of another child may have moved or removed this one.
+                if self.left > 0 && child.is_listed(objects) {
+                    self.remove(&child.key, cascade.is_erasure)?;
+                    headers.change_cascade(&child.key, |it| it.root = Some(root.clone()));
+                    self.begin_new()?;
+                }
+            }
+        }
+    }
+
+    fn remove(&mut self, child: &Key, is_erasure: bool) -> PyResult<()> {
+        let Self { py, runner, .. } = *self;
+        timer_calls::load_for_removal(py, runner, child);
+        let has_hook = child.class.has(py, REMOVING_HOOK);
+        if runner.objects().find(py, child).is_unloadable() {
+            // Its removal searches the whole table.
+            self.left = 0;
+        }
+        self.left = self.left.saturating_sub(if has_hook { HOOK_WEIGHT } else { 1 });
+        if has_hook {
+            runner.begin_cascade(child, is_erasure);
+            self.call_hook(child)?;
+        }
+        if runner.remove(py, child)? {
+            runner.notes().add_removal(child);
+        }
+        Ok(())
+    }
+
+    /// Whatever the hook raises is only reported.
+    fn call_hook(&self, child: &Key) -> PyResult<()> {
+        let Self { py, runner, .. } = *self;
+        steps::reseed(py, runner, &Seed::Removal(child))?;
+        let unit = Unit {
+            method: REMOVING_HOOK,
+            ..Unit::new(py, Kind::CascadeHook, child, Access::Change)
+        };
+        let called = runner.run(py, unit, |frame, _| {
+            methods::run_removing_hook(py, runner, frame).map(|()| py.None().into_bound(py))
+        });
+        let Err(error) = called.map_err(PyErr::from) else { return Ok(()) };
+        methods::report_failure(runner, child, &PyString::new(py, REMOVING_HOOK), &error)?;
+        runner.host().warn_of_removal(py, &child.class.name, error.value(py))
+    }
+}

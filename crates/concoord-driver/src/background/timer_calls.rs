@@ -1,0 +1,286 @@
+//! Runs the units for which no client waits: timers, and the hooks for sessions.
+//!
+//! From version 3 on, one that raises or is skipped stays with its object as a *failed timer*. One is
+//! postponed if its method is blocked, or if it calls a blocked one and is wholly undone.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_convert::arguments::Arguments;
+use concoord_protocol::unit::{LOAD, UnitKind};
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList, PyString, PyTuple};
+
+use crate::base::classes::Key;
+use crate::base::frames::{Frame, Mode};
+use crate::base::object::{Object, TimerArguments};
+use crate::calls::{method_ends, methods};
+use crate::objects::set_aside::FailedLoad;
+use crate::pickling::parts::is_scalar;
+use crate::python::codec::Failure;
+use crate::python::errors::{describe, exit_if_out_of_memory, is_from_block};
+use crate::python::host::{Any, Timer};
+use crate::runner::Runner;
+use crate::runner::duties::Kind;
+use crate::runner::steps::{self, Seed};
+use crate::runner::unit::{Access, Cause, Done, Unit};
+
+/// A timer of a blocked method is tried again after this time.
+const POSTPONED_MS: u64 = 30_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loaded {
+    Ready,
+    /// Loading it has failed, or has hung or crashed workers.
+    SetAside,
+}
+
+/// Loads an object for a timer or a hook. If it is set aside, it loses the keys that are `due`.
+pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) -> PyResult<Loaded> {
+    let objects = runner.objects();
+    if runner.rules().contains_failures && !objects.is_set_aside(key) {
+        let loaded = load_as_unit(py, runner, key).map(|object| object.check_loaded());
+        if let Some(Err(reason)) = &loaded {
+            runner
+                .host()
+                .warn(py, &format!("timers and hooks wait, since {}", reason.value(py)))?;
+        }
+        if !matches!(loaded, Some(Ok(()))) {
+            let failure = FailedLoad {
+                number: objects.unique_number(&key.class, 0),
+                time_ms: runner.context().time_ms(),
+            };
+            objects.headers().sweep(&key.class, |sweep| sweep.set_aside().add(&key.name, failure));
+        }
+    }
+    if !objects.is_set_aside(key) {
+        return Ok(Loaded::Ready);
+    }
+    objects.wait_indexes().set_aside(py, key, due)?;
+    Ok(Loaded::SetAside)
+}
+
+/// Loads an object that is about to be removed. If the log skips that, the removal does without it.
+pub(crate) fn load_for_removal(py: Python<'_>, runner: &Runner, key: &Key) {
+    if runner.rules().contains_load_failures && load_as_unit(py, runner, key).is_none() {
+        runner.objects().give_up_loading(py, key);
+    }
+}
+
+/// Returns `None` if the log skips the unit.
+fn load_as_unit(py: Python<'_>, runner: &Runner, key: &Key) -> Option<Arc<Object>> {
+    let access = Access::Only(Mode::Isolated);
+    let unit = Unit { method: LOAD, ..Unit::new(py, Kind::Loading, key, access) };
+    let found = runner.run(py, unit, |_, _| PyResult::Ok(Done(runner.objects().find(py, key))));
+    found.ok().map(|Done(object)| object)
+}
+
+/// Makes the call of a timer, or with a session that of `call_when_lost`.
+pub(super) fn fire(
+    runner: &Runner,
+    key: &Key,
+    timer: Timer<'_>,
+    session: Option<u64>,
+) -> PyResult<()> {
+    steps::reseed(timer.method.py(), runner, &Seed::Timer { key, number: timer.number })?;
+    call(runner, key, timer, session)
+}
+
+/// Calls a hook like a timer. It gets a number only if its object keeps it.
+pub(crate) fn call_hook(
+    runner: &Runner,
+    key: &Key,
+    hook: &str,
+    args: Bound<'_, PyTuple>,
+    session: Option<u64>,
+) -> PyResult<()> {
+    let py = args.py();
+    let method = PyString::new(py, hook);
+    call(runner, key, Timer { due: 0, number: 0, method, args, kwargs: PyDict::new(py) }, session)
+}
+
+fn call(runner: &Runner, key: &Key, timer: Timer<'_>, session: Option<u64>) -> PyResult<()> {
+    let py = timer.method.py();
+    let object = runner.change(py, key)?;
+    let Some(instance) = object.instance(py) else { return Ok(()) };
+    let has_mutable_arguments = runner.rules().contains_failures && has_mutable_arguments(&timer);
+    TimerCall { py, runner, object, timer, session, has_mutable_arguments }.run(&instance)
+}
+
+struct TimerCall<'a, 'py> {
+    py: Python<'py>,
+    runner: &'a Runner,
+    object: Arc<Object>,
+    timer: Timer<'py>,
+    session: Option<u64>,
+    /// Whether the method could change the arguments that a retry needs.
+    has_mutable_arguments: bool,
+}
+
+/// A call that its object should keep as a failed timer.
+struct Failed<'py> {
+    /// `None` if its arguments could not be restored.
+    timer: Option<Timer<'py>>,
+    error: String,
+}
+
+impl<'py> TimerCall<'_, 'py> {
+    fn run(&self, instance: &Any<'py>) -> PyResult<()> {
+        let Self { py, runner, ref object, ref timer, session, .. } = *self;
+        self.let_undo_restore_arguments()?;
+        let mut failed = None;
+        let mut recover = |error| {
+            failed = self.handle_exception(&error)?;
+            Ok(py.None().into_bound(py))
+        };
+        let kind = if session.is_some() { Kind::SessionHook } else { Kind::Timer };
+        let unit = Unit {
+            arguments: Arguments { args: timer.args.clone(), kwargs: Some(timer.kwargs.clone()) },
+            recover: Some(&mut recover),
+            ..self.unit(kind, Mode::Change(Arc::clone(object)))
+        };
+        let result = runner.run(py, unit, |frame, given| self.call_method(frame, instance, given));
+        object.take_timer_arguments();
+        match result {
+            Ok(_) => self.keep_if_failed(failed),
+            Err(Failure::Refused(_)) => self.postpone(timer.clone()),
+            Err(Failure::Raised(error)) => Err(error),
+        }
+    }
+
+    fn unit<T>(&self, kind: Kind, mode: Mode) -> Unit<'_, 'py, T> {
+        Unit {
+            method: self.method_name(),
+            cause: self.session.map_or(Cause::Driver, Cause::Session),
+            ..Unit::new(self.py, kind, &self.object.key, Access::Only(mode))
+        }
+    }
+
+    fn method_name(&self) -> &str {
+        self.timer.method.to_str().unwrap_or_default()
+    }
+
+    fn call_method(
+        &self,
+        frame: &Frame,
+        instance: &Any<'py>,
+        arguments: Arguments<'py>,
+    ) -> PyResult<Any<'py>> {
+        let Self { py, runner, ref timer, .. } = *self;
+        let atomicity = frame.key.class.python.atomicity(py, &timer.method)?;
+        let call =
+            || instance.call_method(&timer.method, arguments.args, arguments.kwargs.as_ref());
+        methods::wake_calls(py, runner, method_ends::run(py, runner, frame, atomicity, call))
+    }
+
+    /// A running timer is no longer in its object's waits, so the before image would miss its arguments.
+    fn let_undo_restore_arguments(&self) -> PyResult<()> {
+        if self.has_mutable_arguments {
+            let Timer { args, kwargs, .. } = &self.timer;
+            self.object.set_timer_arguments(TimerArguments {
+                list: PyList::new(self.py, [args.as_any(), kwargs.as_any()])?,
+                depth: usize::from(self.is_wholly_atomic()?),
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the timer with the arguments that an undo has left; `None` if these can't be pickled.
+    fn restored_timer(&self) -> PyResult<Option<Timer<'py>>> {
+        if !self.has_mutable_arguments {
+            return Ok(Some(self.timer.clone()));
+        }
+        let Some(list) = self.object.take_timer_arguments() else { return Ok(None) };
+        let (args, kwargs) = list.bind(self.py).to_tuple().extract()?;
+        Ok(Some(Timer { args, kwargs, ..self.timer.clone() }))
+    }
+
+    /// Postpones the call, or logs its failure.
+    fn handle_exception(&self, error: &PyErr) -> PyResult<Option<Failed<'py>>> {
+        let Self { py, runner, .. } = *self;
+        let restored = self.restored_timer()?;
+        if is_from_block(py, error)
+            && let Some(timer) = &restored
+            && self.is_wholly_atomic()?
+        {
+            // All of it was undone, so it can run again.
+            self.postpone(timer.clone())?;
+            return Ok(None);
+        }
+        let mut failed = None;
+        if runner.rules().contains_failures {
+            exit_if_out_of_memory(py, error);
+            failed = Some(Failed { timer: restored, error: describe(py, error) });
+        }
+        methods::report_failure(runner, &self.object.key, &self.timer.method, error)?;
+        Ok(failed)
+    }
+
+    fn keep_if_failed(&self, failed: Option<Failed<'py>>) -> PyResult<()> {
+        let instance = self.object.instance(self.py);
+        let Some((Failed { timer, error }, instance)) = failed.zip(instance) else {
+            self.omit_argument_check();
+            return Ok(());
+        };
+        let Some(timer) = timer else {
+            self.omit_argument_check();
+            return self.report_dropped();
+        };
+        if self.has_mutable_arguments && !self.can_be_saved(&instance, &timer) {
+            return self.report_dropped();
+        }
+        self.keep(Timer { due: self.runner.context().time_ms(), ..timer }, Some(error))
+    }
+
+    /// Whether a checkpoint could save the arguments. That runs their code, which may crash even if the
+    /// timer was skipped. So it is a unit, too.
+    fn can_be_saved(&self, instance: &Any<'py>, timer: &Timer<'py>) -> bool {
+        let py = self.py;
+        let Key { class, name } = &self.object.key;
+        let of = if self.session.is_some() { UnitKind::Hook } else { UnitKind::Timer };
+        let unit = self.unit(Kind::ArgumentCheck { of }, Mode::Isolated);
+        let checked = self.runner.run(py, unit, |_, _| {
+            let checked =
+                class.format.check_arguments(py, name, instance, &timer.args, &timer.kwargs);
+            checked.inspect_err(|error| exit_if_out_of_memory(py, error)).map(Done)
+        });
+        checked.is_ok()
+    }
+
+    /// Mutable arguments take a place even without a check, so later units always have the same places.
+    fn omit_argument_check(&self) {
+        if self.has_mutable_arguments {
+            self.runner.activity().omit_place();
+        }
+    }
+
+    fn report_dropped(&self) -> PyResult<()> {
+        let reason = "its arguments can't be saved";
+        self.runner.host().report_dropped(self.py, self.method_name(), reason)
+    }
+
+    fn postpone(&self, timer: Timer<'py>) -> PyResult<()> {
+        self.keep(Timer { due: self.runner.context().clock_ms() + POSTPONED_MS, ..timer }, None)
+    }
+
+    /// Gives the call back to its object: as a failed timer if it has an error, or else as a pending one.
+    fn keep(&self, mut timer: Timer<'py>, error: Option<String>) -> PyResult<()> {
+        let Self { py, runner, ref object, .. } = *self;
+        let objects = runner.objects();
+        let waits = runner.waits(py, object)?;
+        if timer.number == 0 {
+            timer.number = objects.unique_number(&object.key.class, waits.latest_number(py)?);
+        }
+        objects.wait_indexes().invalidate(object);
+        waits.keep(py, timer, error)?;
+        objects.wait_indexes().update_sessions(py, object)
+    }
+
+    fn is_wholly_atomic(&self) -> PyResult<bool> {
+        self.object.key.class.python.is_wholly_atomic(self.py, &self.timer.method)
+    }
+}
+
+fn has_mutable_arguments(Timer { args, kwargs, .. }: &Timer<'_>) -> bool {
+    args.iter().chain(kwargs.values()).any(|argument| !is_scalar(&argument))
+}

@@ -1,0 +1,161 @@
+//! How cluster version 2 fires timers, and finds out whether a timer or the sweep crashes workers.
+//!
+//! That version skips only whole steps. But timers fire before the first step of an entry, so each
+//! skip of such a step counts as a *failure* of the first timer that is due. A skipped `Wake` also
+//! counts as a failure of the sweep. After a failure of a timer, the next entry fires timers and does
+//! not sweep, so only one of the two collects further failures. Three in a row drop the work.
+//!
+//! `LocalObjects` fires its timers in this way, too, since no leader gives them turns.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+
+use super::session_ends::{EarlierWork, SessionEnds};
+use super::timers::Timers;
+use crate::base::classes::{Key, LOST_HOOK};
+use crate::objects::sweep::Sweep;
+use crate::objects::version2::{FAILURES_MAX, FailureCounts};
+use crate::objects::wait_indexes::Clock;
+use crate::python::cells::Exclusive;
+use crate::python::host::Timer;
+use crate::runner::Runner;
+
+/// At most this many timers fire at the beginning of an entry. The others wait for the next one.
+const TIMERS_MAX: u32 = 500;
+
+pub(crate) struct Version2 {
+    runner: Arc<Runner>,
+    /// Whether a timer of the running entry has failed before, so that the sweep must not run beside it.
+    defers_sweep: Exclusive<bool>,
+}
+
+impl Version2 {
+    pub(crate) fn new(runner: Arc<Runner>) -> Self {
+        Self { runner, defers_sweep: Exclusive::default() }
+    }
+
+    /// Begins an entry of a later version, which counts no failures.
+    pub(crate) fn reset(&self) {
+        self.failures(|counts| *counts = FailureCounts::default());
+        self.defers_sweep.with(|defers| *defers = false);
+    }
+
+    /// Fires the timers of an entry. If its first step `is_skipped`, counts a failure instead.
+    pub(crate) fn begin_entry(
+        &self,
+        py: Python<'_>,
+        timers: &Timers,
+        session_ends: &SessionEnds,
+        is_skipped: bool,
+    ) -> PyResult<()> {
+        let counts = self.failures(|counts| *counts);
+        let mut first = timers.most_overdue(py)?;
+        let mut is_left = false;
+        if let Some(timer) = &first
+            && counts != FailureCounts::default()
+            && session_ends.has_ended_at(py, &timer.key)?
+        {
+            // The sweep of its object would run first, so a crash could be charged to the wrong code.
+            first = None;
+            is_left = !is_skipped;
+        }
+        timers.set_has_left_timers(is_left);
+        let defers_sweep = first.is_some() && counts.has_timer_failed();
+        self.defers_sweep.with(|defers| *defers = defers_sweep);
+        if is_skipped {
+            if let Some(timer) = first
+                && self.failures(FailureCounts::add_timer_failure)
+            {
+                self.drop_first_timer(py, timers, &timer.key)?;
+            }
+            return Ok(());
+        }
+        self.failures(FailureCounts::reset_timers);
+        for _ in 0..TIMERS_MAX {
+            let Some(timer) = first else { return Ok(()) };
+            if !timers.fire_first(py, &timer.key)? {
+                break;
+            }
+            first = timers.most_overdue(py)?;
+        }
+        timers.set_has_left_timers(true);
+        Ok(())
+    }
+
+    pub(super) fn defers_sweep(&self) -> bool {
+        self.defers_sweep.with(|defers| *defers)
+    }
+
+    /// After a failure of the sweep, the work for earlier sessions might crash the end of another one.
+    pub(super) fn earlier_work(&self) -> EarlierWork {
+        if self.failures(|counts| counts.has_sweep_failed()) {
+            EarlierWork::Leave
+        } else {
+            EarlierWork::Continue
+        }
+    }
+
+    pub(super) fn reset_sweep_failures(&self) {
+        self.failures(FailureCounts::reset_sweep);
+    }
+
+    /// Takes the place of the next part of the sweep, at which workers have crashed.
+    pub(super) fn count_sweep_failure(
+        &self,
+        py: Python<'_>,
+        session_ends: &SessionEnds,
+    ) -> PyResult<()> {
+        let Some(class) = session_ends.next_class() else { return Ok(()) };
+        if !self.failures(FailureCounts::add_sweep_failure) {
+            return Ok(());
+        }
+        let name = &class.name;
+        let work = match self.runner.objects().headers().sweep(class, drop_next_work) {
+            Dropped::LostHooks => format!("the pending calls of {name}.{LOST_HOOK}"),
+            Dropped::LostCalls => {
+                format!("the calls that call_when_lost set in {name} for a session")
+            }
+            Dropped::SessionEnd => format!("the end of a session in {name}"),
+        };
+        self.report_dropped(py, &work)
+    }
+
+    fn drop_first_timer(&self, py: Python<'_>, timers: &Timers, key: &Key) -> PyResult<()> {
+        let Some(Timer { due, number, method, .. }) = timers.due_timer(py, key)? else {
+            return Ok(());
+        };
+        self.runner.change_waits(py, key, |waits| waits.stop_timer(py, number))?;
+        let setter = if Clock::of(due) == Clock::Log { "call_later" } else { "call_at" };
+        self.report_dropped(py, &format!("a call of {method} that {setter} set"))
+    }
+
+    fn report_dropped(&self, py: Python<'_>, work: &str) -> PyResult<()> {
+        let text = format!("dropped {work}: workers crashed there {FAILURES_MAX} times in a row");
+        self.runner.host().warn(py, &text)
+    }
+
+    fn failures<T>(&self, code: impl FnOnce(&mut FailureCounts) -> T + Send) -> T {
+        self.runner.objects().headers().failures(code)
+    }
+}
+
+enum Dropped {
+    LostHooks,
+    /// The locks of that session are still released.
+    LostCalls,
+    SessionEnd,
+}
+
+fn drop_next_work(sweep: &mut Sweep) -> Dropped {
+    let Some(&session) = sweep.ending().first() else {
+        sweep.drop_pending();
+        return Dropped::LostHooks;
+    };
+    if sweep.muted().is_none() {
+        sweep.mute(session);
+        return Dropped::LostCalls;
+    }
+    sweep.finish_first_ending();
+    Dropped::SessionEnd
+}

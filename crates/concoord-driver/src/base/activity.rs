@@ -1,0 +1,274 @@
+//! Shows the replica which unit is running, and knows the units that the log skips.
+//!
+//! The worker writes a *mark* into memory that it shares with the replica. The replica enforces the
+//! time limit from there, and knows the unit at which a worker has crashed. Each timer, hook and saved
+//! object takes the next *place* of its step or checkpoint. Places are the same on all replicas, so a
+//! verdict names a unit by its place.
+
+mod run_times;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use concoord_os::SharedPage;
+use concoord_protocol::activity::WorkerReport;
+use concoord_protocol::limits::NAME_BYTES_MAX;
+use concoord_protocol::message::{HostedCall, MethodCall};
+use concoord_protocol::unit::{Attempt, Mark, Place, SkippedUnit, UnitKind};
+
+pub(crate) use self::run_times::REPORT_INTERVAL;
+use self::run_times::RunTimes;
+use super::classes::Key;
+use crate::python::cells::Exclusive;
+
+#[derive(Default)]
+pub(crate) struct Activity(Exclusive<State>);
+
+#[derive(Default)]
+struct State {
+    /// `None` if no replica observes this driver.
+    page: Option<SharedPage>,
+    mark: Mark,
+    /// Whether the page shows the mark. It does not while the worker is idle.
+    is_marked: bool,
+    encoded: Vec<u8>,
+    /// When the running unit began; `None` if it is not measured.
+    start: Option<Instant>,
+    /// What runs between the units.
+    between: UnitKind,
+    /// How many places the running step or checkpoint has had.
+    places: u32,
+    /// By the numbers of their steps and checkpoints.
+    skipped: BTreeMap<u64, Vec<SkippedUnit>>,
+    times: RunTimes,
+}
+
+impl Activity {
+    pub(crate) fn observe(&self, page: SharedPage, slow_unit: Duration) {
+        self.0.with(|state| {
+            state.page = Some(page);
+            state.times.set_slow_unit(slow_unit);
+        });
+    }
+
+    /// Notes the verdicts on a step or checkpoint that is yet to run.
+    pub(crate) fn skip(&self, number: u64, units: Vec<SkippedUnit>) {
+        self.0.with(|state| {
+            state.skipped = state.skipped.split_off(&state.mark.number);
+            state.skipped.insert(number, units);
+        });
+    }
+
+    /// Begins a step or a read, unless that has begun with its request.
+    pub(crate) fn begin_step(&self, call: &HostedCall) {
+        self.0.with(|state| {
+            if state.mark.number == call.number {
+                return;
+            }
+            let skips = state.skipped.get(&call.number).map_or(0, Vec::len) as u32;
+            let is_read = call.first_token == 0;
+            let attempt =
+                if is_read { None } else { Some(Attempt { step: call.first_token, skips }) };
+            let (id, _) = call.step.label();
+            state.mark.call = id;
+            state.begin_request(call.number, attempt, UnitKind::Step);
+        });
+    }
+
+    pub(crate) fn begin_checkpoint(&self, number: u64) {
+        self.0.with(|state| state.begin_request(number, None, UnitKind::Saving));
+    }
+
+    /// Marks the call of a client as running, so that it also answers for loading its objects.
+    pub(crate) fn mark_call(&self, call: &MethodCall) {
+        self.0.with(|state| state.mark_call(call));
+    }
+
+    /// Marks and measures the call of a client. It continues the time limit of its step or read.
+    pub(crate) fn begin_call(&self, call: &MethodCall) {
+        self.0.with(|state| {
+            state.mark_call(call);
+            state.start = Some(Instant::now());
+        });
+    }
+
+    /// Marks and measures a unit at the next place, with a new time limit.
+    pub(crate) fn begin_next(&self, kind: UnitKind, key: &Key, method: &str) {
+        self.0.with(|state| {
+            state.mark_next(kind, key, method);
+            state.start = Some(Instant::now());
+        });
+    }
+
+    /// Marks a unit at the next place, with a new time limit. It does not count as a run of its method.
+    pub(crate) fn begin_next_unmeasured(&self, kind: UnitKind, key: &Key, method: &str) {
+        self.0.with(|state| state.mark_next(kind, key, method));
+    }
+
+    /// Leaves the next place unused.
+    pub(crate) fn omit_place(&self) {
+        self.0.with(|state| state.places += 1);
+    }
+
+    /// Ends the running unit. A call stays marked for the rest of its step.
+    pub(crate) fn end_unit(&self) {
+        self.0.with(|state| {
+            if let Some(start) = state.start.take()
+                && state.page.is_some()
+            {
+                state.times.add_run(&state.mark.unit, start.elapsed());
+            }
+            if state.mark.place != Place::Own {
+                state.mark_between();
+            }
+        });
+    }
+
+    /// Returns the verdict on the present place, if the log skips it.
+    pub(crate) fn verdict(&self) -> Option<SkippedUnit> {
+        self.0.with(|state| {
+            let of_step = state.skipped.get(&state.mark.number)?;
+            of_step.iter().find(|unit| unit.place == state.mark.place).cloned()
+        })
+    }
+
+    /// Whether the log skips a timer or hook of the running step.
+    pub(crate) fn has_skips(&self) -> bool {
+        self.0.with(|state| {
+            let of_step = state.skipped.get(&state.mark.number);
+            let has_unit = of_step.into_iter().flatten().any(|unit| unit.place != Place::NONE);
+            has_unit && state.mark.attempt.is_some()
+        })
+    }
+
+    /// Loads an object. Another worker may have that in its cache, so the time does not count towards the
+    /// limit of the running unit.
+    pub(crate) fn while_loading<T>(&self, load: impl FnOnce() -> T) -> T {
+        let was_loading = self.0.with(|state| state.set_loading(true));
+        let start = Instant::now();
+        let loaded = load();
+        self.0.with(|state| {
+            state.set_loading(was_loading);
+            if !was_loading {
+                state.times.add_loading(start.elapsed());
+            }
+        });
+        loaded
+    }
+
+    /// Shows that work on many objects advances.
+    pub(crate) fn restart_limit(&self) {
+        self.0.with(State::restart_limit);
+    }
+
+    pub(crate) fn set_busy(&self, is_stepping: bool) {
+        self.0.with(|state| state.times.set_busy(is_stepping));
+    }
+
+    pub(crate) fn set_idle(&self) {
+        self.0.with(|state| {
+            state.times.set_idle();
+            state.is_marked = false;
+            if let Some(page) = &state.page {
+                page.write(&[]);
+            }
+        });
+    }
+
+    /// Notes how long it took to copy an object for its undo.
+    pub(crate) fn add_undo(&self, key: &Key, time: Duration) {
+        self.0.with(|state| {
+            if state.page.is_some() {
+                state.times.add_undo(key, time);
+            }
+        });
+    }
+
+    /// Whether the replica lacks a report on some request.
+    pub(crate) fn has_report(&self) -> bool {
+        self.0.with(|state| state.page.is_some() && state.times.has_report())
+    }
+
+    /// Returns a report in the middle of a request, if that takes long.
+    pub(crate) fn take_interim_report(&self) -> Option<WorkerReport> {
+        self.0.with(|state| {
+            state.page.as_ref()?;
+            state.times.take_interim_report()
+        })
+    }
+
+    pub(crate) fn take_report(&self, failed_timers: u64) -> WorkerReport {
+        self.0.with(|state| state.times.take_report(failed_timers))
+    }
+}
+
+impl State {
+    fn begin_request(&mut self, number: u64, attempt: Option<Attempt>, kind: UnitKind) {
+        self.mark.number = number;
+        self.mark.attempt = attempt;
+        self.places = 0;
+        self.between = kind;
+        self.mark_between();
+    }
+
+    fn mark_between(&mut self) {
+        self.mark.place = Place::Own;
+        self.name_unit(self.between, "", "", "");
+        self.restart_limit();
+    }
+
+    fn mark_call(&mut self, MethodCall { object, method, .. }: &MethodCall) {
+        let kind = if self.mark.attempt.is_some() { UnitKind::Call } else { UnitKind::Read };
+        let marked = &self.mark.unit;
+        if marked.kind == kind && marked.method == *method && marked.object == *object {
+            return;
+        }
+        self.mark.place = Place::Own;
+        self.name_unit(kind, &object.class, &object.name, method);
+        self.publish();
+    }
+
+    fn mark_next(&mut self, kind: UnitKind, key: &Key, method: &str) {
+        self.places += 1;
+        self.mark.place = Place::Nth(self.places);
+        self.name_unit(kind, &key.class.name, &key.name, method);
+        self.restart_limit();
+    }
+
+    fn name_unit(&mut self, kind: UnitKind, class: &str, name: &str, method: &str) {
+        let unit = &mut self.mark.unit;
+        unit.kind = kind;
+        copy_cut(class, &mut unit.object.class);
+        copy_cut(name, &mut unit.object.name);
+        copy_cut(method, &mut unit.method);
+    }
+
+    /// Returns whether the worker was loading before.
+    fn set_loading(&mut self, is_loading: bool) -> bool {
+        let was_loading = std::mem::replace(&mut self.mark.is_loading, is_loading);
+        if self.is_marked {
+            self.publish();
+        }
+        was_loading
+    }
+
+    fn restart_limit(&mut self) {
+        self.mark.count += 1;
+        self.publish();
+    }
+
+    fn publish(&mut self) {
+        self.is_marked = true;
+        if let Some(page) = &self.page {
+            self.mark.encode(&mut self.encoded);
+            page.write(&self.encoded);
+        }
+    }
+}
+
+/// Copies a name without allocating. A timer may have a name of any length.
+fn copy_cut(name: &str, to: &mut String) {
+    let (kept, _) = name.split_at(name.floor_char_boundary(NAME_BYTES_MAX));
+    to.clear();
+    to.push_str(kept);
+}

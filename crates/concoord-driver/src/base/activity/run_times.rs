@@ -1,0 +1,122 @@
+//! Adds up how long the units and requests of a worker take, for its reports to the replica.
+
+use std::time::{Duration, Instant};
+
+use concoord_protocol::activity::{RunTime, WorkerReport};
+use concoord_protocol::unit::{MethodName, Unit, UnitKind};
+use foldhash::HashMap;
+
+use crate::base::classes::Key;
+
+/// The shortest time between two reports.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A report names at most this many slow units.
+const SLOW_MAX: usize = 16;
+
+/// The undo and the saving of an object are slow from this fraction of the time of a slow unit on.
+const OBJECT_DIVISOR: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct RunTimes {
+    slow_unit: Duration,
+    /// The times since the last report, by class and method.
+    methods: HashMap<String, HashMap<String, RunTime>>,
+    report: WorkerReport,
+    /// The start of the busy time that is not reported yet.
+    busy_since: Option<Instant>,
+    /// Whether that time goes into steps.
+    is_stepping: bool,
+    /// The part of that time in which objects were loaded. It depends on the cache, and so on the reads.
+    loading: Duration,
+}
+
+impl RunTimes {
+    pub(super) const fn set_slow_unit(&mut self, time: Duration) {
+        self.slow_unit = time;
+    }
+
+    pub(super) fn set_busy(&mut self, is_stepping: bool) {
+        self.is_stepping = is_stepping;
+        self.busy_since = Some(Instant::now());
+    }
+
+    pub(super) fn set_idle(&mut self) {
+        if let Some(start) = self.busy_since.take() {
+            self.add_busy(start.elapsed());
+        }
+    }
+
+    fn add_busy(&mut self, time: Duration) {
+        self.report.busy += time;
+        let loading = std::mem::take(&mut self.loading);
+        if self.is_stepping {
+            self.report.stepping += time.saturating_sub(loading);
+        }
+    }
+
+    pub(super) fn add_loading(&mut self, time: Duration) {
+        self.loading += time;
+    }
+
+    pub(super) fn add_run(&mut self, unit: &Unit, time: Duration) {
+        let Unit { kind, object, method } = unit;
+        let run = RunTime::of_one(time);
+        let of_class = self.methods.get_mut(&object.class);
+        if let Some(sum) = of_class.and_then(|methods| methods.get_mut(method)) {
+            sum.add(run);
+        } else if !method.is_empty() {
+            self.methods.entry(object.class.clone()).or_default().insert(method.clone(), run);
+        }
+        if *kind == UnitKind::Timer {
+            self.report.timers.add(run);
+        }
+        let limit = if *kind == UnitKind::Saving { self.slow_object() } else { self.slow_unit };
+        if time > limit {
+            self.add_slow(unit.clone(), time);
+        }
+    }
+
+    pub(super) fn add_undo(&mut self, key: &Key, time: Duration) {
+        if time > self.slow_object() {
+            let unit = Unit { kind: UnitKind::Undo, object: key.object_name(), ..Unit::default() };
+            self.add_slow(unit, time);
+        }
+    }
+
+    pub(super) const fn has_report(&self) -> bool {
+        !self.report.busy.is_zero()
+    }
+
+    pub(super) fn take_interim_report(&mut self) -> Option<WorkerReport> {
+        let busy = self.busy_since?.elapsed();
+        if busy <= REPORT_INTERVAL {
+            return None;
+        }
+        self.add_busy(busy);
+        self.set_busy(self.is_stepping);
+        Some(self.take_report(self.report.failed_timers))
+    }
+
+    pub(super) fn take_report(&mut self, failed_timers: u64) -> WorkerReport {
+        let next = WorkerReport { failed_timers, ..WorkerReport::default() };
+        let mut report = std::mem::replace(&mut self.report, next);
+        report.failed_timers = failed_timers;
+        for (class, methods) in self.methods.drain() {
+            for (method, time) in methods {
+                report.methods.insert(MethodName { class: class.clone(), method }, time);
+            }
+        }
+        report
+    }
+
+    fn slow_object(&self) -> Duration {
+        self.slow_unit / OBJECT_DIVISOR
+    }
+
+    fn add_slow(&mut self, unit: Unit, time: Duration) {
+        if self.report.slow.len() < SLOW_MAX {
+            self.report.slow.push((unit, time));
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Runs an atomic method, within the unit that has called it.
+
+use concoord_convert::value::encode_with_errors;
+use concoord_protocol::limits::RESULT_BYTES_MAX;
+use pyo3::prelude::*;
+
+use super::{method_ends, methods};
+use crate::base::frames::{Frame, Mode};
+use crate::python::errors::{Signal, TooLargeError, runtime_error};
+use crate::python::host::Any;
+use crate::runner::{Runner, undo, unused_items};
+
+/// Calls the `function` behind an atomic `method`, and undoes its effects if it fails.
+pub(super) fn run<'py>(
+    runner: &Runner,
+    method: &Any<'py>,
+    function: impl FnOnce() -> PyResult<Any<'py>>,
+) -> PyResult<Any<'py>> {
+    let py = method.py();
+    // Without a frame, its object is not part of the state.
+    let Some(frame) = runner.frames().top() else { return function() };
+    let Some(object) = frame.changed() else { return function() };
+    runner.host().check_stack(py)?;
+    let is_for_client = runner.savepoints().depth() == 0 && is_called_by_client(&frame, method);
+    let atomicity = frame.begin_atomic();
+    unused_items::put_away(py, runner, &object.key)?;
+    let result = undo::on_signal(py, runner, Signal::Failure, object, || {
+        let result = function().and_then(|value| match object.instance(py) {
+            Some(instance) if is_for_client => {
+                methods::deliverable(runner, &frame, &instance, value)
+            }
+            _ => Ok(value),
+        });
+        match &result {
+            Ok(value) if is_for_client => check_result(&frame, value)?,
+            Ok(_) => {}
+            Err(error) => match Signal::of(py, error) {
+                Signal::Failure => return result,
+                Signal::Wake if is_for_client => {
+                    check_result(&frame, &error.value(py).getattr("returnvalue")?)?;
+                }
+                Signal::Wake => {}
+                Signal::Park => check_can_wait(runner, &frame, method)?,
+            },
+        }
+        method_ends::end_atomic(py, runner, object, atomicity)?;
+        result
+    });
+    // Its changes are kept, even if a decorator around it raises later.
+    if matches!(frame.mode, Mode::Change(_)) && !Signal::Failure.is_in(py, &result) {
+        runner.savepoints().take_tentative(&frame.key);
+    }
+    result
+}
+
+fn is_called_by_client(frame: &Frame, method: &Any<'_>) -> bool {
+    let called =
+        frame.command().and_then(|call| frame.key.class.public_method(method.py(), &call.method));
+    called.is_some_and(|called| called.attribute.is(method))
+}
+
+/// Fails if the call can't be parked, while it can still be undone.
+fn check_can_wait(runner: &Runner, frame: &Frame, method: &Any<'_>) -> PyResult<()> {
+    let is_clients_call = frame.command().is_some() && frame.route.depth == 0;
+    if is_clients_call && runner.objects().classes().can_wake && runner.removals().is_empty() {
+        return Ok(());
+    }
+    let name = method.getattr("__name__")?;
+    runtime_error(format!("{name} would wait, but no method could wake this call"))
+}
+
+/// Fails if the client can't get a result, while its call can still be undone.
+fn check_result(frame: &Frame, result: &Any<'_>) -> PyResult<()> {
+    if result.is_none() {
+        return Ok(());
+    }
+    let encoded = encode_with_errors(result)?;
+    if encoded.len() > RESULT_BYTES_MAX {
+        return Err(TooLargeError::new_err(
+            "the result of an atomic method may take at most 4 MiB",
+        ));
+    }
+    frame.route.check_may_get(&encoded)
+}

@@ -1,0 +1,139 @@
+//! When the outermost method of an object ends, its open items are saved and its indexes are updated.
+//!
+//! | what fails | a plain method | an atomic method |
+//! | --- | --- | --- |
+//! | an item can't be saved | raises, and that item keeps its record | is undone |
+//! | a key of an index is taken or invalid, or names a missing object | is undone | is undone |
+
+use std::cell::Cell;
+
+use pyo3::prelude::*;
+
+use crate::base::classes::Index;
+use crate::base::frames::Frame;
+use crate::base::object::Object;
+use crate::collections::items::write_back;
+use crate::objects::index_entries::{self, Finding};
+use crate::objects::references;
+use crate::python::errors::{RefusedError, Signal};
+use crate::python::host::Atomicity;
+use crate::runner::partly_run;
+use crate::runner::savepoints::Owner;
+use crate::runner::undo::Image;
+use crate::runner::{Runner, undo, unused_items};
+
+/// Runs all code that may change the object of the frame that was just entered.
+pub(crate) fn run<T>(
+    py: Python<'_>,
+    runner: &Runner,
+    frame: &Frame,
+    atomicity: Atomicity,
+    code: impl FnOnce() -> PyResult<T>,
+) -> PyResult<T> {
+    if !runner.frames().is_outermost(frame) {
+        return code();
+    }
+    frame.begin_method(atomicity);
+    let object = frame.changed().expect("the frame may change its object");
+    object.check_loaded()?;
+    if frame.key.class.indexes.is_empty() {
+        return save_items(py, runner, object, code());
+    }
+    let is_refused = Cell::new(false);
+    let with_indexes = || {
+        // A wholly atomic method takes an image, which this savepoint then takes over.
+        let needs_image = atomicity != Atomicity::Whole || !object.exists();
+        // A method must be able to repair an object that can't be pickled.
+        let image =
+            if needs_image { undo::prepare_any(py, runner, object) } else { Ok(Image::Whole) };
+        let result = save_items(py, runner, object, code());
+        if runner.removals().contains(&frame.key) {
+            return result;
+        }
+        let judge = |index: &Index, finding| judge(py, runner, index, finding);
+        let Err(error) = index_entries::update(py, runner.objects(), object, judge) else {
+            return result;
+        };
+        is_refused.set(true);
+        match image {
+            Ok(image) => frame.set_keeps_changes(image == Image::WithoutOpaqueParts),
+            Err(reason) => runner.host().fail_undo(py, reason.value(py))?,
+        }
+        Err(in_place_of(py, result, error))
+    };
+    let result =
+        undo::with_savepoint(py, runner, Owner::Indexes, with_indexes, |_| is_refused.get());
+    // The undo may have loaded the object from a pickle.
+    if is_refused.get()
+        && let Some(instance) = object.instance(py)
+    {
+        index_entries::follow_copy(runner.objects(), object, &instance)?;
+    }
+    result
+}
+
+fn judge(py: Python<'_>, runner: &Runner, index: &Index, finding: Finding) -> PyResult<()> {
+    let Finding::NewParent(parent) = finding else {
+        return Err(index_entries::duplicate(py, index)?);
+    };
+    if !runner.objects().exists(&parent) || runner.removals().contains(&parent) {
+        return Err(references::missing(py, index, &parent));
+    }
+    Ok(())
+}
+
+/// Saves the open items at the end of the outermost method, while that can still be undone.
+pub(super) fn end_atomic(
+    py: Python<'_>,
+    runner: &Runner,
+    object: &Object,
+    atomicity: Atomicity,
+) -> PyResult<()> {
+    let frames = runner.frames();
+    if atomicity != Atomicity::Plain {
+        unused_items::take_all_out(py, runner, &object.key, b"")?;
+    }
+    let open = match atomicity {
+        Atomicity::Plain => None,
+        Atomicity::Wrapped => frames.open_items(py, &object.key),
+        Atomicity::Whole => {
+            frames.replace_open_items(&object.key, None).map(|it| it.into_bound(py))
+        }
+    };
+    match open {
+        Some(open) => write_back(runner, object, &open),
+        None => Ok(()),
+    }
+}
+
+/// Saves the open items after a method has ended with this result. Returns the result of its call.
+fn save_items<T>(
+    py: Python<'_>,
+    runner: &Runner,
+    object: &Object,
+    result: PyResult<T>,
+) -> PyResult<T> {
+    unused_items::take_all_out(py, runner, &object.key, b"")?;
+    let Some(open) = runner.frames().replace_open_items(&object.key, None) else { return result };
+    let Err(error) = write_back(runner, object, open.bind(py)) else { return result };
+    // The other changes stay, so the calls that it has taken from a queue must be woken.
+    if let Err(signal) = &result
+        && Signal::of(py, signal) == Signal::Wake
+    {
+        runner.host().unblock(py, signal.value(py))?;
+    }
+    Err(in_place_of(py, result, partly_run::unsendable(py, runner, error)))
+}
+
+/// Returns the exception of a method whose end has failed. A hook's refusal of a removal must stay one.
+fn in_place_of<T>(py: Python<'_>, result: PyResult<T>, error: PyErr) -> PyErr {
+    match result {
+        Ok(_) => {}
+        Err(refusal) if refusal.value(py).is_exact_instance_of::<RefusedError>() => {
+            refusal.set_cause(py, Some(error));
+            return refusal;
+        }
+        Err(earlier) => error.set_cause(py, Some(earlier)),
+    }
+    error
+}

@@ -1,0 +1,79 @@
+//! Runs the calls of a transaction within one savepoint.
+//!
+//! They share a time limit. Their random numbers continue, so equal calls get different ones.
+
+use concoord_protocol::call::Outcome;
+use concoord_protocol::message::{HostedStep, MethodCall};
+use concoord_protocol::operation::Operation;
+use concoord_protocol::transaction;
+use pyo3::prelude::*;
+
+use super::client_call::ClientCall;
+use crate::base::classes::Key;
+use crate::base::frames::Mode;
+use crate::python::codec::Codec;
+use crate::runner::duties::Kind;
+use crate::runner::savepoints::Owner;
+use crate::runner::steps::{self, Seed};
+use crate::runner::unit::{Access, Reply};
+use crate::runner::{Runner, undo};
+
+/// Runs a transaction whose objects have no late timers or hooks.
+pub(crate) fn run(
+    py: Python<'_>,
+    runner: &Runner,
+    codec: &dyn Codec,
+    step: &HostedStep,
+) -> PyResult<Outcome> {
+    // Those timers and hooks have had seeds of their own.
+    steps::reseed(py, runner, &Seed::Step(step))?;
+    let run_all = || {
+        transaction::run(step.parts(), |part| {
+            let call = part.call().expect("a transaction contains calls of a client");
+            let reply = run_call(&ClientCall { py, runner, codec, call }, part);
+            Ok((&*call.method, reply.into_outcome()))
+        })
+    };
+    let has_failed = |outcome: &PyResult<_>| !matches!(outcome, Ok(Outcome::Returned(_)));
+    undo::with_savepoint(py, runner, Owner::Transaction, run_all, has_failed)
+}
+
+fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
+    let ClientCall { py, runner, call, .. } = *client_call;
+    let key = prepare(py, runner, call);
+    let is_read =
+        key.as_ref().is_ok_and(|key| key.class.has_public_read(client_call.py, &call.method));
+    runner.notes().begin_part(call, is_read);
+    let reply = match key {
+        Ok(key) => {
+            let access = access(client_call, &key);
+            client_call.run_as(Kind::TransactionCall, part, &key, access)
+        }
+        Err(error) => client_call.fail(error.into()),
+    };
+    runner.notes().end_part(reply.outcome());
+    reply
+}
+
+/// Ends the call before this one, and returns the key of this one's object.
+fn prepare(py: Python<'_>, runner: &Runner, call: &MethodCall) -> PyResult<Key> {
+    runner.activity().mark_call(call);
+    let key = runner.objects().classes().key(&call.object)?;
+    steps::between_calls(py, runner)?;
+    Ok(key)
+}
+
+/// A read counts as no change, and needs no before image. Nor does the creation of an object that exists.
+fn access(client_call: &ClientCall<'_, '_>, key: &Key) -> Access {
+    let ClientCall { py, runner, call, .. } = *client_call;
+    let objects = runner.objects();
+    if key.class.has_public_read(client_call.py, &call.method) {
+        // All replicas load the object, even if the call is then refused.
+        objects.find(py, key);
+        return Access::Only(Mode::Read);
+    }
+    if call.method == Operation::Create.method() && objects.exists(key) {
+        return Access::Only(Mode::Change(objects.find(py, key)));
+    }
+    client_call.access(key)
+}

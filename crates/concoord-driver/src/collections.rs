@@ -1,0 +1,7 @@
+//! Gives Python the records behind a `SortedDict` or an index, while a method runs.
+//!
+//! `items` reads and writes single items of a `SortedDict`. `record_range` reads items, or the entries
+//! of an index, in the order of their keys.
+
+pub(crate) mod items;
+pub(crate) mod record_range;

@@ -1,0 +1,328 @@
+//! Runs the steps that the replica asks for. The [crate](crate) explains steps and units.
+
+use std::sync::Arc;
+
+use concoord_protocol::call::{ObjectName, Outcome, Refusal};
+use concoord_protocol::message::{HostedCall, HostedStep, MethodCall, StepProgress};
+use concoord_protocol::operation::Operation;
+use foldhash::HashSet;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use crate::background::cascades::Cascades;
+use crate::background::maintenance::Maintenance;
+use crate::background::session_ends::SessionEnds;
+use crate::background::timer_calls;
+use crate::background::timers::Timers;
+use crate::background::version2::Version2;
+use crate::base::activity::Activity;
+use crate::base::classes::Key;
+use crate::calls::client_call::ClientCall;
+use crate::calls::functions::Running;
+use crate::calls::transactions;
+use crate::objects::records::Records;
+use crate::objects::saver::{Saver, Unsaved};
+use crate::objects::table::Objects;
+use crate::objects::{freeing, index_entries, mappings, references};
+use crate::operations::queries;
+use crate::python::codec::{Codec, DONE, Failure};
+use crate::python::host::{Adopted, Host, Rules};
+use crate::runner::Runner;
+use crate::runner::steps::{self, Seed, Step};
+use crate::runner::unit::Reply;
+
+/// A log entry.
+#[derive(Clone, Copy)]
+pub(crate) struct Entry {
+    pub(crate) index: u64,
+    pub(crate) time_ms: u64,
+    pub(crate) clock_ms: u64,
+}
+
+pub(crate) struct Driver {
+    runner: Arc<Runner>,
+    timers: Timers,
+    session_ends: SessionEnds,
+    version2: Version2,
+}
+
+impl Driver {
+    /// Starts with the objects in the store.
+    pub(crate) fn open(
+        py: Python<'_>,
+        host: Host,
+        records: Arc<Records>,
+        activity: Arc<Activity>,
+    ) -> PyResult<Self> {
+        let runner = Arc::new(Runner::new(py, host, records, activity)?);
+        let session_ends = SessionEnds::new(Arc::clone(&runner));
+        Ok(Self {
+            timers: Timers::new(Arc::clone(&runner), session_ends.clone()),
+            session_ends,
+            version2: Version2::new(Arc::clone(&runner)),
+            runner,
+        })
+    }
+
+    /// Begins an entry with these steps, or a further part of it. Timers fire with the first part.
+    pub(crate) fn begin_entry(
+        &self,
+        py: Python<'_>,
+        entry: Entry,
+        calls: &[HostedCall],
+    ) -> PyResult<()> {
+        let runner = &self.runner;
+        let first = calls.first();
+        self.fetch(calls);
+        runner.host().begin_entry(py, entry.index, entry.time_ms)?;
+        runner.notes().set_wanted(first.is_some_and(|call| call.wants_notes));
+        runner.context().set_times(entry.clock_ms, entry.time_ms);
+        runner.context().set_first_token(first.map_or(0, |call| call.first_token));
+        if entry.index == self.objects().index() {
+            return Ok(());
+        }
+        self.objects().begin_entry(entry.index);
+        freeing::free_due(self.objects(), self.clock_ms());
+        let is_skipped = first.is_some_and(|call| call.step.is_skipped());
+        if runner.rules().contains_failures {
+            self.version2.reset();
+            self.timers.begin_entry(py, is_skipped)?;
+        } else {
+            self.version2.begin_entry(py, &self.timers, &self.session_ends, is_skipped)?;
+        }
+        Cascades::new(py, runner).begin_new()
+    }
+
+    /// Runs a step, and appends its progress.
+    pub(crate) fn apply(
+        &self,
+        py: Python<'_>,
+        codec: &dyn Codec,
+        call: &HostedCall,
+        to: &mut Vec<StepProgress>,
+    ) -> PyResult<()> {
+        let work = &call.step;
+        let mut step = Step::begin(py, &self.runner, codec, call, to);
+        self.catch_up_guards(py, work)?;
+        step.add_woken()?;
+        let key = called(work).and_then(|object| self.key(object));
+        let mut with_unerased = Vec::new();
+        if let Some(key) = &key {
+            if matches!(work, HostedStep::Delete(_)) {
+                timer_calls::load_for_removal(py, &self.runner, key);
+            }
+            self.catch_up(py, key, call_of(work))?;
+            if call_of(work).method == Operation::Erase.method()
+                && matches!(work, HostedStep::Delete(_))
+            {
+                with_unerased = references::with_unerased_removals(self.objects(), &key.class);
+                self.runner.begin_cascade(key, true);
+                self.runner.objects().headers().erase_below(key);
+            }
+        }
+        step.begin_own_work()?;
+        let reply = if let HostedStep::Query(..) = work {
+            Reply::Ended(self.read(py, codec, work)?)
+        } else if let HostedStep::Transaction(..) = work {
+            self.catch_up_parts(py, work)?;
+            Reply::Ended(transactions::run(py, &self.runner, codec, work)?)
+        } else if work.call().is_some() {
+            self.call(py, codec, work, key)
+        } else {
+            // A lock that fails must not affect other objects. `print` would obey a `SystemExit`.
+            if let Err(error) = self.maintenance(py).run(codec, work, &mut step) {
+                error.display(py);
+            }
+            Reply::Ended(DONE)
+        };
+        self.objects().learn_names(work.method_call());
+        step.end_own_work(&reply)?;
+        if !with_unerased.is_empty() {
+            self.runner.host().warn_of_late_erasure(py, with_unerased)?;
+        }
+        let mut cascades = Cascades::new(py, &self.runner);
+        cascades.begin_new()?;
+        if matches!(work, HostedStep::Fire(_) | HostedStep::Wake) {
+            cascades.resume()?;
+        }
+        step.end(reply)
+    }
+
+    pub(crate) fn begin_reads(
+        &self,
+        py: Python<'_>,
+        time_ms: u64,
+        calls: &[HostedCall],
+    ) -> PyResult<()> {
+        self.fetch(calls);
+        self.runner.host().begin_reads(py, time_ms)
+    }
+
+    /// Runs a query, or a call that is not in the log.
+    pub(crate) fn read(
+        &self,
+        py: Python<'_>,
+        codec: &dyn Codec,
+        step: &HostedStep,
+    ) -> PyResult<Outcome> {
+        let runner = &self.runner;
+        steps::reseed(py, runner, &Seed::Read)?;
+        let outcome = if let HostedStep::Query(call, query) = step {
+            queries::answer(py, runner, codec, &call.object, query).map_err(Failure::Raised)
+        } else if let Some(call) = step.call() {
+            ClientCall { py, runner, codec, call }.read()
+        } else {
+            // The read has crashed earlier workers, or its method is blocked.
+            Err(Failure::Refused(Refusal::ObjectCrashed))
+        };
+        let mut outcome = outcome.unwrap_or_else(|failure| codec.failure(py, failure));
+        steps::add_warnings(py, runner, codec, &mut outcome)?;
+        self.objects().learn_names(step.method_call());
+        Ok(outcome)
+    }
+
+    pub(crate) fn end_request(&self, py: Python<'_>) -> PyResult<()> {
+        self.runner.notes().set_wanted(false);
+        self.runner.host().end_request(py)
+    }
+
+    /// Begins a checkpoint: see [`Saver::begin`].
+    pub(crate) fn save(&self, py: Python<'_>, saver: &mut Saver) -> PyResult<Result<(), Unsaved>> {
+        let runner = &self.runner;
+        saver.begin(py, runner.objects(), runner.activity(), runner.rules(), self.clock_ms())
+    }
+
+    /// Takes over an object that has no record yet, with the mappings that were created for it.
+    pub(crate) fn adopt(&self, py: Python<'_>, adopted: Adopted<'_>) -> PyResult<()> {
+        let Adopted { class_name, name, unstored } = adopted;
+        let objects = self.objects();
+        let key = Key::new(objects.classes().named(&class_name)?, &name);
+        let object = objects.adopt(&key, &unstored.contents)?;
+        mappings::adopt(objects, &object, &unstored.mappings, 1)?;
+        drop(unstored);
+        // Version 1 has checked no keys. An object with an invalid one is left out.
+        if let Err(error) = index_entries::update(py, objects, &object, |_, _| Ok(())) {
+            error.display(py);
+        }
+        let Some(method) = &key.class.lost_hook_replacement else { return Ok(()) };
+        timer_calls::call_hook(&self.runner, &key, method, PyTuple::empty(py), None)
+    }
+
+    pub(crate) fn objects(&self) -> &Objects {
+        self.runner.objects()
+    }
+
+    /// Returns what the functions of `concoord` must use while this driver runs.
+    pub(crate) fn running(&self) -> Running {
+        Running::new(Arc::clone(&self.runner))
+    }
+
+    pub(crate) fn set_rules(&self, rules: Rules) {
+        self.objects().set_rules(rules);
+    }
+
+    /// Returns the log time of the last entry.
+    fn clock_ms(&self) -> u64 {
+        self.runner.context().clock_ms()
+    }
+
+    /// Returns the log time at which the next entry is needed.
+    pub(crate) fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
+        let objects = self.objects();
+        if objects.headers().find_cascade(objects.classes(), |_| true).is_some() {
+            return Ok(Some(self.clock_ms() + 1));
+        }
+        let frees_at = objects.headers().next_free_at_ms();
+        let frees_at = frees_at.map(|due| due.max(self.clock_ms() + 1));
+        Ok([self.timers.wake_at(py)?, frees_at].into_iter().flatten().min())
+    }
+
+    /// Runs the call of a client. `key` is that of its object, if that is known already.
+    fn call(
+        &self,
+        py: Python<'_>,
+        codec: &dyn Codec,
+        work: &HostedStep,
+        key: Option<Key>,
+    ) -> Reply {
+        let call = call_of(work);
+        let client_call = ClientCall { py, runner: &self.runner, codec, call };
+        match key.map_or_else(|| self.objects().classes().key(&call.object), Ok) {
+            Ok(key) => client_call.run(work, &key),
+            Err(error) => client_call.fail(error.into()),
+        }
+    }
+
+    /// Runs the timers and hooks of an object that are late, before a call sees it.
+    fn catch_up(&self, py: Python<'_>, key: &Key, call: &MethodCall) -> PyResult<()> {
+        self.runner.activity().mark_call(call);
+        self.timers.fire_overdue(py, key)?;
+        self.session_ends.call_lost_hook(py, key)
+    }
+
+    /// Catches up on all objects of a transaction before it begins. Late timers and hooks must not be
+    /// undone, or see half a transaction.
+    fn catch_up_parts(&self, py: Python<'_>, transaction: &HostedStep) -> PyResult<()> {
+        let mut seen = HashSet::default();
+        for part in transaction.parts() {
+            if let Some(key) = called(part).and_then(|object| self.key(object))
+                && seen.insert(key.clone())
+            {
+                self.catch_up(py, &key, call_of(part))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs all that is overdue at the objects that guard a step, since that may end their leases.
+    fn catch_up_guards(&self, py: Python<'_>, step: &HostedStep) -> PyResult<()> {
+        for part in step.parts() {
+            let Some(key) = guarding(part).and_then(|object| self.key(object)) else { continue };
+            self.runner.activity().mark_call(call_of(part));
+            self.session_ends.release_ended(py, &key)?;
+            self.timers.fire_all_due(py, &key)?;
+            self.session_ends.call_lost_hook(py, &key)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the records of the objects of these calls together, and those that their arguments name.
+    fn fetch(&self, calls: &[HostedCall]) {
+        let steps = || calls.iter().flat_map(|call| call.step.parts());
+        let mut names: Vec<_> =
+            steps().filter_map(called).chain(steps().filter_map(guarding)).collect();
+        // `==` calls `memcmp` even for an empty name, which is slow with AVX-512.
+        names.dedup_by(|next, last| {
+            next.name.bytes().eq(last.name.bytes()) && next.class == last.class
+        });
+        let named = self.objects().named().predict(steps().filter_map(HostedStep::method_call));
+        if names.len() + named.len() > 1 {
+            // An answer of the store has a limited size, so the guesses come last.
+            let called = names.into_iter().filter_map(|name| self.key(name));
+            self.objects().fetch(&Vec::from_iter(called.chain(named)));
+        }
+    }
+
+    /// Returns `None` if the class is not hosted.
+    fn key(&self, object: &ObjectName) -> Option<Key> {
+        self.objects().classes().key(object).ok()
+    }
+
+    fn maintenance<'py>(&self, py: Python<'py>) -> Maintenance<'_, 'py> {
+        let Self { runner, timers, session_ends, version2 } = self;
+        Maintenance { py, runner, timers, session_ends, version2 }
+    }
+}
+
+/// Returns the object that a client calls.
+pub(crate) fn called(step: &HostedStep) -> Option<&ObjectName> {
+    step.method_call().map(|call| &call.object)
+}
+
+fn guarding(step: &HostedStep) -> Option<&ObjectName> {
+    step.call()?.guard.as_ref().map(|guard| &guard.object)
+}
+
+const fn call_of(step: &HostedStep) -> &MethodCall {
+    step.call().expect("the step is the call of a client")
+}

@@ -1,0 +1,312 @@
+//! Keeps the indexes that a class declares in step with its objects.
+//!
+//! Each object remembers the sort keys of its entries. So these are found again, whatever has become of
+//! its attributes.
+
+use bytes::Bytes;
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use super::pairs::{self, Pair};
+use super::table::Objects;
+use super::{key_kinds, keys, references};
+use crate::base::classes::{Class, Index, Key};
+use crate::base::object::Object;
+use crate::formats::sort_key;
+use crate::python::errors::{DuplicateError, exception, exit_if_out_of_memory};
+use crate::python::host::Any;
+
+/// What the caller of [`update`] must judge.
+pub(crate) enum Finding {
+    /// Another object has the same key in a unique index. This is the common beginning of their entries.
+    TakenKey(Bytes),
+    /// The object now names this one.
+    NewParent(Key),
+}
+
+/// Gives an object the entries that its attributes call for, unless `judge` refuses a finding.
+pub(crate) fn update(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    mut judge: impl FnMut(&Index, Finding) -> PyResult<()>,
+) -> PyResult<()> {
+    let Some(instance) = object.instance(py) else { return Ok(()) };
+    let class = &object.key.class;
+    for index in &class.indexes {
+        let Some(change) = Change::to(object, index, Entry::all_of(index, &instance)?) else {
+            continue;
+        };
+        for new in change.added() {
+            if let Some(common) = taken_key(objects, &object.key, index, new) {
+                if has_only_moved(objects, &change, new) {
+                    index.python.warn_of_shared_key(py)?;
+                } else {
+                    judge(index, Finding::TakenKey(common))?;
+                }
+            }
+            if index.reference.is_some()
+                && !change.had_first_value(new)
+                && let Some(parent) = references::parent(objects, index, &new.values)?
+            {
+                judge(index, Finding::NewParent(parent))?;
+            }
+        }
+        change.delete_old(objects);
+        for new in change.added() {
+            if !change.old.iter().any(|old| sort_key::has_kinds_of(old, &new.sort_key)) {
+                warn_of_kind(objects, class, index, new)?;
+            }
+        }
+        change.add_new(objects)?;
+    }
+    Ok(())
+}
+
+/// Whether the entries of an object are those of this copy of it, or need not be.
+pub(crate) fn agree(objects: &Objects, object: &Object, copy: &Any<'_>) -> bool {
+    let mut indexes = object.key.class.indexes.iter();
+    !objects.rules().indexes_copies
+        || indexes.all(|index| Change::to(object, index, Entry::valid(index, copy)).is_none())
+}
+
+/// Gives an object the entries of the copy that takes its place. Its class has made that copy while it
+/// was loaded, so no call could be refused: an invalid key is left out, and a taken one is shared.
+pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) -> PyResult<()> {
+    let py = copy.py();
+    let key = &object.key;
+    if !objects.rules().indexes_copies {
+        return Ok(());
+    }
+    for index in &key.class.indexes {
+        let Some(change) = Change::to(object, index, Entry::valid(index, copy)) else { continue };
+        if change.added().any(|new| taken_key(objects, key, index, new).is_some()) {
+            let text = format!(
+                "{} is loaded with a key that another object has in the unique index {}: store \
+                 the attributes of that index unchanged",
+                key.described(py),
+                index.python.0
+            );
+            objects.host().warn(py, &text)?;
+        }
+        change.delete_old(objects);
+        change.add_new(objects)?;
+    }
+    Ok(())
+}
+
+/// Fails if other objects have keys of unique indexes that this instance would need in the place of the
+/// object's. The error lists their names as `owners`.
+pub(crate) fn check_free(objects: &Objects, object: &Object, instance: &Any<'_>) -> PyResult<()> {
+    let py = instance.py();
+    let class = &object.key.class;
+    let mut first_taken = None;
+    let mut owners = Vec::new();
+    for index in &class.indexes {
+        let Some(change) = Change::to(object, index, Entry::all_of(index, instance)?) else {
+            continue;
+        };
+        for new in change.added() {
+            if let Some(common) = taken_key(objects, &object.key, index, new)
+                && !has_only_moved(objects, &change, new)
+            {
+                first_taken.get_or_insert(index);
+                owners.extend(names(objects, class, &common, 1));
+            }
+        }
+    }
+    let Some(index) = first_taken else { return Ok(()) };
+    let error = duplicate(py, index)?;
+    error.value(py).setattr("owners", owners)?;
+    Err(error)
+}
+
+/// Returns the error for a key that another object has.
+pub(crate) fn duplicate(py: Python<'_>, index: &Index) -> PyResult<PyErr> {
+    let error =
+        DuplicateError::new_err(format!("another object has this key in {}", index.python.0));
+    error.value(py).setattr("index", &index.name)?;
+    Ok(error)
+}
+
+/// Deletes all entries of an object.
+pub(crate) fn delete(objects: &Objects, object: &Object) {
+    for index in &object.key.class.indexes {
+        if let Some(change) = Change::to(object, index, Vec::new()) {
+            change.delete_old(objects);
+        }
+    }
+}
+
+/// Returns the first names of the objects whose entries differ only in those names.
+pub(crate) fn names(objects: &Objects, class: &Class, common: &[u8], count: usize) -> Vec<String> {
+    let found = objects.records().keys(&class.name, common, b"", count);
+    found.iter().map(|key| String::from_utf8_lossy(&key.slice(common.len()..)).into()).collect()
+}
+
+/// What an index says about an object.
+struct Entry<'py> {
+    values: Bound<'py, PyTuple>,
+    sort_key: Vec<u8>,
+}
+
+impl<'py> Entry<'py> {
+    /// Returns the entries of an instance in order. Of equal keys, the first one counts.
+    fn all_of(index: &Index, instance: &Any<'py>) -> PyResult<Vec<Self>> {
+        let mut entries = Vec::new();
+        for values in index.python.read(instance.py(), instance)? {
+            entries.push(Self { sort_key: sort_key_in(index, &values)?, values });
+        }
+        entries.sort_by(|one, other| one.sort_key.cmp(&other.sort_key));
+        entries.dedup_by(|one, other| one.sort_key == other.sort_key);
+        Ok(entries)
+    }
+
+    /// Returns none if a key is invalid.
+    fn valid(index: &Index, instance: &Any<'py>) -> Vec<Self> {
+        let entries = Self::all_of(index, instance);
+        entries.inspect_err(|error| exit_if_out_of_memory(instance.py(), error)).unwrap_or_default()
+    }
+}
+
+/// The entries that an object has in an index, and those that it must have. Both are in order.
+struct Change<'a, 'py> {
+    object: &'a Object,
+    index: &'a Index,
+    old: Vec<Vec<u8>>,
+    new: Vec<Entry<'py>>,
+}
+
+impl<'a, 'py> Change<'a, 'py> {
+    /// Returns `None` if the object has just these entries.
+    fn to(object: &'a Object, index: &'a Index, new: Vec<Entry<'py>>) -> Option<Self> {
+        let joined = joined_keys(&new);
+        let name = &index.name;
+        let old = object.with_extra_records(|extra| {
+            let listed = extra.index_keys(name);
+            if listed == joined { None } else { Some(listed.to_vec()) }
+        })?;
+        let old = sort_key::chunks(&old, index.attribute_count).map(<[u8]>::to_vec).collect();
+        Some(Self { object, index, old, new })
+    }
+
+    fn added(&self) -> impl Iterator<Item = &Entry<'py>> {
+        self.new.iter().filter(|new| self.old.binary_search(&new.sort_key).is_err())
+    }
+
+    fn had_first_value(&self, entry: &Entry<'_>) -> bool {
+        let first = sort_key::chunks(&entry.sort_key, 1).next().unwrap_or_default();
+        let next = self.old.partition_point(|old| **old < *first);
+        self.old.get(next).is_some_and(|old| old.starts_with(first))
+    }
+
+    fn record_key(&self, sort_key: &[u8]) -> Bytes {
+        keys::index_entry(&self.index.name, sort_key, &self.object.key.name)
+    }
+
+    fn delete_old(&self, objects: &Objects) {
+        let mut kept = Vec::new();
+        for old in &self.old {
+            if self.new.binary_search_by(|new| new.sort_key.cmp(old)).is_ok() {
+                kept.extend_from_slice(old);
+            } else {
+                objects.delete_record(&self.object.key.class, self.record_key(old));
+            }
+        }
+        self.set_listed(kept);
+    }
+
+    fn add_new(&self, objects: &Objects) -> PyResult<()> {
+        let owner = &self.object.key;
+        // All that may fail comes first.
+        let mut records = Vec::new();
+        for Entry { values, sort_key } in self.added() {
+            let pair = (&*owner.name, values).into_bound_py_any(values.py())?;
+            records.push((self.record_key(sort_key), Pair::new(objects, &pair)?.dump(owner)?));
+        }
+        for (key, record) in records {
+            objects.add_record(&owner.class, key, 0, record);
+        }
+        self.set_listed(joined_keys(&self.new));
+        Ok(())
+    }
+
+    fn set_listed(&self, sort_keys: Vec<u8>) {
+        let index = &self.index.name;
+        self.object.with_extra_records(|extra| extra.set_index_keys(index, sort_keys));
+    }
+}
+
+fn joined_keys(entries: &[Entry<'_>]) -> Vec<u8> {
+    let mut joined = Vec::new();
+    for entry in entries {
+        joined.extend_from_slice(&entry.sort_key);
+    }
+    joined
+}
+
+/// Returns the common beginning of the entries, if a unique index has this key already.
+fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> Option<Bytes> {
+    if !index.is_unique {
+        return None;
+    }
+    let common = keys::index_entry(&index.name, &entry.sort_key, "");
+    if !names(objects, &key.class, &common, 1).is_empty() {
+        return Some(common);
+    }
+    if !sort_key::may_have_zone(&entry.sort_key) {
+        return None;
+    }
+    // Another object may have got the same local time under older rules of the zone.
+    let py = entry.values.py();
+    let earlier = index.python.earlier_sort_keys(py, &entry.values);
+    let earlier = earlier.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()?;
+    earlier.iter().find_map(|old| {
+        let common = keys::index_entry(&index.name, old, "");
+        let owner = names(objects, &key.class, &common, 1).pop().filter(|it| **it != *key.name)?;
+        let stored = keys::index_entry(&index.name, old, &owner);
+        if sort_key_now(py, objects, key, stored)? == entry.sort_key { Some(common) } else { None }
+    })
+}
+
+/// Returns the sort key that the values of a stored entry have under the present rules of their zones.
+fn sort_key_now(py: Python<'_>, objects: &Objects, key: &Key, stored: Bytes) -> Option<Vec<u8>> {
+    let record = objects.records().get(&key.class, stored)?;
+    let pair = pairs::load(py, objects, key, &record.value).ok()?;
+    sort_key::joined(pair.get_item(1).ok()?.cast::<PyTuple>().ok()?).ok()
+}
+
+/// Warns the caller of a method if its new key is of another kind than those in the index.
+fn warn_of_kind(objects: &Objects, class: &Class, index: &Index, new: &Entry<'_>) -> PyResult<()> {
+    if !objects.rules().warns_callers || objects.frames().count() == 0 {
+        return Ok(());
+    }
+    let prefix = keys::index_entry(&index.name, b"", "");
+    match key_kinds::clash(objects, class, &prefix, &new.sort_key) {
+        Some(clash) => index.python.warn_of(new.values.py(), clash),
+        None => Ok(()),
+    }
+}
+
+/// Whether a stored entry has the same values as the new one. Then no method has changed them: the
+/// host has new rules for the zone of a `datetime`.
+fn has_only_moved(objects: &Objects, change: &Change<'_, '_>, new: &Entry<'_>) -> bool {
+    if !objects.rules().survives_zone_changes || !sort_key::may_have_zone(&new.sort_key) {
+        return false;
+    }
+    change.old.iter().any(|old| {
+        let now =
+            sort_key_now(new.values.py(), objects, &change.object.key, change.record_key(old));
+        now.as_ref() == Some(&new.sort_key)
+    })
+}
+
+/// Returns the sort key for the values of an object. An error names the index.
+fn sort_key_in(index: &Index, values: &Bound<'_, PyTuple>) -> PyResult<Vec<u8>> {
+    let py = values.py();
+    match sort_key::joined(values) {
+        Ok(key) => Ok(key),
+        Err(error) => Err(PyErr::from_value(index.python.refusal(py, &exception(py, &error))?)),
+    }
+}

@@ -1,0 +1,461 @@
+//! Runs a search on the keys of an index. It reads no record, and Python gets only the keys of a page.
+//!
+//! A search has *ranges*, whose prefixes are the values of the first attributes. The ranges are merged by
+//! the *rest* of each key: the further attributes, and the name. Equal rests are one object, and count once.
+//!
+//! What counts as visited depends on no cache, so all replicas refuse the same searches.
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+use bytes::{Buf, Bytes};
+use concoord_store::KeyRange;
+use foldhash::HashSet;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+
+use super::keys;
+use super::records::Records;
+use crate::base::classes::{Class, Index};
+use crate::formats::sort_key;
+use crate::python::errors::{TooLargeError, grouped};
+
+/// A request may skip, merge and test so many keys.
+const VISITED_MAX: usize = 250_000;
+
+/// Keys are read and tested in ever larger batches, up to this size.
+const BATCH_MAX: usize = 1024;
+
+/// A batch looks up at most so many keys for a filter.
+const LOOKUPS_MAX: usize = 16_384;
+
+/// A filter with more values lists its objects, unless that would cost more than the lookups.
+const FEW_VALUES: usize = 8;
+
+/// No sort key and no name begins with this byte.
+const END: &[u8] = &[u8::MAX];
+
+/// See `Plan` in `_host/runtime/search_plans.py`.
+#[derive(FromPyObject)]
+pub(crate) struct Plan {
+    index_name: String,
+    ranges: Vec<Range>,
+    filters: Vec<Filter>,
+    given_count: usize,
+    may_repeat: bool,
+    is_reverse: bool,
+    is_distinct: bool,
+    after: Option<PyBackedBytes>,
+}
+
+#[derive(FromPyObject)]
+struct Range {
+    prefix: PyBackedBytes,
+    start: PyBackedBytes,
+    stop: PyBackedBytes,
+}
+
+#[derive(FromPyObject)]
+struct Filter {
+    index_name: String,
+    prefixes: Vec<PyBackedBytes>,
+    positions: Option<Vec<usize>>,
+}
+
+/// The first rows of a search.
+#[derive(Default)]
+pub(crate) struct Counted {
+    pub(crate) count: usize,
+    /// The key after which more may follow.
+    pub(crate) next: Option<Bytes>,
+}
+
+/// Why a merge has ended.
+enum End {
+    /// It has the wanted rows, or all.
+    Complete,
+    /// It may visit no keys after this one.
+    Limit(Bytes),
+}
+
+/// One request.
+pub(crate) struct Search<'a> {
+    records: &'a Records,
+    class: &'a Class,
+    index: &'a Index,
+    plan: &'a Plan,
+    /// What is left of each range.
+    sources: Vec<Source>,
+    visited: usize,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(records: &'a Records, class: &'a Class, plan: &'a Plan) -> PyResult<Self> {
+        let index = class.index(&plan.index_name)?;
+        let passed = plan.after.as_ref().map(|after| plan.passed_rest(after)).transpose()?;
+        let mut sources = Vec::new();
+        for Range { prefix, start, stop } in &plan.ranges {
+            let prefix = keys::index_entry(&index.name, prefix, "");
+            let key = |rest: &[u8]| Bytes::from([&prefix, rest].concat());
+            let mut range =
+                KeyRange { start: key(start), stop: key(stop), is_reverse: plan.is_reverse };
+            if let Some(passed) = &passed {
+                range.continue_after(&key(passed));
+            }
+            sources.push(Source { prefix, range });
+        }
+        Ok(Self { records, class, index, plan, sources, visited: 0 })
+    }
+
+    /// Returns the keys of at most `count` rows, after the first `offset`.
+    pub(crate) fn rows(mut self, offset: usize, count: usize) -> PyResult<Vec<Bytes>> {
+        let table = &self.class.name;
+        if let [Source { range, .. }] = &mut *self.sources
+            && self.plan.takes_each_key()
+        {
+            if let Some(last) = self.records.skip(table, range, offset).last {
+                range.continue_after(&last);
+            }
+            return Ok(self.records.keys_in(table, range, count));
+        }
+        let mut rows = Vec::new();
+        let mut position = 0;
+        let end = self.merge(offset + count, |key| {
+            if position >= offset {
+                rows.push(key);
+            }
+            position += 1;
+        })?;
+        if let End::Limit(_) = end { Err(too_many()) } else { Ok(rows) }
+    }
+
+    /// Counts at most `count` rows. It also ends at the limit of visited keys.
+    pub(crate) fn count(mut self, count: usize) -> PyResult<Counted> {
+        let table = &self.class.name;
+        if self.plan.takes_each_key() && !self.plan.may_repeat {
+            let mut total = 0;
+            for Source { range, .. } in &self.sources {
+                total += self.records.skip(table, range, count + 1 - total).count;
+            }
+            if total <= count {
+                return Ok(Counted { count: total, next: None });
+            }
+            if let [Source { range, .. }] = &*self.sources {
+                return Ok(Counted { count, next: self.records.skip(table, range, count).last });
+            }
+        }
+        let mut counted = Counted::default();
+        let mut last = None;
+        let end = self.merge(count + 1, |key| {
+            if counted.count == count {
+                counted.next = last.take();
+            } else {
+                counted.count += 1;
+                last = Some(key);
+            }
+        })?;
+        if let End::Limit(visited) = end {
+            counted.next = Some(visited);
+        }
+        Ok(counted)
+    }
+
+    /// Passes the keys of the first rows to `take`.
+    fn merge(&mut self, mut wanted: usize, mut take: impl FnMut(Bytes)) -> PyResult<End> {
+        let plan = self.plan;
+        let tests = plan.filters.iter().map(|filter| self.prepare(filter, wanted));
+        let tests = tests.collect::<PyResult<Vec<_>>>()?;
+        let lookups = tests.iter().map(Test::lookups).max().unwrap_or(1);
+        let size_max = BATCH_MAX.min(LOOKUPS_MAX / lookups.max(1)).max(1);
+        let first_size = if plan.is_distinct { 1 } else { wanted / self.sources.len().max(1) + 1 };
+        let sources = std::mem::take(&mut self.sources);
+        let mut merger = Merger::new(self.records, &self.class.name, sources, first_size);
+        let mut last: Option<Bytes> = None;
+        let mut least_size = 1;
+        while wanted > 0 {
+            let size =
+                size_max.min(if plan.is_distinct { least_size } else { least_size.max(wanted) });
+            let mut batch = Vec::from_iter(merger.by_ref().take(size));
+            let Some(last_visited) = batch.last().map(|it| it.key.clone()) else { break };
+            self.visited += batch.len();
+            for test in &tests {
+                batch = self.keep_passing(test, batch);
+            }
+            if batch.is_empty() {
+                least_size = 4 * size;
+            }
+            for entry in batch {
+                let identity = entry.key.slice_ref(plan.identity(entry.rest()));
+                if wanted > 0 && last.as_ref() != Some(&identity) {
+                    last = Some(identity);
+                    wanted -= 1;
+                    take(entry.key);
+                }
+            }
+            if plan.is_distinct
+                && let Some(value) = &last
+            {
+                self.visited += merger.pass(value, &plan.past(value));
+            }
+            if wanted > 0 && self.visited > VISITED_MAX {
+                return Ok(End::Limit(last_visited));
+            }
+        }
+        Ok(End::Complete)
+    }
+
+    /// Counts the keys of all ranges, but no more than `most`.
+    fn keys_up_to(&self, most: usize) -> usize {
+        let mut total = 0;
+        for Source { range, .. } in &self.sources {
+            if total < most {
+                total += self.records.skip(&self.class.name, range, most - total).count;
+            }
+        }
+        total
+    }
+
+    fn prepare(&mut self, filter: &'a Filter, wanted: usize) -> PyResult<Test<'a>> {
+        let index = self.class.index(&filter.index_name)?;
+        let range_of =
+            |prefix: &[u8]| KeyRange::with_prefix(&keys::index_entry(&index.name, prefix, ""), b"");
+        let is_large = || {
+            let lookups = self.keys_up_to(wanted) * filter.prefixes.len();
+            let share = VISITED_MAX / 2 / self.plan.filters.len();
+            let mut left = lookups.max(LOOKUPS_MAX).min(share);
+            for prefix in &filter.prefixes {
+                left -= self.records.skip(&self.class.name, &range_of(prefix), left).count;
+            }
+            left == 0
+        };
+        if let Some(positions) = &filter.positions
+            && (filter.prefixes.len() <= FEW_VALUES || is_large())
+        {
+            return Ok(Test::Lookup { index, prefixes: &filter.prefixes, positions });
+        }
+        let mut names = HashSet::default();
+        for prefix in &filter.prefixes {
+            let mut range = range_of(prefix);
+            loop {
+                let page = self.records.keys_in(&self.class.name, &range, BATCH_MAX);
+                self.visited += page.len();
+                if self.visited > VISITED_MAX {
+                    return Err(too_many());
+                }
+                let name_in =
+                    |key: &Bytes| key.slice_ref(keys::split_entry(index, key).name.as_bytes());
+                names.extend(page.iter().map(name_in));
+                let Some(last) = page.get(BATCH_MAX - 1) else { break };
+                range.continue_after(last);
+            }
+        }
+        Ok(Test::Among(names))
+    }
+
+    fn keep_passing(&mut self, test: &Test<'_>, mut batch: Vec<Entry>) -> Vec<Entry> {
+        match test {
+            Test::Among(names) => {
+                batch.retain(|it| {
+                    names.contains(keys::split_entry(self.index, &it.key).name.as_bytes())
+                });
+            }
+            Test::Lookup { index, prefixes, positions } => {
+                let mut wanted = Vec::new();
+                for entry in &batch {
+                    let split = keys::split_entry(self.index, &entry.key);
+                    let values = Vec::from_iter(sort_key::chunks(split.sort_key, 1));
+                    let rest =
+                        Vec::from_iter(positions.iter().filter_map(|at| values.get(*at).copied()))
+                            .concat();
+                    for prefix in *prefixes {
+                        let sort_key = [&**prefix, &rest].concat();
+                        wanted.push(keys::index_entry(&index.name, &sort_key, split.name));
+                    }
+                }
+                self.visited += wanted.len();
+                let found = self.records.has_each(&self.class.name, &wanted);
+                let mut of_entries = found.chunks(prefixes.len().max(1));
+                batch.retain(|_| of_entries.next().is_some_and(|it| it.contains(&true)));
+            }
+        }
+        batch
+    }
+}
+
+impl Plan {
+    const fn takes_each_key(&self) -> bool {
+        self.filters.is_empty() && !self.is_distinct
+    }
+
+    /// Returns the part of a rest that only one row may have.
+    fn identity<'k>(&self, rest: &'k [u8]) -> &'k [u8] {
+        if self.is_distinct { sort_key::chunks(rest, 1).next().unwrap_or(rest) } else { rest }
+    }
+
+    /// Returns the rest after which the rows with other identities follow.
+    fn past(&self, identity: &[u8]) -> Vec<u8> {
+        if self.is_distinct && !self.is_reverse {
+            [identity, END].concat()
+        } else {
+            identity.into()
+        }
+    }
+
+    /// Returns the rest after which a search continues, given the key in its cursor.
+    fn passed_rest(&self, key: &[u8]) -> PyResult<Vec<u8>> {
+        let Some((_, rest)) = sort_key::split(key, self.given_count) else {
+            return Err(PyValueError::new_err("this is no cursor of this search"));
+        };
+        Ok(self.past(self.identity(rest)))
+    }
+}
+
+/// How a filter decides about an entry.
+enum Test<'a> {
+    /// The entry has all further attributes of the other index, and so tells the key there.
+    Lookup { index: &'a Index, prefixes: &'a [PyBackedBytes], positions: &'a [usize] },
+    /// The names that the other index has for those values.
+    Among(HashSet<Bytes>),
+}
+
+impl Test<'_> {
+    /// Returns how many keys it looks up for an entry.
+    const fn lookups(&self) -> usize {
+        if let Self::Lookup { prefixes, .. } = self { prefixes.len() } else { 0 }
+    }
+}
+
+fn too_many() -> PyErr {
+    TooLargeError::new_err(format!(
+        "a search may visit at most {} keys: use after= in place of offset=, and search the index \
+         with the fewest rows, with the others in where=",
+        grouped(VISITED_MAX)
+    ))
+}
+
+struct Source {
+    /// All that precedes the rests of its keys.
+    prefix: Bytes,
+    range: KeyRange,
+}
+
+struct Entry {
+    key: Bytes,
+    prefix_length: usize,
+}
+
+impl Entry {
+    fn rest(&self) -> &[u8] {
+        let mut rest = &*self.key;
+        rest.advance(self.prefix_length);
+        rest
+    }
+}
+
+/// A source that has a next key.
+struct Stream {
+    source: Source,
+    next: Entry,
+    /// The keys that were read after that one, the nearest last.
+    read: Vec<Bytes>,
+    /// How many to read next; 0 at the end of the range.
+    size: usize,
+}
+
+/// The stream whose next key comes first is the greatest.
+impl Ord for Stream {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let ascending = self.next.rest().cmp(other.next.rest());
+        let by_rest = if self.source.range.is_reverse { ascending } else { ascending.reverse() };
+        by_rest.then_with(|| other.source.prefix.cmp(&self.source.prefix))
+    }
+}
+
+impl PartialOrd for Stream {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Stream {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Stream {}
+
+impl Stream {
+    /// Moves to the following key. Returns false if there is none.
+    fn advance(&mut self, records: &Records, table: &str) -> bool {
+        if self.read.is_empty() && self.size > 0 {
+            self.read = records.keys_in(table, &self.source.range, self.size);
+            if let Some(last) = self.read.last() {
+                self.source.range.continue_after(last);
+            }
+            self.size = if self.read.len() < self.size { 0 } else { BATCH_MAX.min(4 * self.size) };
+            self.read.reverse();
+        }
+        let Some(key) = self.read.pop() else { return false };
+        self.next.key = key;
+        true
+    }
+}
+
+/// Yields the keys of several ranges in the order of their rests.
+struct Merger<'a> {
+    records: &'a Records,
+    table: &'a str,
+    streams: BinaryHeap<Stream>,
+}
+
+impl<'a> Merger<'a> {
+    fn new(records: &'a Records, table: &'a str, sources: Vec<Source>, first_size: usize) -> Self {
+        let mut streams = BinaryHeap::with_capacity(sources.len());
+        for source in sources {
+            let next = Entry { key: Bytes::new(), prefix_length: source.prefix.len() };
+            let mut stream =
+                Stream { source, next, read: Vec::new(), size: first_size.min(BATCH_MAX) };
+            if stream.advance(records, table) {
+                streams.push(stream);
+            }
+        }
+        Self { records, table, streams }
+    }
+
+    /// Leaves out the further keys whose rests begin with this value. They end at the rest `past`.
+    /// Returns how many it has visited.
+    fn pass(&mut self, value: &[u8], past: &[u8]) -> usize {
+        let mut visited = 0;
+        while let Some(mut stream) = self.streams.peek_mut()
+            && stream.next.rest().starts_with(value)
+        {
+            visited += 1;
+            if stream.read.is_empty() {
+                let key = [&stream.source.prefix, past].concat();
+                stream.source.range.continue_after(&key);
+                stream.size = stream.size.min(1);
+            }
+            if !stream.advance(self.records, self.table) {
+                PeekMut::pop(stream);
+            }
+        }
+        visited
+    }
+}
+
+impl Iterator for Merger<'_> {
+    type Item = Entry;
+
+    fn next(&mut self) -> Option<Entry> {
+        let mut stream = self.streams.peek_mut()?;
+        let key = stream.next.key.clone();
+        let entry = Entry { key, prefix_length: stream.next.prefix_length };
+        if !stream.advance(self.records, self.table) {
+            PeekMut::pop(stream);
+        }
+        Some(entry)
+    }
+}

@@ -1,0 +1,30 @@
+//! Finds out whether a key is of another kind than the stored ones, such as a number among texts.
+
+use bytes::Bytes;
+use concoord_store::KeyRange;
+
+use super::table::Objects;
+use crate::base::classes::Class;
+use crate::formats::sort_key::{self, Clash};
+
+/// Compares a sort key with those of the records that have this prefix.
+pub(crate) fn clash(objects: &Objects, class: &Class, prefix: &[u8], key: &[u8]) -> Option<Clash> {
+    let first = |start: &[u8], stop: &[u8], is_reverse| {
+        let start = Bytes::from([prefix, start].concat());
+        let stop = Bytes::from([prefix, stop].concat());
+        let found =
+            objects.records().keys_in(&class.name, &KeyRange { start, stop, is_reverse }, 1);
+        found.first().map(|record_key| record_key.slice(prefix.len()..))
+    };
+    let next = first(key, &[u8::MAX], false);
+    if next.as_ref().is_some_and(|next| sort_key::has_kinds_of(next, key)) {
+        return None;
+    }
+    // The prefix itself may be the key of a head.
+    let previous = first(&[0], key, true);
+    if previous.as_ref().is_some_and(|previous| sort_key::has_kinds_of(previous, key)) {
+        return None;
+    }
+    let neighbours = [&previous, &next].into_iter().flatten().map(Bytes::as_ref);
+    sort_key::clash(key, &Vec::from_iter(neighbours))
+}

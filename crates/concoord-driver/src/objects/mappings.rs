@@ -1,0 +1,82 @@
+//! The life of a `SortedDict`, from its creation until its items are freed.
+//!
+//! 1. A mapping belongs to the object in whose method it is created. The value in Python is only a number.
+//! 2. Whenever the object is saved, each mapping with items gets its [head](item_key). One that is no
+//!    longer part of the state is *dropped*. So is one that is cleared, or whose object is removed.
+//! 3. Dropping replaces the head by a tombstone. Later log entries [free](super::freeing) the items.
+
+use concoord_protocol::item_key;
+use pyo3::prelude::*;
+
+use super::keys::DROPPED;
+use super::pairs::Pair;
+use super::table::Objects;
+use crate::base::classes::Key;
+use crate::base::object::Object;
+use crate::formats::extra_records::Mapping;
+use crate::python::host::{Any, Item};
+
+/// Only a migration gives a mapping a number with this bit.
+pub(crate) const MIGRATED_BIT: u64 = 1 << 63;
+
+/// Gives an object the mappings that were created for it in memory. They get numbers from `first` on.
+pub(crate) fn adopt(
+    objects: &Objects,
+    object: &Object,
+    created: &[Any<'_>],
+    first: u64,
+) -> PyResult<()> {
+    let key = &object.key;
+    for (number, value) in (first..).zip(created) {
+        let mut mapping = Mapping::new(number);
+        let head = item_key::head(&key.name, number);
+        for Item { sort_key, pair } in objects.host().take_items(value.py(), value, number)? {
+            let record = Pair::new(objects, &pair)?.dump(key)?;
+            let record_key = [&*head, &sort_key].concat().into();
+            objects.add_record(&key.class, record_key, object.version(), record);
+            mapping.add_item(&sort_key);
+        }
+        object.with_extra_records(|extra| extra.add_mapping(number, mapping));
+    }
+    Ok(())
+}
+
+/// Does step 2 for an object that is about to be saved.
+pub(crate) fn prepare_save(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
+    if !object.has_mappings() {
+        return Ok(());
+    }
+    let key = &object.key;
+    let contents = object.contents(py)?.expect("an object with mappings exists");
+    let mut attributes = key.class.format.find_mappings(py, &key.name, &contents)?;
+    for (number, mut mapping) in object.with_extra_records(|extra| extra.take_mappings()) {
+        let Some(attribute) = attributes.remove(&number) else {
+            drop_one(objects, key, &mapping);
+            continue;
+        };
+        if mapping.length() > 0 && mapping.head() != Some(&attribute) {
+            let head = item_key::head(&key.name, mapping.id()).into();
+            objects.add_record(&key.class, head, 0, attribute.clone().into());
+            mapping.set_head(attribute);
+        }
+        object.with_extra_records(|extra| extra.add_mapping(number, mapping));
+    }
+    Ok(())
+}
+
+pub(crate) fn drop_all(objects: &Objects, object: &Object) {
+    for mapping in object.with_extra_records(|extra| extra.take_mappings()).values() {
+        drop_one(objects, &object.key, mapping);
+    }
+}
+
+pub(crate) fn drop_one(objects: &Objects, Key { class, name }: &Key, mapping: &Mapping) {
+    let head = item_key::head(name, mapping.id());
+    if mapping.length() > 0 {
+        objects.add_record(class, [DROPPED, &head].concat().into(), 0, head.clone().into());
+        objects.headers().set_frees_at_ms(class, Some(0));
+    }
+    if mapping.head().is_some() {
+        objects.delete_record(class, head.into());
+    }
+}

@@ -1,0 +1,55 @@
+//! Loads and writes the record of a plain object. `_host/state/records.py` describes the format, and handles
+//! all other objects.
+
+use bytes::Bytes;
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+
+use crate::base::classes::Key;
+use crate::formats::contents::Contents;
+use crate::pickling::pickles;
+use crate::pickling::plain::Plain;
+use crate::python::host::ObjectWaits;
+
+pub(super) fn load<'py>(
+    py: Python<'py>,
+    plain: Plain<'_>,
+    key: &Key,
+    record: &Bytes,
+) -> PyResult<Bound<'py, Contents>> {
+    if let Some(loaded) = plain.load(py, record)?
+        && let Ok(parts) = loaded.cast::<PyTuple>()
+        && let Ok(instance) = parts.get_item(0)
+        && instance.get_type().is(&key.class.cls)
+    {
+        let state = Some(parts.get_item(1)?).filter(|state| !state.is_none());
+        let waits = state.map(|state| plain.host.waits_from(py, &state)).transpose()?;
+        let contents = Contents {
+            instance: instance.unbind(),
+            waits: waits.map(|waits| waits.0),
+            sessions_seen: parts.get_item(2)?.extract()?,
+            extra_records: parts.iter().nth(3).filter(|it| !it.is_none()).map(Bound::unbind),
+        };
+        return Bound::new(py, contents);
+    }
+    key.class.format.load(py, &key.name, pickles::for_loading(py, record)?)
+}
+
+/// Returns the record of a data-only object. Fails if its class has changed.
+pub(super) fn dump(contents: &Bound<'_, Contents>, plain: Plain<'_>, key: &Key) -> PyResult<Bytes> {
+    let py = contents.py();
+    let Contents { instance, waits, sessions_seen, extra_records } = contents.get();
+    if instance.bind(py).get_type().is(&key.class.cls) {
+        let state = waits.as_ref().map(|it| ObjectWaits(it.clone_ref(py)).state(py)).transpose()?;
+        let parts = match extra_records {
+            Some(extra) => (instance, state, sessions_seen, extra).into_bound_py_any(py)?,
+            None => (instance, state, sessions_seen).into_bound_py_any(py)?,
+        };
+        if let Some(pickled) = plain.dump(&parts)? {
+            return Ok(Bytes::copy_from_slice(&pickled));
+        }
+    }
+    // The buffer of a pickle may be much larger than its contents.
+    Ok(Bytes::copy_from_slice(&key.class.format.dump(py, contents)?))
+}

@@ -1,0 +1,341 @@
+//! The records as a worker sees them: the store, under the changes that it lacks, with a cache.
+
+use std::io::{self, Write};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_os::PolledSocket;
+use concoord_protocol::message::CacheLimit;
+use concoord_store::remote::Remote;
+use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Skipped, Source, Versioned};
+use foldhash::HashMap;
+use postcard::ser_flavors::Size;
+
+use super::keys;
+use super::record_cache::{RecordCache, bytes_of};
+use crate::base::classes::Class;
+use crate::pickling::pickles;
+use crate::python::cells::Exclusive;
+
+const PAGE_KEYS: usize = 4096;
+
+/// Ranges of keys take at most this part of the cache.
+const KEYS_DIVISOR: usize = 8;
+
+/// So many objects of a step are enough to learn from.
+const READ_ALONE_MAX: usize = 16;
+
+/// The store of the replica. `LocalObjects` has none, so all its records are changes.
+struct Store(Option<Remote<PolledSocket>>);
+
+impl Source for Store {
+    fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>> {
+        match &mut self.0 {
+            Some(remote) => remote.get(table, keys),
+            None => Ok(vec![None; keys.len()]),
+        }
+    }
+
+    fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
+        match &mut self.0 {
+            Some(remote) => remote.keys(table, range, count),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    fn has(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<bool>> {
+        match &mut self.0 {
+            Some(remote) => remote.has(table, keys),
+            None => Ok(vec![false; keys.len()]),
+        }
+    }
+}
+
+pub(crate) struct Records(Exclusive<State>);
+
+struct State {
+    overlay: Overlay<Store>,
+    limit: CacheLimit,
+    cache: RecordCache,
+    /// What was read ahead for the running request.
+    fetched: HashMap<RecordId, Option<Versioned>>,
+    /// The objects that were neither in the cache nor read ahead.
+    read_alone: Vec<RecordId>,
+    /// How many savepoints are open.
+    savepoints: usize,
+    /// The changes since the first of them.
+    undo_log: Vec<Change>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct RecordId {
+    pub(super) class: usize,
+    pub(super) key: Bytes,
+}
+
+struct Change {
+    class: Arc<Class>,
+    key: Bytes,
+    replaced: Replaced,
+}
+
+impl Default for Records {
+    /// Returns records without a store.
+    fn default() -> Self {
+        Self(Exclusive::new(State::new(Store(None), CacheLimit::default())))
+    }
+}
+
+impl Records {
+    /// Continues with the store behind this socket.
+    pub(crate) fn connect(&self, socket: UnixStream, limit: CacheLimit) {
+        let store =
+            Store(Some(Remote::new(PolledSocket(socket)).reading_with(pickles::read_answer)));
+        self.0.with(|state| *state = State::new(store, limit));
+    }
+
+    /// Forgets all that is not in the store.
+    pub(super) fn reset(&self) {
+        self.0.with(|state| {
+            state.overlay.reset();
+            state.cache = RecordCache::new(state.limit);
+            state.fetched.clear();
+            state.read_alone.clear();
+        });
+    }
+
+    pub(super) fn cache_limit(&self) -> CacheLimit {
+        self.0.with(|state| state.limit)
+    }
+
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.0.with(|state| state.cache.bytes() + state.overlay.known_bytes())
+    }
+
+    pub(crate) fn get(&self, class: &Class, key: Bytes) -> Option<Versioned> {
+        self.0.with(|state| {
+            if let Some(record) = state.cache.get(class.number, &key) {
+                return Some(record);
+            }
+            let id = RecordId { class: class.number, key };
+            let record = state.fetched.remove(&id).unwrap_or_else(|| {
+                if id.key.starts_with(keys::OBJECT) && state.read_alone.len() < READ_ALONE_MAX {
+                    state.read_alone.push(id.clone());
+                }
+                let mut found = state.read(class, std::slice::from_ref(&id.key));
+                found.pop().flatten()
+            });
+            state.cache.set(class.number, &id.key, record.as_ref());
+            record
+        })
+    }
+
+    /// Reads records ahead, with one request. They stay until [`Records::forget_fetched`].
+    pub(super) fn fetch(&self, class: &Class, mut keys: Vec<Bytes>) {
+        self.0.with(|state| {
+            keys.retain(|key| !state.cache.has(class.number, key));
+            let found = state.read(class, &keys);
+            for (key, record) in keys.into_iter().zip(found) {
+                state.fetched.insert(RecordId { class: class.number, key }, record);
+            }
+        });
+    }
+
+    /// Returns the first objects that were read by themselves since the last call of this.
+    pub(super) fn take_read_alone(&self) -> Vec<RecordId> {
+        self.0.with(|state| std::mem::take(&mut state.read_alone))
+    }
+
+    pub(super) fn forget_fetched(&self) {
+        self.0.with(|state| state.fetched.clear());
+    }
+
+    /// Reads records ahead that may never be used. Only the cache keeps them.
+    pub(crate) fn fill_cache(&self, class: &Class, mut keys: Vec<Bytes>) {
+        self.0.with(|state| {
+            keys.retain(|key| !state.cache.has(class.number, key));
+            if keys.len() < 2 {
+                return;
+            }
+            for (key, record) in keys.iter().zip(state.read(class, &keys)) {
+                state.cache.set(class.number, key, record.as_ref());
+            }
+        });
+    }
+
+    /// Whether there is such a record. This does not read its value.
+    pub(super) fn has(&self, class: &Class, key: &[u8]) -> bool {
+        let is_cached = self.0.with(|state| state.cache.has(class.number, key));
+        is_cached || self.keys(&class.name, key, key, 1) == [key]
+    }
+
+    /// Returns the first keys with a prefix, from `start` on.
+    pub(crate) fn keys(
+        &self,
+        table: &str,
+        prefix: &[u8],
+        start: &[u8],
+        count: usize,
+    ) -> Vec<Bytes> {
+        self.keys_in(table, &KeyRange::with_prefix(prefix, start), count)
+    }
+
+    /// Returns all keys with a prefix that are wanted. It reads them a page at a time.
+    pub(super) fn select_keys(
+        &self,
+        table: &str,
+        prefix: &[u8],
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Bytes> {
+        let mut selected = Vec::new();
+        let mut start = Vec::new();
+        loop {
+            let page = self.keys(table, prefix, &start, PAGE_KEYS);
+            let Some(last) = page.last() else { return selected };
+            start = keys::after(last);
+            selected.extend(page.into_iter().filter(|key| is_wanted(key)));
+        }
+    }
+
+    pub(crate) fn keys_in(&self, table: &str, range: &KeyRange, count: usize) -> Vec<Bytes> {
+        self.0.with(|state| or_exit(state.overlay.keys(table, range, count)))
+    }
+
+    /// See [`Overlay::skip`].
+    pub(crate) fn skip(&self, table: &str, range: &KeyRange, count: usize) -> Skipped {
+        self.0.with(|state| or_exit(state.overlay.skip(table, range, count)))
+    }
+
+    /// Returns for each of these keys whether it has a record, with at most one request.
+    pub(super) fn has_each(&self, table: &str, keys: &[Bytes]) -> Vec<bool> {
+        self.0.with(|state| or_exit(state.overlay.has(table, keys)))
+    }
+
+    /// Returns records as the store has them.
+    pub(crate) fn get_stored(&self, table: &str, keys: &[Bytes]) -> Vec<Option<Versioned>> {
+        self.0.with(|state| {
+            let mut found = Vec::new();
+            while let Some(rest @ [_, ..]) = keys.get(found.len()..) {
+                found.extend(or_exit(state.overlay.source().get(table, rest)));
+            }
+            found
+        })
+    }
+
+    /// Writes or deletes a record. No savepoint undoes that.
+    pub(super) fn set(&self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) {
+        self.0.with(|state| state.set(class, key, version, value));
+    }
+
+    /// Writes or deletes a record, so that a savepoint can undo it.
+    pub(super) fn change(
+        &self,
+        class: &Arc<Class>,
+        key: Bytes,
+        version: u64,
+        value: Option<Bytes>,
+    ) {
+        self.0.with(|state| {
+            let replaced = state.set(class, key.clone(), version, value);
+            if state.savepoints > 0 {
+                state.undo_log.push(Change { class: Arc::clone(class), key, replaced });
+            }
+        });
+    }
+
+    /// Returns the position to which the changes from now on can be undone.
+    pub(crate) fn begin_savepoint(&self) -> usize {
+        self.0.with(|state| {
+            state.savepoints += 1;
+            state.undo_log.len()
+        })
+    }
+
+    pub(crate) fn undo_to(&self, position: usize) {
+        self.0.with(|state| {
+            for Change { class, key, replaced } in state.undo_log.drain(position..).rev() {
+                state.cache.set(class.number, &key, None);
+                state.overlay.undo(&class.name, key, replaced);
+            }
+        });
+    }
+
+    pub(crate) fn end_savepoint(&self) {
+        self.0.with(|state| {
+            state.savepoints -= 1;
+            if state.savepoints == 0 {
+                state.undo_log.clear();
+            }
+        });
+    }
+
+    /// Writes the changes that no checkpoint has taken, one record at a time. Returns their size.
+    pub(crate) fn write_changes(&self, to: impl Write + Send) -> io::Result<usize> {
+        self.0.with(|state| {
+            let changes = state.overlay.changes();
+            postcard::to_io(changes, to).map_err(|_| io::ErrorKind::BrokenPipe)?;
+            postcard::serialize_with_flavor(changes, Size::default()).map_err(io::Error::other)
+        })
+    }
+
+    /// See [`Overlay::patch_to`].
+    pub(crate) fn patch_to(&self, wanted: NamedChanges) -> NamedChanges {
+        self.0.with(|state| or_exit(state.overlay.patch_to(wanted)))
+    }
+
+    /// Gives the changes to the checkpoint with this number.
+    pub(crate) fn hand_over(&self, number: u64) {
+        self.0.with(|state| state.overlay.hand_over(number));
+    }
+
+    /// Leaves the changes of the last checkpoint, which is incomplete, to the next one.
+    pub(super) fn take_back(&self) {
+        self.0.with(|state| state.overlay.take_back());
+    }
+
+    /// Forgets the changes up to a checkpoint that the store has now.
+    pub(crate) fn set_stored(&self, number: u64) {
+        self.0.with(|state| state.overlay.stored(number));
+    }
+
+    pub(super) fn stop_replica(&self, reason: String) -> ! {
+        self.0.with(|state| {
+            let Store(remote) = state.overlay.source();
+            remote.as_mut().expect("only a store has records to load").fail(reason);
+        });
+        std::process::exit(1)
+    }
+}
+
+impl State {
+    fn new(store: Store, limit: CacheLimit) -> Self {
+        Self {
+            overlay: Overlay::new(store).remembering(bytes_of(limit) / KEYS_DIVISOR),
+            limit,
+            cache: RecordCache::new(limit),
+            fetched: HashMap::default(),
+            read_alone: Vec::new(),
+            savepoints: 0,
+            undo_log: Vec::new(),
+        }
+    }
+
+    fn read(&mut self, class: &Class, keys: &[Bytes]) -> Vec<Option<Versioned>> {
+        or_exit(self.overlay.get(&class.name, keys))
+    }
+
+    fn set(&mut self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) -> Replaced {
+        let record = value.map(|value| Versioned { version, value });
+        if !self.fetched.is_empty() {
+            self.fetched.remove(&RecordId { class: class.number, key: key.clone() });
+        }
+        self.cache.set(class.number, &key, record.as_ref());
+        self.overlay.set(&class.name, key, record)
+    }
+}
+
+/// Ends the process if the replica has gone. A failed read must never become the result of a call.
+fn or_exit<T>(read: io::Result<T>) -> T {
+    read.unwrap_or_else(|_| std::process::exit(1))
+}

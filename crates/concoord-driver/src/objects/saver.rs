@@ -1,0 +1,559 @@
+//! Writes changed objects to their records.
+//!
+//! | object | how | when |
+//! | --- | --- | --- |
+//! | data-only | It is pickled and dropped. | at a checkpoint; a small one also *early* |
+//! | large | A forked process pickles it, while calls continue. It stays as it is. | at a checkpoint |
+//! | any other | It is pickled, and replaced by what that loads as. No record may fail to load. | at a checkpoint |
+//!
+//! Objects are saved early at the beginning of an entry, once steps have changed enough of them. That
+//! keeps each pause short, although a checkpoint commits many more. It needs no entry of its own: it
+//! depends only on the steps and on the contents of the objects, and runs no code of users.
+//!
+//! An object that can't be saved stays in memory as it is, and no store gets the checkpoint. The replicas
+//! can still compare the other objects there: see [`Saver::with_placeholders`].
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use concoord_protocol::unit::UnitKind;
+use foldhash::HashSet;
+use pyo3::exceptions::{PyMemoryError, PyOverflowError, PyRecursionError};
+use pyo3::prelude::*;
+
+use super::backlog::Surroundings;
+use super::instance_cache::RESIDENT_BYTES;
+use super::table::{LARGE, Objects};
+use super::{index_entries, keys, mappings, object_records};
+use crate::base::activity::Activity;
+use crate::base::classes::Key;
+use crate::base::object::{Object, RecordSize};
+use crate::formats::contents::Contents;
+use crate::pickling::parts::{Parts, Wanted};
+use crate::pickling::pickles::{self, PickleSpool};
+use crate::python::errors::describe;
+use crate::python::host::Rules;
+
+/// An object with more values than this is not saved early. This is a rule of the cluster version.
+const EARLY_VALUES_MAX: usize = 4096;
+
+/// An object with more values than this is saved like one that is not data-only.
+const VALUES_MAX: usize = 1 << 18;
+
+/// An object stays large while its record is longer than this. The memory quota counts records from
+/// this size on.
+const STILL_LARGE_BYTES: usize = 896 << 10;
+
+/// Loading an object of this size takes about 0.1 s. The log names one with sets that exceeds it.
+const PAUSE_BYTES: usize = 2 << 20;
+
+/// The system gets the memory back when a copy has replaced an object of this size.
+const RELEASED_BYTES: usize = 8 << 20;
+
+/// After the saving of an object has hung, it is not tried again for this long.
+const HUNG_MS: u64 = 300_000;
+
+/// Why a checkpoint is incomplete.
+#[derive(Clone)]
+pub(crate) enum Unsaved {
+    /// The text names the object and the reason.
+    Failed(String),
+    /// A large object has shrunk, has got a set, or loads with other keys for its indexes. The next
+    /// checkpoint saves it like the others.
+    NoLongerLarge,
+}
+
+/// The record of an object, and what that loads as.
+struct RoundTrip<'py> {
+    pickled: Pickled,
+    copy: Bound<'py, Contents>,
+}
+
+/// A pickle that is followed by [`LARGE`]. So either form of its record needs no copy.
+struct Pickled(Bytes);
+
+impl Pickled {
+    fn of(py: Python<'_>, object: &Object) -> PyResult<Self> {
+        let Key { class, name } = &object.key;
+        let spool = class.format.dump_any(py, name, &contents_of(py, object)?)?;
+        let mut spool = spool.cast::<PickleSpool>()?.borrow_mut();
+        spool.append(LARGE)?;
+        let pickled = Self(spool.take()?);
+        if pickled.len() >= u32::MAX as usize {
+            return Err(PyOverflowError::new_err("it has more than 4 GiB"));
+        }
+        Ok(pickled)
+    }
+
+    /// Whether it is large, and loads without code of a user.
+    fn is_sure_to_load(
+        &self,
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Object,
+    ) -> PyResult<bool> {
+        Ok(self.len() > RESIDENT_BYTES
+            && matches!(data_only_parts(py, objects, object, usize::MAX), Ok(Some(_)))
+            && object.key.class.format.is_stored_as_it_is(py, &contents_of(py, object)?)?)
+    }
+
+    fn load<'py>(&self, py: Python<'py>, key: &Key) -> PyResult<Bound<'py, Contents>> {
+        key.class.format.load(py, &key.name, pickles::for_loading(py, &self.0)?)
+    }
+
+    fn len(&self) -> usize {
+        self.0.len() - LARGE.len()
+    }
+
+    fn into_record(self, is_large: bool) -> Bytes {
+        if is_large { self.0 } else { self.0.slice(..self.len()) }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Saver {
+    /// The large objects of the checkpoint that has not ended.
+    large: Vec<Arc<Object>>,
+    /// The objects that it could not save.
+    unsaved: Vec<Arc<Object>>,
+    warned: HashSet<Key>,
+    /// No checkpoint is complete meanwhile, so a new worker finds the same ones.
+    hung: Vec<Hung>,
+}
+
+/// An object whose saving has hung. Others of its class probably have the same hook, so no checkpoint
+/// pickles any of them until this one is removed, or has changed and five minutes have passed.
+struct Hung {
+    object: Arc<Object>,
+    version: u64,
+    until_ms: u64,
+}
+
+impl Hung {
+    fn still_applies(&self, clock_ms: u64) -> bool {
+        let may_be_repaired = self.object.version() != self.version && clock_ms >= self.until_ms;
+        self.object.exists() && !may_be_repaired
+    }
+}
+
+impl Saver {
+    /// Call it after each request with steps, with the time that these have `taken`.
+    pub(crate) fn take_checkpoint_due(
+        py: Python<'_>,
+        objects: &Objects,
+        rules: Rules,
+        taken: Duration,
+    ) -> bool {
+        let backlog = objects.backlog();
+        if rules.saves_early
+            && let Some(bytes) = estimate_growth(py, objects)
+        {
+            backlog.add_estimated_growth(bytes);
+        }
+        backlog.add_time(taken);
+        backlog.take_checkpoint_due(&Surroundings {
+            recent: if rules.saves_early { objects.changed().recent_count() } else { 0 },
+            count_change: objects.headers().count_change() as usize,
+            cache_limit: objects.cache().limit(),
+        })
+    }
+
+    pub(crate) fn note_export(objects: &Objects) {
+        objects.backlog().exported();
+    }
+
+    pub(crate) fn is_early_save_due(objects: &Objects) -> bool {
+        objects.changed().is_early_save_due()
+    }
+
+    /// Saves the small data-only objects. If the first step of the entry `is_skipped`, this may be what
+    /// has crashed the workers. The objects are then left to the next checkpoint.
+    pub(crate) fn save_early(py: Python<'_>, objects: &Objects, is_skipped: bool) -> PyResult<()> {
+        let recent = objects.changed().take_recent();
+        if is_skipped {
+            return Ok(());
+        }
+        for object in recent {
+            // A forked process may still be writing a resident object.
+            if objects.cache().is_resident(&object.key) {
+                continue;
+            }
+            let size_in_cache = objects.cache().size_of(&object);
+            let old_bytes = object.size().bytes;
+            if let Some(bytes) = save_data_only(py, objects, &object, EARLY_VALUES_MAX)? {
+                objects.changed().remove(&object.key);
+                objects.backlog().saved_early(size_in_cache, old_bytes, bytes);
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins a checkpoint: saves all objects but the large ones. Each object is marked as running, so
+    /// a verdict can name one whose pickling hangs.
+    pub(crate) fn begin(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        activity: &Activity,
+        rules: Rules,
+        clock_ms: u64,
+    ) -> PyResult<Result<(), Unsaved>> {
+        self.hung.retain(|hung| hung.still_applies(clock_ms));
+        let start = Instant::now();
+        let mut first_failure = Ok(());
+        let mut resident = Vec::new();
+        for object in objects.changed().take_all() {
+            activity.begin_next(UnitKind::Saving, &object.key, "");
+            if activity.verdict().is_some() {
+                let version = object.version();
+                let until_ms = clock_ms + HUNG_MS;
+                self.hung.push(Hung { object: Arc::clone(&object), version, until_ms });
+            }
+            let saved = self.save(py, objects, &object)?;
+            activity.end_unit();
+            if saved.is_err() {
+                objects.changed().add(&object);
+                objects.wait_indexes().update(py, &object)?;
+                self.unsaved.push(Arc::clone(&object));
+            }
+            first_failure = first_failure.and(saved);
+            if objects.cache().is_resident(&object.key) {
+                resident.push(object.key.clone());
+            }
+        }
+        self.hung.retain(|hung| objects.changed().get(&hung.object.key).is_some());
+        if first_failure.is_err() {
+            // Only some replicas fork for a failed checkpoint, and so end it later.
+            self.large.iter().for_each(|object| objects.changed().add(object));
+        }
+        save_class_records(py, objects, rules)?;
+        objects.records().forget_fetched();
+        objects.backlog().clear(start, resident);
+        Ok(first_failure)
+    }
+
+    /// Whether the checkpoint has objects that a forked process must save.
+    pub(crate) const fn has_large(&self) -> bool {
+        !self.large.is_empty()
+    }
+
+    /// Saves the large objects. The records then have all changes of the checkpoint. Only a forked process
+    /// calls this with any. They have records already, so the keys that the worker knows stay right.
+    pub(crate) fn save_large(&mut self, py: Python<'_>, objects: &Objects) -> Result<(), Unsaved> {
+        let mut first_failure = Ok(());
+        for object in &self.large {
+            let unsaved = match large_record(py, objects, object) {
+                Ok(Some(record)) => {
+                    write(objects, object, Some(record));
+                    continue;
+                }
+                Ok(None) => Unsaved::NoLongerLarge,
+                Err(error) => failure(py, objects, object, &error),
+            };
+            first_failure = first_failure.and(Err(unsaved));
+            self.unsaved.push(Arc::clone(object));
+        }
+        if self.has_large() {
+            // The replica is about to need the memory of the trial copies.
+            concoord_os::release_free_memory();
+        }
+        first_failure
+    }
+
+    /// Runs code while each unsaved object has an empty record, which is its *placeholder*.
+    pub(crate) fn with_placeholders<T>(&self, objects: &Objects, code: impl FnOnce() -> T) -> T {
+        let records = objects.records();
+        let savepoint = records.begin_savepoint();
+        for object in &self.unsaved {
+            let Key { class, name } = &object.key;
+            records.change(class, keys::object(name), object.version(), Some(Bytes::new()));
+        }
+        let result = code();
+        records.undo_to(savepoint);
+        records.end_savepoint();
+        result
+    }
+
+    /// Ends the checkpoint. If it is incomplete, the next one takes over its changes.
+    pub(crate) fn end(&mut self, objects: &Objects, unsaved: Option<&Unsaved>) {
+        let large = std::mem::take(&mut self.large);
+        self.unsaved.clear();
+        let Some(unsaved) = unsaved else { return };
+        objects.records().take_back();
+        for object in large {
+            if matches!(unsaved, Unsaved::NoLongerLarge) {
+                object.unset_large();
+            }
+            objects.changed().add(&object);
+        }
+    }
+
+    fn save(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Arc<Object>,
+    ) -> PyResult<Result<(), Unsaved>> {
+        let key = &object.key;
+        if object.size().is_large {
+            self.large.push(Arc::clone(object));
+        } else if save_data_only(py, objects, object, VALUES_MAX)?.is_some() {
+            return Ok(Ok(()));
+        } else if let Some(hung) = self.hung_in_class_of(key) {
+            let reason = format!("pickling {} hangs: change or remove it", hung.described(py));
+            return Ok(Err(Unsaved::Failed(reason)));
+        } else {
+            mappings::prepare_save(py, objects, object)?;
+            let saved = round_trip_with_indexes(py, objects, object);
+            match fatal_if_out_of_memory(py, object, saved)? {
+                Ok(saved) => self.replace_by_copy(py, objects, object, saved)?,
+                Err(error) => return Ok(Err(failure(py, objects, object, &error))),
+            }
+        }
+        objects.types().add_unknown(&key.class);
+        objects.wait_indexes().update(py, object)?;
+        Ok(Ok(()))
+    }
+
+    fn hung_in_class_of(&self, key: &Key) -> Option<&Key> {
+        let mut all = self.hung.iter().map(|hung| &hung.object.key);
+        all.find(|hung| hung.class.number == key.class.number)
+    }
+
+    fn replace_by_copy(
+        &mut self,
+        py: Python<'_>,
+        objects: &Objects,
+        object: &Arc<Object>,
+        RoundTrip { pickled, copy }: RoundTrip<'_>,
+    ) -> PyResult<()> {
+        let key = &object.key;
+        let bytes = pickled.len();
+        let is_large = bytes > RESIDENT_BYTES
+            && !object.has_mappings()
+            && !key.class.format.has_sets(py, &copy)?;
+        if !is_large && bytes > PAUSE_BYTES && self.warned.insert(key.clone()) {
+            objects.host().warn(py, &pause_warning(py, object))?;
+        }
+        object.set_contents(&copy)?;
+        write(objects, object, Some(pickled.into_record(is_large)));
+        object.set_size(RecordSize { bytes, is_large });
+        objects.cache().drop_changed(key, bytes);
+        objects.keep(py, object);
+        if bytes > RELEASED_BYTES {
+            concoord_os::release_free_memory();
+        }
+        Ok(())
+    }
+}
+
+/// Whether the record of an object is a [placeholder](Saver::with_placeholders).
+pub(super) const fn is_placeholder(record: &[u8]) -> bool {
+    record.is_empty()
+}
+
+/// Pickles an object and loads it again. Its entries in indexes are then those of the copy.
+fn round_trip_with_indexes<'py>(
+    py: Python<'py>,
+    objects: &Objects,
+    object: &Object,
+) -> PyResult<RoundTrip<'py>> {
+    let saved = round_trip(py, objects, object)?;
+    let copy = saved.copy.get().instance.bind(py);
+    if index_entries::agree(objects, object, copy) {
+        return Ok(saved);
+    }
+    index_entries::follow_copy(objects, object, copy)?;
+    drop(saved);
+    // The record lists the entries.
+    round_trip(py, objects, object)
+}
+
+fn round_trip<'py>(
+    py: Python<'py>,
+    objects: &Objects,
+    object: &Object,
+) -> PyResult<RoundTrip<'py>> {
+    let pickled = Pickled::of(py, object)?;
+    if !pickled.is_sure_to_load(py, objects, object)? {
+        return Ok(RoundTrip { copy: pickled.load(py, &object.key)?, pickled });
+    }
+    // The copy can use the memory of the instance.
+    object.set_instance(Some(py.None()));
+    // Only the memory can run out now. That ends this process, and the next one has the object again.
+    let copy = pickled.load(py, &object.key);
+    let copy = copy.map_err(|error| PyMemoryError::new_err(describe(py, &error)))?;
+    object.set_contents(&copy)?;
+    Ok(RoundTrip { pickled, copy })
+}
+
+fn contents_of<'py>(py: Python<'py>, object: &Object) -> PyResult<Bound<'py, Contents>> {
+    Ok(object.contents(py)?.expect("an absent object counts as data-only"))
+}
+
+/// Saves an object if it is absent, or data-only with few enough values. Returns the size of its record.
+fn save_data_only(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    values_max: usize,
+) -> PyResult<Option<usize>> {
+    if object.is_unloadable() {
+        // Nothing has changed it, so it keeps its record.
+        return Ok(Some(0));
+    }
+    let old_bytes = object.size().bytes;
+    let mut record = None;
+    if object.exists() {
+        if old_bytes > RESIDENT_BYTES {
+            return Ok(None);
+        }
+        record = data_only_record(py, objects, object, values_max)?;
+        if record.is_none() {
+            return Ok(None);
+        }
+    } else {
+        // A constructor that has failed may have left some.
+        mappings::drop_all(objects, object);
+    }
+    let bytes = record.as_ref().map_or(0, Bytes::len);
+    if bytes > 0 || old_bytes > 0 {
+        write(objects, object, record);
+    }
+    objects.wait_indexes().update(py, object)?;
+    objects.cache().drop_changed(&object.key, bytes.max(old_bytes));
+    objects.collect_garbage(py);
+    Ok(Some(bytes))
+}
+
+/// Pickles an object, and lists its types. Returns `None` unless it is data-only and small.
+fn data_only_record(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    values_max: usize,
+) -> PyResult<Option<Bytes>> {
+    let parts = data_only_parts(py, objects, object, values_max);
+    let Ok(Some(parts)) = fatal_if_out_of_memory(py, object, parts)? else { return Ok(None) };
+    mappings::prepare_save(py, objects, object)?;
+    let contents = object.contents(py)?.expect("it has an instance");
+    let pickled = object_records::dump(&contents, objects.plain(), &object.key);
+    let Ok(pickled) = fatal_if_out_of_memory(py, object, pickled)? else { return Ok(None) };
+    if pickled.len() > RESIDENT_BYTES {
+        return Ok(None);
+    }
+    let timers = object.ask(py, |waits| waits.signatures(py))?;
+    objects.types().add(&object.key.class, &parts, &timers);
+    Ok(Some(pickled))
+}
+
+/// Takes an object and its waits apart. Returns `None` unless they are data-only, with few enough values.
+fn data_only_parts(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    values_max: usize,
+) -> PyResult<Option<Parts>> {
+    let waits = object.waits(py).map(|waits| waits.state(py)).transpose()?;
+    let roots = object.instance(py).into_iter().chain(waits).map(Bound::unbind);
+    objects.take_apart(py, roots, Wanted::DataOnly { values_max })
+}
+
+/// Pickles an object that was large. Returns `None` if it no longer is.
+fn large_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Option<Bytes>> {
+    let pickled = Pickled::of(py, object)?;
+    let copy = if pickled.is_sure_to_load(py, objects, object)? {
+        contents_of(py, object)?
+    } else {
+        pickled.load(py, &object.key)?
+    };
+    if pickled.len() <= STILL_LARGE_BYTES
+        || object.key.class.format.has_sets(py, &copy)?
+        || !index_entries::agree(objects, object, copy.get().instance.bind(py))
+    {
+        return Ok(None);
+    }
+    Ok(Some(pickled.into_record(true)))
+}
+
+/// Writes the header and the list of types of each class.
+fn save_class_records(py: Python<'_>, objects: &Objects, rules: Rules) -> PyResult<()> {
+    let records = objects.records();
+    for class in &objects.classes().as_loaded {
+        objects.headers().save(py, objects.host(), class, records)?;
+        if objects.headers().count(class) == 0 {
+            objects.types().clear(class, records);
+        } else if rules.lists_types {
+            objects.types().save(class, records);
+        } else {
+            objects.types().leave_unsaved(class);
+        }
+    }
+    Ok(())
+}
+
+/// Estimates from one of the newly changed objects how much they all have grown. A method may make a
+/// large text so quickly that a thousand such objects would fill a disk before any is measured.
+fn estimate_growth(py: Python<'_>, objects: &Objects) -> Option<usize> {
+    let sample = objects.changed().take_sample()?;
+    let root = sample.object.instance(py).map(Bound::unbind);
+    let Ok(Some(parts)) = objects.take_apart(py, root, Wanted::Sample) else { return None };
+    let stored = sample.object.size();
+    // The size of a large object is not updated.
+    if stored.is_large {
+        return None;
+    }
+    Some(sample.stands_for * parts.text_bytes(py).saturating_sub(stored.bytes))
+}
+
+fn write(objects: &Objects, object: &Object, record: Option<Bytes>) {
+    let Key { class, name } = &object.key;
+    objects.records().set(class, keys::object(name), object.version(), record);
+}
+
+fn pause_warning(py: Python<'_>, object: &Object) -> String {
+    let has_mappings = object.has_mappings();
+    let part = if has_mappings { "SortedDict" } else { "set" };
+    let advice = if has_mappings {
+        "move its other data into one"
+    } else {
+        "use a dict in place of the set"
+    };
+    format!(
+        "{} has more than {} MiB and contains a {part}, so hosted calls wait whenever it is saved: \
+         {advice}, or split it",
+        object.key.described(py),
+        PAUSE_BYTES >> 20
+    )
+}
+
+/// Other replicas may have the memory, and save the object. So a lack of it must end this process.
+fn fatal_if_out_of_memory<T>(
+    py: Python<'_>,
+    object: &Object,
+    result: PyResult<T>,
+) -> PyResult<PyResult<T>> {
+    if result.as_ref().is_err_and(|error| error.is_instance_of::<PyMemoryError>(py)) {
+        let object = object.key.described(py);
+        return Err(PyMemoryError::new_err(format!(
+            "{object} can't be pickled in the memory that is left"
+        )));
+    }
+    Ok(result)
+}
+
+fn failure(py: Python<'_>, objects: &Objects, object: &Object, error: &PyErr) -> Unsaved {
+    let key = &object.key;
+    let attribute = objects.frames().isolate(key, || {
+        // Each further attempt would take as long as the failed one.
+        if error.is_instance_of::<PyRecursionError>(py) {
+            return None;
+        }
+        let contents = object.contents(py).ok()??;
+        key.class.format.unpicklable_attribute(py, &key.name, &contents).ok()?
+    });
+    let place = attribute.map(|it| format!(" (in {it})")).unwrap_or_default();
+    let reason = describe(py, error);
+    Unsaved::Failed(format!("{} can't be pickled: {reason}{place}", key.described(py)))
+}

@@ -1,0 +1,140 @@
+//! Lists what the records of a class may contain, so that an upgrade need not read them to know.
+//!
+//! The record of the list is text, with lines of these forms:
+//!
+//! ```text
+//! type shop:Order
+//! timer expire 1 reason
+//! ```
+//!
+//! A timer has its method, the number of its positional arguments, and the names of the others. The
+//! list only grows, until the last object is removed. It is the single line [`UNKNOWN`] if some record
+//! is not data-only, is very large, or is older than the list.
+//!
+//! Replicas may have different lists, since they migrate different states of an object. Each list
+//! covers all records, but a decision that depends on one must go through the log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use concoord_protocol::message::UNKNOWN_TYPES as UNKNOWN;
+use foldhash::HashSet;
+
+use super::headers::Headers;
+use super::keys::TYPES;
+use super::records::Records;
+use crate::base::classes::Class;
+use crate::pickling::parts::Parts;
+use crate::python::cells::Exclusive;
+
+/// Timers may use data as the names of arguments.
+const LINES_MAX: usize = 4096;
+const LINE_BYTES_MAX: usize = 512;
+
+/// The lists by the numbers of their classes.
+pub(super) struct TypeLists(Exclusive<Vec<TypeList>>);
+
+impl TypeLists {
+    pub(super) fn load(classes: &[Arc<Class>], headers: &Headers, records: &Records) -> Self {
+        let mut lists = Vec::new();
+        for class in classes {
+            let has_objects = headers.count(class) > 0;
+            lists.push(if has_objects {
+                TypeList::load(class, records)
+            } else {
+                TypeList::default()
+            });
+        }
+        Self(Exclusive::new(lists))
+    }
+
+    /// Adds a data-only value, and the signatures of its timers.
+    pub(super) fn add(&self, class: &Class, parts: &Parts, timers: &[String]) {
+        self.of(class, |list| list.add(parts, timers));
+    }
+
+    pub(super) fn add_unknown(&self, class: &Class) {
+        self.of(class, TypeList::add_unknown);
+    }
+
+    /// Ends a checkpoint of a class that has objects.
+    pub(super) fn save(&self, class: &Class, records: &Records) {
+        self.of(class, |list| list.save(class, records));
+    }
+
+    /// Ends such a checkpoint in a cluster version that stores no lists.
+    pub(super) fn leave_unsaved(&self, class: &Class) {
+        self.of(class, |list| {
+            list.add_unknown();
+            list.is_used = false;
+        });
+    }
+
+    /// Ends a checkpoint of a class without objects.
+    pub(super) fn clear(&self, class: &Class, records: &Records) {
+        let old = self.of(class, std::mem::take);
+        if old.record.is_some() {
+            records.set(class, TYPES.into(), 0, None);
+        }
+    }
+
+    fn of<T>(&self, class: &Class, code: impl FnOnce(&mut TypeList) -> T + Send) -> T {
+        self.0.with(|lists| code(lists.get_mut(class.number).expect("each class has a list")))
+    }
+}
+
+#[derive(Default)]
+struct TypeList {
+    lines: BTreeSet<String>,
+    /// The addresses of the layouts that are listed.
+    listed: HashSet<usize>,
+    /// What the store has.
+    record: Option<String>,
+    /// Whether an object was saved since the last checkpoint.
+    is_used: bool,
+}
+
+impl TypeList {
+    fn load(class: &Class, records: &Records) -> Self {
+        let record = records.get(class, TYPES.into());
+        let record = record.map(|record| String::from_utf8_lossy(&record.value).into_owned());
+        let text = record.as_deref().unwrap_or(UNKNOWN);
+        let lines = text.split_terminator('\n').map(Into::into).collect();
+        Self { lines, record, ..Self::default() }
+    }
+
+    fn save(&mut self, class: &Class, records: &Records) {
+        if !self.is_used {
+            return;
+        }
+        self.is_used = false;
+        let text: String = self.lines.iter().flat_map(|line| [line, "\n"]).collect();
+        if self.record.as_ref() != Some(&text) {
+            self.record = Some(text.clone());
+            records.set(class, TYPES.into(), 0, Some(text.into()));
+        }
+    }
+
+    fn add_unknown(&mut self) {
+        self.lines = [UNKNOWN.into()].into();
+        self.is_used = true;
+    }
+
+    fn add(&mut self, parts: &Parts, timers: &[String]) {
+        self.is_used = true;
+        if self.lines.contains(UNKNOWN) {
+            return;
+        }
+        let mut lines: Vec<_> = timers.iter().map(|timer| format!("timer {timer}")).collect();
+        for node in parts.nodes() {
+            if self.listed.insert(Arc::as_ptr(&node.layout).addr()) {
+                lines.push(format!("type {}", node.layout.name));
+            }
+        }
+        let is_unfit = lines.iter().any(|line| line.len() > LINE_BYTES_MAX || line.contains('\n'));
+        self.lines.extend(lines);
+        if is_unfit || self.lines.len() > LINES_MAX {
+            self.add_unknown();
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The border between the driver and Python.
+//!
+//! `host` declares all that the driver calls in Python. `codec` converts the arguments and the result
+//! of a method, and `errors` creates exceptions. `cells` keeps Python from running while the driver's
+//! state is locked.
+
+pub(crate) mod cells;
+pub(crate) mod codec;
+pub(crate) mod errors;
+pub(crate) mod host;

@@ -1,0 +1,116 @@
+//! How arguments reach a method, and how its result leaves. Only this differs in `LocalObjects`.
+
+use bytes::Bytes;
+use concoord_convert::arguments::Arguments;
+use concoord_convert::value::{arguments_to_python, encode_raised, encode_result};
+use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::message::MethodCall;
+use concoord_protocol::value;
+use concoord_protocol::version::Version;
+use pyo3::exceptions::PyBaseException;
+use pyo3::prelude::*;
+
+use super::errors::exit_if_out_of_memory;
+use super::host::Any;
+
+/// The outcome of a step that has no result: `None`.
+pub(crate) const DONE: Outcome = Outcome::Returned(Bytes::from_static(&[0xf6]));
+
+/// Why a unit has no result.
+pub(crate) enum Failure {
+    Raised(PyErr),
+    Refused(Refusal),
+}
+
+impl Failure {
+    pub(crate) fn no_such_method(call: &MethodCall) -> Self {
+        Self::Refused(Refusal::NoSuchMethod {
+            class: call.object.class.clone(),
+            method: call.method.clone(),
+        })
+    }
+}
+
+impl From<Failure> for PyErr {
+    /// Only calls of clients, timers and hooks can be refused, and their code handles that.
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Raised(error) => error,
+            Failure::Refused(refusal) => unreachable!("this unit can't be refused: {refusal:?}"),
+        }
+    }
+}
+
+impl From<PyErr> for Failure {
+    fn from(error: PyErr) -> Self {
+        Self::Raised(error)
+    }
+}
+
+pub(crate) trait Codec {
+    /// Whether a call can get its outcome in a later step.
+    fn can_park(&self) -> bool;
+
+    fn arguments<'py>(&self, py: Python<'py>, call: &MethodCall)
+    -> Result<Arguments<'py>, Failure>;
+
+    /// Takes a result as it is now: it may be a part of an object.
+    fn result(&self, value: &Any<'_>) -> PyResult<Bytes>;
+
+    fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome;
+
+    /// Passes warnings to the caller that gets this outcome.
+    fn add_warnings(&self, _: Python<'_>, to: &mut Outcome, warnings: &[String]) -> PyResult<()> {
+        to.add_warnings(warnings);
+        Ok(())
+    }
+
+    fn outcome(&self, py: Python<'_>, result: PyResult<Any<'_>>) -> Outcome {
+        match result.and_then(|value| self.result(&value)) {
+            Ok(encoded) => Outcome::Returned(encoded),
+            Err(error) => self.failure(py, error.into()),
+        }
+    }
+
+    /// Returns the outcome of a call that was woken with this value. An exception is raised.
+    fn woken(&self, value: Any<'_>) -> Outcome {
+        let is_raised = value.is_instance_of::<PyBaseException>();
+        self.outcome(value.py(), if is_raised { Err(PyErr::from_value(value)) } else { Ok(value) })
+    }
+}
+
+/// The encoding of messages, in a cluster of this version.
+pub(crate) struct Wire(pub(crate) Version);
+
+impl Codec for Wire {
+    fn can_park(&self) -> bool {
+        true
+    }
+
+    fn arguments<'py>(
+        &self,
+        py: Python<'py>,
+        call: &MethodCall,
+    ) -> Result<Arguments<'py>, Failure> {
+        let decoded = value::Arguments::decode(&call.arguments)
+            .map_err(|error| Failure::Refused(Refusal::Malformed(error.to_string())))?;
+        let (args, kwargs) = arguments_to_python(py, &decoded)?;
+        Ok(Arguments { args, kwargs })
+    }
+
+    fn result(&self, value: &Any<'_>) -> PyResult<Bytes> {
+        encode_result(value, self.0)
+    }
+
+    fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome {
+        match failure {
+            Failure::Raised(error) => {
+                if self.0 >= Version::V3 {
+                    exit_if_out_of_memory(py, &error);
+                }
+                Outcome::Raised(encode_raised(py, &error, self.0))
+            }
+            Failure::Refused(refusal) => Outcome::Refused(refusal),
+        }
+    }
+}

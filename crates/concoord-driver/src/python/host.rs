@@ -1,0 +1,348 @@
+//! All that the driver calls in Python. The Python classes of the same names describe the methods.
+//!
+//! Each value that crosses has a name. Python gets parameters, or a dict with the fields of a struct.
+//! It returns an object whose attributes are the fields of a struct.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use concoord_convert::arguments::Arguments;
+use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::version::Version;
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use pyo3::types::{PyDict, PyList, PySet, PyString, PyTuple};
+
+use crate::formats::contents::Contents;
+use crate::formats::sort_key::Clash;
+
+pub(crate) type Any<'py> = Bound<'py, PyAny>;
+
+/// Declares a type for a Python object, with the signatures of its methods.
+macro_rules! python_class {
+    ($(#[$doc:meta])* $class:ident {
+        $($(#[$attribute:meta])* fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
+    }) => {
+        $(#[$doc])*
+        #[derive(FromPyObject, IntoPyObject, IntoPyObjectRef)]
+        pub(crate) struct $class(pub(crate) Py<PyAny>);
+
+        impl<'py> $class {$(
+            $(#[$attribute])*
+            pub(crate) fn $method(&self, py: Python<'py>, $($name: $type),*)
+                -> PyResult<python_class!(@type $($result)?)>
+            {
+                let method = pyo3::intern!(py, stringify!($method));
+                let result = self.0.bind(py).call_method1(method, ($($name,)*));
+                python_class!(@convert result $($result)?)
+            }
+        )*}
+    };
+    (@type) => { () };
+    (@type $result:ty) => { $result };
+    (@convert $value:ident) => { $value.map(drop) };
+    (@convert $value:ident $result:ty) => { $value?.extract::<$result>().map_err(Into::into) };
+}
+pub(crate) use python_class;
+
+python_class! {
+    /// `_host/host.py`.
+    Host {
+        fn load(names: &[String], sources: Option<BTreeMap<&str, &[u8]>>, default: &str) -> Any<'py>;
+        fn unrecorded() -> BTreeMap<String, Option<BTreeSet<String>>>;
+        fn take_objects() -> Vec<Adopted<'py>>;
+        fn activate(running: impl IntoPyObject<'py>);
+        fn classes() -> Vec<Any<'py>>;
+
+        fn follow_rules(secret: &[u8]);
+        fn set_rewound(rewound_ms: u64);
+        fn begin_entry(index: u64, time_ms: u64);
+        fn begin_reads(time_ms: u64);
+        fn end_request();
+        #[expect(clippy::too_many_arguments, reason = "a dict would slow each call")]
+        fn seed_step(session: u64, sequence: u64, thread: u64, method: &str, class: Option<&str>, name: Option<&str>);
+        fn seed_timer(class: &str, name: &str, number: u64);
+        fn seed_lost_hook(class: &str, name: &str, session: u64);
+        fn seed_removal(class: &str, name: &str);
+        fn reset_budget();
+
+        fn new_waits() -> ObjectWaits;
+        fn waits_from(state: &Any<'py>) -> ObjectWaits;
+        fn command(session: u64, thread: u64, sequence: u64, method: &str) -> Any<'py>;
+        fn take_woken(waits: &ObjectWaits) -> Vec<EndedCall>;
+        fn unblock(signal: &Any<'py>) -> Any<'py>;
+        fn check_stack();
+        fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
+        fn warn(text: &str);
+        fn warn_of_removal(class: &str, error: &Any<'py>);
+        fn warn_of_late_erasure(classes: Vec<&str>);
+        fn warn_of_distant_erasure(class: &str);
+        fn warning_signs() -> Py<PySet>;
+        fn take_warnings() -> Vec<String>;
+        fn fit_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Arguments<'py>;
+
+        fn deliverable(instance: &Any<'py>, result: &Any<'py>, is_shared: bool, is_inner: bool) -> Any<'py>;
+        fn copy(value: &Any<'py>) -> Any<'py>;
+        fn is_watching_copies() -> bool;
+        fn detached(value: &Any<'py>) -> Any<'py>;
+        fn raised_again(error: &Any<'py>) -> Any<'py>;
+        fn copy_parts(error: &Any<'py>) -> Py<PyAny>;
+        fn replace_parts(error: &Any<'py>, copies: &Py<PyAny>);
+
+        fn mark_partly_run(error: &Any<'py>) -> Any<'py>;
+        fn mark_if_own(error: &Any<'py>) -> Any<'py>;
+
+        fn layout(value: &Any<'py>) -> Any<'py>;
+        fn layout_of_instances(cls: &Any<'py>) -> Any<'py>;
+        fn attributes_of(instance: &Any<'py>) -> Option<Py<PyAny>>;
+        fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
+        fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;
+        fn load_opaque(pickled: &Py<PyAny>, kept: &Any<'py>, name: &str) -> Vec<Py<PyAny>>;
+        fn report_dropped(method: &str, reason: &str);
+        fn fail_undo(error: &Any<'py>);
+        fn dump_header(header: impl IntoPyObject<'py>) -> PyBackedBytes;
+        fn load_header(pickled: &[u8]) -> Any<'py>;
+        fn dump_pair(pair: &Any<'py>, is_data_only: bool) -> PyBackedBytes;
+        fn load_pair(pickled: &[u8]) -> Any<'py>;
+        fn take_items(mapping: &Any<'py>, number: u64) -> Vec<Item<'py>>;
+        fn search(class: &str, kwargs: Option<&Bound<'py, PyDict>>) -> Any<'py>;
+        fn collect_garbage();
+
+        fn json_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> JsonArguments<'py>;
+        fn json_result(result: &Any<'py>) -> Any<'py>;
+        fn json_schemas() -> Any<'py>;
+        fn show_state(object: &Bound<'py, Contents>, start_ms: i64, path: Vec<Any<'py>>, offset: usize) -> Any<'py>;
+        fn show_waits(object: &Bound<'py, Contents>, name: &str, start_ms: i64) -> Any<'py>;
+        fn show_held(object: &Bound<'py, Contents>, class: &str, name: &str) -> Any<'py>;
+
+        fn export_page(page: impl IntoPyObject<'py>, renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
+        fn describe_types(class: &str, listed: &[u8], renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
+        fn compare_types(pipe: i32);
+        fn migrate_page(pipe: i32, upgrade: Upgrade) -> Any<'py>;
+    }
+}
+
+python_class! {
+    /// `_host/code/classes.py`.
+    HostedClass {
+        fn facet(method: &str) -> Option<Any<'py>>;
+        fn create_temporary(name: &Any<'py>) -> Any<'py>;
+        fn atomicity(method: &Any<'py>) -> Atomicity;
+        fn is_wholly_atomic(method: &Any<'py>) -> bool;
+        fn guards(instance: Option<Any<'py>>, name: &str, token: u64) -> bool;
+        fn check_method(instance: Option<Any<'py>>, name: &str, method: &Any<'py>, must_exist: bool);
+    }
+}
+
+python_class! {
+    /// `_host/code/index_keys.py`.
+    KeyReader {
+        fn read(instance: &Any<'py>) -> Vec<Bound<'py, PyTuple>>;
+        fn parent_name(values: &Any<'py>) -> Option<String>;
+        fn keys_for_name(name: &str) -> Vec<PyBackedBytes>;
+        fn refusal(error: &Any<'py>) -> Any<'py>;
+        fn warn_of(clash: Clash);
+        fn warn_of_shared_key();
+        fn earlier_sort_keys(values: &Bound<'py, PyTuple>) -> Vec<PyBackedBytes>;
+    }
+}
+
+python_class! {
+    /// `_host/state/records.py`.
+    RecordFormat {
+        fn load(name: &str, pickled: impl IntoPyObject<'py>) -> Bound<'py, Contents>;
+        fn dump(contents: &Bound<'py, Contents>) -> PyBackedBytes;
+        fn dump_any(name: &str, contents: &Bound<'py, Contents>) -> Any<'py>;
+        fn is_stored_as_it_is(contents: &Bound<'py, Contents>) -> bool;
+        fn check_arguments(name: &str, instance: &Any<'py>, args: &Bound<'py, PyTuple>, kwargs: &Bound<'py, PyDict>);
+        fn find_mappings(name: &str, contents: &Bound<'py, Contents>) -> BTreeMap<u64, String>;
+        fn unpicklable_attribute(name: &str, contents: &Bound<'py, Contents>) -> Option<String>;
+        fn has_sets(contents: &Bound<'py, Contents>) -> bool;
+        fn pickle_for_undo(instance: Option<&Py<PyAny>>, waits: Option<&Py<PyAny>>, arguments: Option<&Py<PyList>>) -> Py<PyAny>;
+        fn undo(name: &str, instance: Option<&Py<PyAny>>, pickled: &Py<PyAny>) -> Undone<'py>;
+    }
+}
+
+python_class! {
+    /// `_host/waits.py`.
+    ObjectWaits {
+        fn state() -> Any<'py>;
+        fn copy_state() -> StateCopy;
+        fn restore(state: Option<&Py<PyAny>>);
+        fn latest_number() -> u64;
+
+        fn first_timers() -> Vec<Timer<'py>>;
+        fn lost_calls(session: u64) -> Vec<Timer<'py>>;
+        fn methods_after(number: u64) -> Vec<TimerMethod<'py>>;
+        fn signatures() -> Vec<String>;
+        fn stop_timer(number: u64) -> bool;
+        fn stop_timers_after(number: u64);
+        fn keep(timer: Timer<'py>, error: Option<String>);
+        fn failed_timers() -> Vec<Any<'py>>;
+        fn end_failed(numbers: &Bound<'py, PyTuple>, retry_at: Option<u64>) -> usize;
+
+        fn summary() -> WaitsSummary;
+        fn concerns(session: u64) -> bool;
+        fn is_parked(session: u64, sequence: u64) -> bool;
+        fn park(command: &Any<'py>, signal: &Any<'py>, wants_json: bool);
+        fn cancel(session: u64, sequence: u64) -> Any<'py>;
+        fn end_session(session: u64);
+        fn take_over(saved: Option<&Py<PyAny>>, error: &Any<'py>, with_timers: bool);
+        fn forget_object(error: &Any<'py>, last_number: Option<u64>);
+    }
+}
+
+impl ObjectWaits {
+    pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
+        Self(self.0.clone_ref(py))
+    }
+}
+
+/// Arguments that came as JSON, in their annotated types.
+#[derive(FromPyObject)]
+pub(crate) struct JsonArguments<'py> {
+    pub(crate) args: Bound<'py, PyTuple>,
+    pub(crate) kwargs: Option<Bound<'py, PyDict>>,
+    /// Whether the client wants the result in plain JSON.
+    pub(crate) wants_json: bool,
+}
+
+/// An object that has no record yet.
+#[derive(FromPyObject)]
+pub(crate) struct Unstored<'py> {
+    pub(crate) contents: Bound<'py, Contents>,
+    /// Each `SortedDict` that was created for it, and still has its items in memory.
+    pub(crate) mappings: Vec<Any<'py>>,
+}
+
+/// An object that a new driver takes over.
+#[derive(FromPyObject)]
+pub(crate) struct Adopted<'py> {
+    pub(crate) class_name: String,
+    pub(crate) name: String,
+    pub(crate) unstored: Unstored<'py>,
+}
+
+/// An item of a `SortedDict` that has no record yet.
+#[derive(FromPyObject)]
+pub(crate) struct Item<'py> {
+    pub(crate) sort_key: Vec<u8>,
+    pub(crate) pair: Any<'py>,
+}
+
+/// The copies that an undo has loaded together with the instance.
+#[derive(FromPyObject)]
+pub(crate) struct Undone<'py> {
+    pub(crate) waits: Option<Py<PyAny>>,
+    pub(crate) arguments: Any<'py>,
+}
+
+/// A shallow copy of the state of an object's waits.
+#[derive(FromPyObject)]
+pub(crate) struct StateCopy {
+    pub(crate) state: Py<PyAny>,
+    /// Whether an undo must also restore the parts of the state.
+    pub(crate) has_mutable_parts: bool,
+}
+
+/// What the indexes of sessions must say about an object.
+#[derive(Default, FromPyObject)]
+pub(crate) struct WaitsSummary {
+    /// The sequence numbers of the parked calls, by their sessions. A session that owns a lock or has
+    /// a `call_when_lost` also has the number 0.
+    pub(crate) sessions: BTreeMap<u64, Vec<u64>>,
+    pub(crate) has_owned_locks: bool,
+    pub(crate) has_lost_calls: bool,
+    pub(crate) has_failed_timers: bool,
+}
+
+/// A call that was parked, and has ended.
+#[derive(FromPyObject)]
+pub(crate) struct EndedCall {
+    session: u64,
+    sequence: u64,
+    pub(crate) method: String,
+    /// Its result, or its exception.
+    pub(crate) value: Py<PyAny>,
+}
+
+impl EndedCall {
+    pub(crate) const fn id(&self) -> CallId {
+        CallId { session: SessionId(self.session), sequence: self.sequence }
+    }
+}
+
+/// A call that an object makes to itself.
+#[derive(Clone, FromPyObject, IntoPyObject)]
+pub(crate) struct Timer<'py> {
+    pub(crate) due: u64,
+    pub(crate) number: u64,
+    pub(crate) method: Bound<'py, PyString>,
+    pub(crate) args: Bound<'py, PyTuple>,
+    pub(crate) kwargs: Bound<'py, PyDict>,
+}
+
+/// The method of a timer, or of a `call_when_lost`.
+#[derive(FromPyObject)]
+pub(crate) struct TimerMethod<'py> {
+    pub(crate) method: Any<'py>,
+    pub(crate) is_lost_call: bool,
+}
+
+/// The upgrade that a migration is for.
+#[derive(Clone, Copy, IntoPyObject)]
+pub(crate) struct Upgrade {
+    pub(crate) id: u64,
+    /// The time of day.
+    pub(crate) time_ms: u64,
+    /// The log time.
+    pub(crate) clock_ms: u64,
+}
+
+/// See `Atomicity` in `_host/code/classes.py`.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Atomicity {
+    #[default]
+    Plain,
+    Wrapped,
+    Whole,
+}
+
+impl FromPyObject<'_, '_> for Atomicity {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        Ok(match value.extract::<u8>()? {
+            0 => Self::Plain,
+            1 => Self::Wrapped,
+            _ => Self::Whole,
+        })
+    }
+}
+
+/// The fields of `_host/rules.py` that concern the driver.
+#[derive(Clone, Copy, Default, FromPyObject)]
+pub(crate) struct Rules {
+    pub(crate) undoes_in_place: bool,
+    pub(crate) has_unique_timer_numbers: bool,
+    pub(crate) saves_early: bool,
+    pub(crate) lists_types: bool,
+    pub(crate) contains_failures: bool,
+    pub(crate) limits_encoding: bool,
+    pub(crate) has_secret: bool,
+    pub(crate) undoes_unpicklable: bool,
+    pub(crate) indexes_copies: bool,
+    pub(crate) survives_zone_changes: bool,
+    pub(crate) warns_callers: bool,
+    pub(crate) contains_load_failures: bool,
+    pub(crate) marks_partly_run: bool,
+    pub(crate) puts_items_away: bool,
+    pub(crate) restores_in_parts: bool,
+    pub(crate) sends_common_values: bool,
+}
+
+impl Rules {
+    /// Makes the Python part follow the rules of this version, and returns them.
+    pub(crate) fn follow(py: Python<'_>, version: Version) -> PyResult<Self> {
+        py.import("concoord._host.rules")?.call_method1("follow", (version.0,))?.extract()
+    }
+}

@@ -1,0 +1,498 @@
+//! The one way into the code of users, and the state of the running step.
+//!
+//! [`Runner::run`] runs a *unit*: a call, an inner call, a timer, a hook, a constructor or a read. It
+//! performs the *duties* around that code, in one order for all kinds. The table in [`duties`] says
+//! which kind has which.
+//!
+//! The code of users returns here through the functions of `concoord`. So all methods take `&self`, and
+//! each part keeps its state in [cells](crate::python::cells), which are never locked while such code runs.
+
+mod before_image;
+mod context;
+pub(crate) mod duties;
+mod nesting;
+mod new_cascades;
+mod notes;
+pub(crate) mod outbox;
+pub(crate) mod partly_run;
+mod removals;
+pub(crate) mod savepoints;
+pub(crate) mod steps;
+pub(crate) mod undo;
+pub(crate) mod unit;
+pub(crate) mod unused_items;
+mod woken;
+
+use std::sync::Arc;
+
+use concoord_convert::arguments::Arguments;
+use concoord_protocol::call::{Guard, Refusal};
+use pyo3::prelude::*;
+use pyo3::types::PySet;
+
+pub(crate) use self::before_image::KeptParts;
+use self::context::Context;
+use self::duties::{Block, Duties, Events, History, Kind, Limit, Loading, Nesting, Removals};
+use self::nesting::UsedObjects;
+use self::new_cascades::NewCascades;
+use self::notes::Notes;
+use self::outbox::Outbox;
+use self::removals::PendingRemovals;
+use self::savepoints::Savepoints;
+use self::unit::{Access, Cause, Done, Output, Unit};
+use self::woken::{Woken, WokenCall};
+use crate::base::activity::Activity;
+use crate::base::classes::Key;
+use crate::base::frames::{Entrance, Frame, Frames, Mode};
+use crate::base::object::Object;
+use crate::objects::records::Records;
+use crate::objects::references::{self, Ancestry, OnRemove};
+use crate::objects::table::Objects;
+use crate::objects::{index_entries, mappings, unloadable};
+use crate::python::codec::Failure;
+use crate::python::errors::{blocked, exception, over_quota, removed, skipped};
+use crate::python::host::{Host, ObjectWaits, Rules};
+
+pub(crate) struct Runner {
+    objects: Objects,
+    activity: Arc<Activity>,
+    entrance: Entrance,
+    context: Context,
+    savepoints: Savepoints,
+    outbox: Outbox,
+    woken: Woken,
+    notes: Notes,
+    used: UsedObjects,
+    removals: PendingRemovals,
+    new_cascades: NewCascades,
+    /// See `_host/caller_warnings.py`.
+    warning_signs: Py<PySet>,
+}
+
+/// Running a unit.
+impl Runner {
+    /// Runs the code of a unit in a frame, with the duties of its kind.
+    pub(crate) fn run<'py, T: Output<'py>, E: Into<Failure>>(
+        &self,
+        py: Python<'py>,
+        mut unit: Unit<'_, 'py, T>,
+        code: impl FnOnce(&Frame, Arguments<'py>) -> Result<T, E>,
+    ) -> Result<T, Failure> {
+        let duties = unit.kind.duties();
+        self.admit(py, duties, &mut unit)?;
+        self.begin_limit(duties, &unit);
+        self.begin_history(duties, &unit);
+        let earlier_events = self.outbox.count();
+        let arguments = std::mem::replace(&mut unit.arguments, Arguments::none(py));
+
+        let mut result = self.prepare(py, duties, &unit).and_then(|mode| {
+            self.entrance.enter(unit.frame(mode, duties.passes_command), |frame| {
+                let mut output = code(frame, arguments).map_err(Into::into)?;
+                if let Some(value) = output.value() {
+                    let plain = self.objects.plain();
+                    match duties.nesting {
+                        Nesting::Inner => *value = nesting::copy(plain, value)?,
+                        Nesting::Row => *value = nesting::copy_for_client(plain, value)?,
+                        Nesting::None | Nesting::Outermost => {}
+                    }
+                }
+                Ok(output)
+            })
+        });
+
+        self.end_history(py, duties, &mut result);
+        self.end_events(duties, earlier_events, result.is_ok());
+        if let Err(Failure::Raised(error)) = result {
+            result = self.recover(py, duties, &mut unit, error).map_err(Failure::Raised);
+        }
+        let left = self.leave(py, duties, &unit);
+        self.end_limit(duties);
+        left?;
+        result
+    }
+
+    /// Decides whether a unit begins at all.
+    fn admit<'py, T>(
+        &self,
+        py: Python<'py>,
+        duties: Duties,
+        unit: &mut Unit<'_, 'py, T>,
+    ) -> Result<(), Failure> {
+        if duties.block == Block::Postpone && self.is_blocked(unit) {
+            return Err(Failure::Refused(Refusal::ObjectCrashed));
+        }
+        if duties.block == Block::Raise && self.is_blocked(unit) {
+            return Err(blocked(py, &format!("{}.{}", unit.key.class.name, unit.method)).into());
+        }
+        if duties.nesting == Nesting::Outermost && self.savepoints.depth() == 0 {
+            self.used.clear();
+        }
+        if let Cause::Get { outer, .. } = unit.cause {
+            if duties.nesting == Nesting::Row {
+                self.used.add(unit.key)?;
+            } else {
+                self.count_use(py, unit.key)?;
+            }
+            nesting::check_depth(outer)?;
+            unit.arguments = nesting::copy_arguments(self.objects.plain(), &unit.arguments)?;
+        }
+        Ok(())
+    }
+
+    fn begin_limit<T>(&self, duties: Duties, unit: &Unit<'_, '_, T>) {
+        let Unit { key, method, .. } = unit;
+        match duties.limit {
+            Limit::OfOuter => {}
+            Limit::OfStep => self.activity.begin_call(unit.client_call()),
+            Limit::Own(kind) => self.activity.begin_next(kind, key, method),
+            Limit::OwnUnmeasured(kind) => self.activity.begin_next_unmeasured(kind, key, method),
+        }
+    }
+
+    fn begin_history<T>(&self, duties: Duties, unit: &Unit<'_, '_, T>) {
+        let Unit { key, method, arguments, .. } = unit;
+        match duties.history {
+            History::None => {}
+            History::OwnRecord => {
+                self.notes.begin_timer_or_hook(key, method, arguments, unit.session());
+            }
+            History::InnerRecord => {
+                let is_read = matches!(unit.access, Access::Only(Mode::Read));
+                self.notes.begin_inner(key, method, arguments, is_read);
+            }
+        }
+    }
+
+    /// Loads the object of a unit that has begun, and decides whether its code runs.
+    fn prepare<T>(
+        &self,
+        py: Python<'_>,
+        duties: Duties,
+        unit: &Unit<'_, '_, T>,
+    ) -> Result<Mode, Failure> {
+        let has_own_place = matches!(duties.limit, Limit::Own(_) | Limit::OwnUnmeasured(_));
+        if has_own_place && self.follow_verdict() {
+            return Err(skipped().into());
+        }
+        let mode = match &unit.access {
+            Access::Change => Mode::Change(self.load(py, duties, unit)?),
+            Access::LoggedRead => {
+                self.load(py, duties, unit)?;
+                Mode::Read
+            }
+            Access::Only(mode) => mode.clone(),
+        };
+        if duties.block == Block::Refuse && self.is_blocked(unit) {
+            return Err(Failure::Refused(Refusal::ObjectCrashed));
+        }
+        if duties.checks_guard
+            && let Some(guard) = &unit.client_call().guard
+        {
+            self.check_guard(py, guard)?;
+        }
+        Ok(mode)
+    }
+
+    fn load<T>(
+        &self,
+        py: Python<'_>,
+        duties: Duties,
+        unit: &Unit<'_, '_, T>,
+    ) -> PyResult<Arc<Object>> {
+        let key = unit.key;
+        if duties.loading == Loading::WithinQuota && !unit.may_create() && !self.objects.exists(key)
+        {
+            return Err(over_quota(py, &key.name));
+        }
+        let object = self.change(py, key)?;
+        if duties.loading == Loading::WithImage {
+            self.take_image(py, &object)?;
+        }
+        Ok(object)
+    }
+
+    /// The hook may only read its own object. Others could have overdue timers that end the lease.
+    fn check_guard(&self, py: Python<'_>, guard: &Guard) -> Result<(), Failure> {
+        let key = self.objects.classes().key(&guard.object)?;
+        let instance = self.objects.find_loaded(py, &key)?.instance(py);
+        let unit = Unit::new(py, Kind::Inspection, &key, Access::Only(Mode::Inspect));
+        let Done(is_valid) = self.run(py, unit, |_, _| {
+            key.class.python.guards(py, instance, &key.name, guard.token).map(Done)
+        })?;
+        if is_valid { Ok(()) } else { Err(Failure::Refused(guard.refusal())) }
+    }
+
+    fn end_history<'py>(
+        &self,
+        py: Python<'py>,
+        duties: Duties,
+        result: &mut Result<impl Output<'py>, Failure>,
+    ) {
+        if duties.history == History::None {
+            return;
+        }
+        let ending = match result {
+            Ok(output) => Ok(&*output.value().expect("only the result for a client is encoded")),
+            Err(Failure::Raised(error)) => Err(&*error),
+            Err(Failure::Refused(_)) => unreachable!("only a client's call is refused once begun"),
+        };
+        self.notes.end(py, ending);
+    }
+
+    fn end_events(&self, duties: Duties, earlier: usize, has_succeeded: bool) {
+        match duties.events {
+            Events::Publish => self.outbox.end(has_succeeded),
+            Events::DropOnFailure if !has_succeeded => self.outbox.truncate(earlier),
+            Events::DropOnFailure | Events::OfOuter => {}
+        }
+    }
+
+    /// Returns what a unit ends with, whose code has raised this exception.
+    fn recover<T>(
+        &self,
+        py: Python<'_>,
+        duties: Duties,
+        unit: &mut Unit<'_, '_, T>,
+        error: PyErr,
+    ) -> PyResult<T> {
+        if matches!(duties.nesting, Nesting::Inner | Nesting::Row) {
+            return Err(nesting::copy_error(py, self.host(), &error));
+        }
+        match &mut unit.recover {
+            Some(recover) => recover(error),
+            None => Err(error),
+        }
+    }
+
+    /// Removes the objects that are due at the end of a unit, and turns back to the calling object.
+    fn leave<T>(&self, py: Python<'_>, duties: Duties, unit: &Unit<'_, '_, T>) -> PyResult<()> {
+        if duties.removals == Removals::All {
+            self.finish_removals(py)?;
+        }
+        let Cause::Get { outer, .. } = unit.cause else { return Ok(()) };
+        if duties.removals == Removals::OwnObject
+            && outer.changed().is_some()
+            && !self.frames().is_changing(unit.key)
+            && self.removals.take(unit.key)
+        {
+            self.remove(py, unit.key)?;
+        }
+        self.woken.turn_to(py, self.host(), &outer.key)
+    }
+
+    fn end_limit(&self, duties: Duties) {
+        if duties.limit != Limit::OfOuter {
+            self.activity.end_unit();
+        }
+    }
+
+    fn is_blocked<T>(&self, unit: &Unit<'_, '_, T>) -> bool {
+        self.objects.headers().is_blocked(unit.key, unit.method)
+    }
+
+    /// Returns whether the log skips the present place. If so, the blocks of that verdict apply.
+    fn follow_verdict(&self) -> bool {
+        let Some(verdict) = self.activity.verdict() else { return false };
+        self.objects.headers().set_blocks(self.objects.classes(), &verdict.blocks);
+        true
+    }
+}
+
+/// Changing objects, in a unit or between units.
+impl Runner {
+    /// Returns an object or its absence, for a step that may change it.
+    pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
+        self.woken.turn_to(py, self.host(), key)?;
+        self.objects.change(py, key)
+    }
+
+    /// Returns the waits of a changed object, for one operation.
+    pub(crate) fn waits(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<ObjectWaits> {
+        self.woken.watch(py, self.host(), object)?;
+        if let Some(waits) = object.waits(py) {
+            return Ok(waits);
+        }
+        let waits = self.host().new_waits(py)?;
+        object.set_waits(Some(waits.clone_ref(py)));
+        self.objects.wait_indexes().invalidate(object);
+        Ok(waits)
+    }
+
+    /// Changes the waits of an object in a unit, since its locks may wake calls then.
+    pub(crate) fn change_waits<T>(
+        &self,
+        py: Python<'_>,
+        key: &Key,
+        change: impl FnOnce(ObjectWaits) -> PyResult<T>,
+    ) -> PyResult<T> {
+        let object = self.change(py, key)?;
+        self.upkeep(py, &object, |_| change(self.waits(py, &object)?))
+    }
+
+    /// Lets the innermost savepoint undo the next changes of an object that has no frame yet.
+    pub(crate) fn take_image(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<()> {
+        self.upkeep(py, object, |_| undo::prepare(py, self, object))
+    }
+
+    /// Runs work of the driver on a changed object as a unit.
+    pub(crate) fn upkeep<T>(
+        &self,
+        py: Python<'_>,
+        object: &Arc<Object>,
+        work: impl FnOnce(&Frame) -> PyResult<T>,
+    ) -> PyResult<T> {
+        let access = Access::Only(Mode::Change(Arc::clone(object)));
+        let unit = Unit::new(py, Kind::Upkeep, &object.key, access);
+        let Done(result) = self.run(py, unit, |frame, _| work(frame).map(Done))?;
+        Ok(result)
+    }
+
+    /// Takes the woken calls from the object that the step has last changed.
+    pub(crate) fn collect_woken(&self, py: Python<'_>) -> PyResult<()> {
+        self.woken.collect(py, self.host())
+    }
+
+    /// Counts an object that a method uses through `concoord.get`.
+    pub(crate) fn count_use(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
+        self.host().check_stack(py)?;
+        self.used.add(key)
+    }
+
+    /// Removes an object now. Returns whether it existed.
+    pub(crate) fn remove(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
+        if !self.objects.exists(key) {
+            return Ok(false);
+        }
+        let object = self.change(py, key)?;
+        if object.is_unloadable() {
+            for id in unloadable::prepare_removal(&self.objects, &object) {
+                let value = exception(py, &removed(py, &key.name)).unbind();
+                self.woken.add(WokenCall { id, key: key.clone(), method: String::new(), value });
+            }
+        }
+        self.objects.replace(&object, None);
+        unused_items::take_all_out(py, self, key, b"")?;
+        self.frames().replace_open_items(key, None);
+        let ancestry = references::ancestry(py, &self.objects, &object)?;
+        if ancestry == Ancestry::Unknown {
+            self.host().warn_of_distant_erasure(py, &key.class.name)?;
+        }
+        let is_erasure = ancestry == Ancestry::Erased;
+        if !is_erasure {
+            references::note_removal(&self.objects, key);
+        }
+        index_entries::delete(&self.objects, &object);
+        mappings::drop_all(&self.objects, &object);
+        if is_erasure {
+            self.new_cascades.add_erased(key);
+        }
+        if !references::children(py, &self.objects, key, OnRemove::Cascade, 1)?.is_empty() {
+            self.begin_cascade(key, is_erasure);
+        }
+        if object.has_waits() {
+            let error = exception(py, &removed(py, &key.name));
+            self.change_waits(py, key, |waits| waits.forget_object(py, &error, None))?;
+        }
+        Ok(true)
+    }
+
+    /// Removes an object once its methods have ended.
+    pub(crate) fn remove_later(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
+        if !self.removals.contains(key) {
+            references::check_removal(py, &self.objects, key)?;
+            self.notes.add_removal(key);
+            self.removals.add(key);
+        }
+        Ok(())
+    }
+
+    /// Lets the step remove the children of an object, if that is gone by then. An erasure begins before
+    /// the hook of the object, which may remove children itself.
+    pub(crate) fn begin_cascade(&self, parent: &Key, is_erasure: bool) {
+        let headers = self.objects.headers();
+        headers.begin_cascade(parent);
+        headers.change_cascade(parent, |cascade| cascade.is_erasure |= is_erasure);
+        self.new_cascades.add_parent(parent);
+    }
+
+    /// Removes the objects whose methods have asked for that.
+    fn finish_removals(&self, py: Python<'_>) -> PyResult<()> {
+        for key in self.removals.take_all().iter().rev() {
+            self.remove(py, key)?;
+        }
+        Ok(())
+    }
+}
+
+/// Its parts.
+impl Runner {
+    pub(crate) fn new(
+        py: Python<'_>,
+        host: Host,
+        records: Arc<Records>,
+        activity: Arc<Activity>,
+    ) -> PyResult<Self> {
+        let entrance = Entrance::default();
+        let frames = Arc::clone(entrance.frames());
+        let objects = Objects::open(py, host, records, frames, Arc::clone(&activity))?;
+        let notes = Notes::new(objects.host().unrecorded(py)?);
+        Ok(Self {
+            warning_signs: objects.host().warning_signs(py)?,
+            new_cascades: NewCascades::default(),
+            objects,
+            activity,
+            entrance,
+            context: Context::default(),
+            savepoints: Savepoints::default(),
+            outbox: Outbox::default(),
+            woken: Woken::default(),
+            notes,
+            used: UsedObjects::default(),
+            removals: PendingRemovals::default(),
+        })
+    }
+
+    pub(crate) const fn objects(&self) -> &Objects {
+        &self.objects
+    }
+
+    pub(crate) const fn host(&self) -> &Host {
+        self.objects.host()
+    }
+
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.activity
+    }
+
+    pub(crate) fn frames(&self) -> &Frames {
+        self.entrance.frames()
+    }
+
+    pub(crate) const fn context(&self) -> &Context {
+        &self.context
+    }
+
+    pub(crate) fn rules(&self) -> Rules {
+        self.objects.rules()
+    }
+
+    pub(crate) const fn savepoints(&self) -> &Savepoints {
+        &self.savepoints
+    }
+
+    pub(crate) const fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    pub(crate) const fn notes(&self) -> &Notes {
+        &self.notes
+    }
+
+    pub(crate) const fn new_cascades(&self) -> &NewCascades {
+        &self.new_cascades
+    }
+
+    pub(crate) const fn removals(&self) -> &PendingRemovals {
+        &self.removals
+    }
+}

@@ -1,0 +1,153 @@
+//! Keeps inner calls within their limits, and keeps objects from sharing values.
+
+use concoord_convert::arguments::Arguments;
+use foldhash::HashSet;
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyRecursionError;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyDict, PyList, PyTuple};
+
+use crate::base::classes::Key;
+use crate::base::frames::Frame;
+use crate::pickling::parts::is_scalar;
+use crate::pickling::plain::Plain;
+use crate::python::cells::Exclusive;
+use crate::python::errors::{exception, grouped, runtime_error};
+use crate::python::host::{Any, Host};
+
+/// How deeply inner calls may be nested.
+const DEPTH_MAX: usize = 32;
+
+/// How many other objects one call may use. Those that it changes stay in memory.
+const OBJECTS_MAX: usize = 10_000;
+
+/// A result with more lists, tuples and dicts is copied as a pickle. It may have a cycle.
+const CONTAINERS_MAX: usize = 64;
+
+/// The capacity that the set of used objects keeps between calls.
+const USUAL_OBJECTS: usize = 16;
+
+/// The objects that the running call has used through `concoord.get`.
+#[derive(Default)]
+pub(super) struct UsedObjects(Exclusive<HashSet<Key>>);
+
+impl UsedObjects {
+    pub(super) fn add(&self, key: &Key) -> PyResult<()> {
+        self.0.with(|used| {
+            if used.len() == OBJECTS_MAX && !used.contains(key) {
+                let limit = grouped(OBJECTS_MAX);
+                return runtime_error(format!(
+                    "a call may use at most {limit} objects through concoord.get"
+                ));
+            }
+            used.insert(key.clone());
+            Ok(())
+        })
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.with(|used| {
+            if !used.is_empty() {
+                used.clear();
+                used.shrink_to(USUAL_OBJECTS);
+            }
+        });
+    }
+}
+
+/// Fails unless the method in this frame may make an inner call.
+pub(super) fn check_depth(outer: &Frame) -> PyResult<()> {
+    if outer.route.depth == DEPTH_MAX {
+        let text = format!("calls through concoord.get may be nested at most {DEPTH_MAX} deep");
+        return Err(PyRecursionError::new_err(text));
+    }
+    Ok(())
+}
+
+pub(super) fn copy_arguments<'py>(
+    plain: Plain<'_>,
+    Arguments { args, kwargs }: &Arguments<'py>,
+) -> PyResult<Arguments<'py>> {
+    if let Some(kwargs) = kwargs
+        && !kwargs.is_empty()
+    {
+        // One copy of both, since they may share parts.
+        let both = (args, kwargs).into_bound_py_any(args.py())?;
+        let (args, kwargs) = copy(plain, &both)?.extract()?;
+        return Ok(Arguments { args, kwargs });
+    }
+    Ok(Arguments { args: copy(plain, args)?.cast_into()?, kwargs: None })
+}
+
+/// Returns a value that shares nothing mutable with this one.
+pub(super) fn copy<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
+    let has_only_scalars = |tuple: &Bound<'_, PyTuple>| tuple.iter().all(|it| is_scalar(&it));
+    if is_scalar(value) || value.cast_exact().is_ok_and(has_only_scalars) {
+        return Ok(value.clone());
+    }
+    match plain.copy(value)? {
+        Some(copy) => Ok(copy),
+        None => plain.host.copy(value.py(), value),
+    }
+}
+
+/// As [`copy`], for a value that is only encoded. So no `is` can notice that it shares immutable parts.
+pub(super) fn copy_for_client<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
+    let mut containers_left = CONTAINERS_MAX;
+    match copy_containers(value, &mut containers_left)? {
+        Some(copied) => Ok(copied),
+        None => copy(plain, value),
+    }
+}
+
+/// Returns `None` unless a value has only a few lists, tuples and dicts, and immutable values in those.
+fn copy_containers<'py>(value: &Any<'py>, left: &mut usize) -> PyResult<Option<Any<'py>>> {
+    let py = value.py();
+    if is_scalar(value) || is_immutable_of_library(value)? {
+        return Ok(Some(value.clone()));
+    }
+    let Some(fewer) = left.checked_sub(1) else { return Ok(None) };
+    *left = fewer;
+    if value.is_exact_instance_of::<PyDict>() {
+        let copied = PyDict::new(py);
+        for (key, item) in value.cast::<PyDict>()?.iter() {
+            if !is_scalar(&key) {
+                return Ok(None);
+            }
+            let Some(item) = copy_containers(&item, left)? else { return Ok(None) };
+            copied.set_item(key, item)?;
+        }
+        return Ok(Some(copied.into_any()));
+    }
+    let is_list = value.is_exact_instance_of::<PyList>();
+    if !is_list && !value.is_exact_instance_of::<PyTuple>() {
+        return Ok(None);
+    }
+    let mut items = Vec::new();
+    for item in value.try_iter()? {
+        let Some(item) = copy_containers(&item?, left)? else { return Ok(None) };
+        items.push(item);
+    }
+    Ok(Some(if is_list {
+        PyList::new(py, items)?.into_any()
+    } else {
+        PyTuple::new(py, items)?.into_any()
+    }))
+}
+
+fn is_immutable_of_library(value: &Any<'_>) -> PyResult<bool> {
+    static CLASSES: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
+    let classes =
+        CLASSES.import(value.py(), "concoord._host.runtime.copies", "IMMUTABLE_CLASSES")?;
+    let class = value.get_type();
+    Ok(classes.iter().any(|it| it.is(&class)))
+}
+
+/// Returns the exception that the calling method gets.
+pub(super) fn copy_error(py: Python<'_>, host: &Host, error: &PyErr) -> PyErr {
+    match host.raised_again(py, &exception(py, error)) {
+        Ok(copy) => PyErr::from_value(copy),
+        Err(failure) => failure,
+    }
+}

@@ -1,0 +1,178 @@
+//! Describes a unit to the runner: which code of which object runs, and for whom.
+
+use std::sync::Arc;
+
+use concoord_convert::arguments::Arguments;
+use concoord_protocol::call::Outcome;
+use concoord_protocol::message::{MethodCall, StepProgress};
+use pyo3::prelude::*;
+
+use super::duties::Kind;
+use crate::base::classes::Key;
+use crate::base::frames::{Caller, Frame, Mode, Route};
+use crate::pickling::parts::is_scalar;
+use crate::python::host::Any;
+
+/// One entry into the code of a user, which returns a `T`.
+pub(crate) struct Unit<'a, 'py, T> {
+    pub(crate) kind: Kind,
+    pub(crate) key: &'a Key,
+    /// The name for blocks, time limits and the history. It is empty if the kind has none of these.
+    pub(crate) method: &'a str,
+    pub(crate) access: Access,
+    pub(crate) cause: Cause<'a, 'py>,
+    /// The runner passes them to the code. Those of a client are still encoded, and are not here.
+    pub(crate) arguments: Arguments<'py>,
+    /// Handles an exception of the code. It runs outside of the frame, but within the time limit.
+    pub(crate) recover: Option<&'a mut dyn FnMut(PyErr) -> PyResult<T>>,
+}
+
+/// What a unit may do with its object.
+pub(crate) enum Access {
+    /// The runner loads the object, and counts it as changed. The code may change it.
+    Change,
+    /// The runner loads the object, and counts it as changed. The code may only read it.
+    LoggedRead,
+    /// The runner loads nothing, and runs the code in this mode.
+    Only(Mode),
+}
+
+/// For whom a unit runs.
+#[derive(Clone, Copy)]
+pub(crate) enum Cause<'a, 'py> {
+    Client {
+        call: &'a MethodCall,
+        /// False while a quota refuses new objects.
+        may_create: bool,
+    },
+    /// The end or the cancelled call of this session.
+    Session(u64),
+    /// The method in that frame, which has passed that name to `concoord.get`.
+    Get { outer: &'a Frame, name: &'a Any<'py> },
+    /// The unit in this frame, which is of the same object.
+    Outer(&'a Frame),
+    /// A timer, or work of the driver itself.
+    Driver,
+}
+
+impl<'a, 'py, T> Unit<'a, 'py, T> {
+    /// Returns a unit without a method, a caller or arguments.
+    pub(crate) fn new(py: Python<'py>, kind: Kind, key: &'a Key, access: Access) -> Self {
+        Self {
+            kind,
+            key,
+            method: "",
+            access,
+            cause: Cause::Driver,
+            arguments: Arguments::none(py),
+            recover: None,
+        }
+    }
+
+    pub(super) const fn client_call(&self) -> &'a MethodCall {
+        let Cause::Client { call, .. } = self.cause else { panic!("this kind is for clients") };
+        call
+    }
+
+    pub(super) const fn session(&self) -> Option<u64> {
+        if let Cause::Session(session) = self.cause { Some(session) } else { None }
+    }
+
+    /// Whether a quota lets the client, for which an inner call is made, create objects.
+    pub(super) fn may_create(&self) -> bool {
+        let Cause::Get { outer, .. } = self.cause else { return true };
+        outer.route.caller.as_ref().is_none_or(|caller| caller.may_create)
+    }
+
+    pub(super) fn frame(&self, mode: Mode, passes_command: bool) -> Frame {
+        let mut route = match self.cause {
+            Cause::Client { call, may_create } => from_client(call, may_create),
+            Cause::Get { outer, name } => through_get(&outer.route, name),
+            Cause::Outer(outer) => outer.route.clone(),
+            Cause::Session(_) | Cause::Driver => Route::default(),
+        };
+        if !passes_command {
+            route.has_command = false;
+        }
+        Frame::new(self.key, mode, route)
+    }
+}
+
+fn from_client(call: &MethodCall, may_create: bool) -> Route {
+    let caller = Caller {
+        id: call.id,
+        thread: call.thread,
+        method: call.method.clone(),
+        origin: call.origin.clone(),
+        may_create,
+    };
+    Route { caller: Some(Arc::new(caller)), has_command: true, depth: 0, given_name: None }
+}
+
+fn through_get(outer: &Route, name: &Any<'_>) -> Route {
+    let given_name = if is_scalar(name) { None } else { Some(Arc::new(name.clone().unbind())) };
+    Route {
+        caller: outer.caller.clone(),
+        has_command: outer.has_command,
+        depth: outer.depth + 1,
+        given_name,
+    }
+}
+
+/// What the code of a unit returns.
+pub(crate) trait Output<'py> {
+    /// Returns the value that a method has returned, unless that is encoded already.
+    fn value(&mut self) -> Option<&mut Any<'py>>;
+}
+
+impl<'py> Output<'py> for Any<'py> {
+    fn value(&mut self) -> Option<&mut Self> {
+        Some(self)
+    }
+}
+
+/// The result of work that the driver does itself.
+pub(crate) struct Done<T>(pub(crate) T);
+
+impl<'py, T> Output<'py> for Done<T> {
+    fn value(&mut self) -> Option<&mut Any<'py>> {
+        None
+    }
+}
+
+/// How the call of a client, or a whole step, has ended.
+pub(crate) enum Reply {
+    Ended(Outcome),
+    /// A later step has its outcome.
+    Parked,
+}
+
+impl Reply {
+    pub(crate) const fn outcome(&self) -> Option<&Outcome> {
+        match self {
+            Self::Ended(outcome) => Some(outcome),
+            Self::Parked => None,
+        }
+    }
+
+    /// Returns the end of the step with this number.
+    pub(crate) fn into_progress(self, number: u64) -> StepProgress {
+        match self {
+            Self::Ended(outcome) => StepProgress::Ended(number, outcome),
+            Self::Parked => StepProgress::Parked(number),
+        }
+    }
+
+    pub(crate) fn into_outcome(self) -> Option<Outcome> {
+        match self {
+            Self::Ended(outcome) => Some(outcome),
+            Self::Parked => None,
+        }
+    }
+}
+
+impl<'py> Output<'py> for Reply {
+    fn value(&mut self) -> Option<&mut Any<'py>> {
+        None
+    }
+}

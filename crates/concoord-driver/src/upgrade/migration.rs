@@ -1,0 +1,248 @@
+//! The records in an upgrade: the old worker exports a page of them, and the new one migrates it.
+//!
+//! Objects and items are migrated apart, and each again whenever it changes. Replicas see different
+//! states on the way, so an earlier migration of a record must leave no trace in the new table. The
+//! entries of indexes are not migrated, but built anew.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use concoord_protocol::item_key::{self, ItemKey};
+use concoord_protocol::message::{ExportPage, TablePart};
+use concoord_store::Versioned;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+
+use super::misfits::Misfits;
+use crate::base::classes::{Class, Index, Key};
+use crate::base::object::Object;
+use crate::objects::headers::Header;
+use crate::objects::index_entries::{self, Finding};
+use crate::objects::keys::{self, DROPPED, HEADER, OBJECT};
+use crate::objects::mappings;
+use crate::objects::pairs::Pair;
+use crate::objects::saver::Saver;
+use crate::objects::table::Objects;
+use crate::python::errors::{describe, exit_if_out_of_memory};
+use crate::python::host::{Any, Unstored, Upgrade};
+
+/// The numbers of the mappings that one upgrade creates differ only in this many bytes at their end.
+const COUNTED_BYTES: usize = 3;
+
+/// See `StoredPage` in `_host/migration/pages.py`.
+#[derive(IntoPyObject)]
+struct StoredPage<'a> {
+    class_name: &'a str,
+    header: Option<&'a [u8]>,
+    objects: Vec<StoredObject<'a>>,
+    items: Vec<StoredItem<'a>>,
+    is_last: bool,
+}
+
+#[derive(IntoPyObject)]
+struct StoredObject<'a> {
+    name: &'a str,
+    record: Option<StoredRecord<'a>>,
+}
+
+#[derive(IntoPyObject)]
+struct StoredItem<'a> {
+    name: &'a str,
+    head: &'a [u8],
+    sort_key: &'a [u8],
+    attribute: Option<&'a [u8]>,
+    record: Option<StoredRecord<'a>>,
+}
+
+#[derive(IntoPyObject)]
+struct StoredRecord<'a> {
+    version: u64,
+    value: &'a [u8],
+}
+
+/// See `MigratedPage` in `_host/migration/pages.py`.
+#[derive(FromPyObject)]
+struct MigratedPage<'py> {
+    class_name: String,
+    header: Option<PyBackedBytes>,
+    objects: Vec<MigratedObject<'py>>,
+    items: Vec<MigratedItem<'py>>,
+    is_last: bool,
+}
+
+#[derive(FromPyObject)]
+struct MigratedObject<'py> {
+    name: String,
+    version: u64,
+    unstored: Option<Unstored<'py>>,
+}
+
+#[derive(FromPyObject)]
+struct MigratedItem<'py> {
+    name: String,
+    record_key: Vec<u8>,
+    version: u64,
+    pair: Option<Any<'py>>,
+}
+
+/// Reads the stored records of a page. Returns the function that exports them, for a forked process.
+pub(crate) fn export(
+    py: Python<'_>,
+    objects: &Objects,
+    page: ExportPage,
+) -> impl FnOnce() -> PyResult<Bytes> {
+    let ExportPage { class, part, renamed, direction, .. } = page;
+    let mut record_keys = Vec::new();
+    if let TablePart::Records(keys) = &part {
+        record_keys.clone_from(keys);
+        Saver::note_export(objects);
+    }
+    let records = read_with_heads(objects, &class, &record_keys);
+    move || {
+        let host = objects.host();
+        let exported = if let TablePart::Types(listed) = &part {
+            host.describe_types(py, &class, listed, &renamed, direction as u8)
+        } else {
+            let page = stored_page(&class, &record_keys, &records, part == TablePart::End);
+            host.export_page(py, page, &renamed, direction as u8)
+        };
+        exported.map(Bytes::from_owner)
+    }
+}
+
+/// Reads these records, the heads of those that are items, and the header.
+fn read_with_heads(objects: &Objects, class: &str, keys: &[Bytes]) -> BTreeMap<Bytes, Versioned> {
+    let head = |key: &Bytes| Some(key.slice_ref(ItemKey::parse(key)?.head));
+    let mut wanted: Vec<_> = keys.iter().filter_map(head).collect();
+    wanted.dedup();
+    wanted.extend_from_slice(keys);
+    wanted.push(HEADER.into());
+    let found = objects.records().get_stored(class, &wanted);
+    wanted.into_iter().zip(found).filter_map(|(key, record)| Some((key, record?))).collect()
+}
+
+fn stored_page<'a>(
+    class_name: &'a str,
+    record_keys: &'a [Bytes],
+    records: &'a BTreeMap<Bytes, Versioned>,
+    is_last: bool,
+) -> StoredPage<'a> {
+    let value = |key: &[u8]| records.get(key).map(|record| &*record.value);
+    let header = value(HEADER);
+    let mut page = StoredPage { class_name, header, objects: vec![], items: vec![], is_last };
+    for key in record_keys {
+        let record =
+            records.get(key).map(|it| StoredRecord { version: it.version, value: &it.value });
+        if key.starts_with(OBJECT) {
+            page.objects.push(StoredObject { name: keys::name(key), record });
+        } else if let Some(ItemKey { name, head, sort_key, .. }) = ItemKey::parse(key)
+            && !sort_key.is_empty()
+        {
+            page.items.push(StoredItem { name, head, sort_key, attribute: value(head), record });
+        }
+    }
+    page
+}
+
+/// Replaces the records of an exported page, which it reads from a pipe.
+pub(crate) fn migrate(
+    py: Python<'_>,
+    objects: &Objects,
+    misfits: &mut Misfits,
+    pipe: i32,
+    upgrade: Upgrade,
+) -> PyResult<()> {
+    let page: MigratedPage<'_> = objects.host().migrate_page(py, pipe, upgrade)?.extract()?;
+    let class = objects.classes().named(&page.class_name)?;
+    // Methods get lower numbers, and other upgrades have another id and time.
+    let of_upgrade = upgrade.id.wrapping_add(upgrade.time_ms) << (8 * COUNTED_BYTES);
+    let first_number = mappings::MIGRATED_BIT | of_upgrade;
+    let keys: Vec<_> = page.objects.iter().map(|object| Key::new(class, &object.name)).collect();
+    objects.fetch(&keys);
+    for (key, migrated) in keys.iter().zip(page.objects) {
+        let stored = store_object(py, objects, key, migrated, first_number, misfits);
+        stored.map_err(|error| failure(py, key, &error))?;
+    }
+    for item in page.items {
+        store_item(py, objects, class, item)?;
+    }
+
+    let headers = objects.headers();
+    headers.take_over(class, Header::load(py, objects.host(), page.header.as_deref())?);
+    let has_dropped = !objects.records().keys(&class.name, DROPPED, b"", 1).is_empty();
+    headers.set_frees_at_ms(class, if has_dropped { Some(0) } else { None });
+    misfits.note_class(class);
+    if page.is_last { misfits.check_all(py, objects) } else { misfits.check_number(py, objects) }
+}
+
+/// Replaces an object. Its new mappings get the numbers from `first_number` on.
+fn store_object(
+    py: Python<'_>,
+    objects: &Objects,
+    key: &Key,
+    migrated: MigratedObject<'_>,
+    first_number: u64,
+    misfits: &mut Misfits,
+) -> PyResult<()> {
+    let object = objects.keep_changed(py, key);
+    misfits.forget(key);
+    if object.exists() {
+        delete_extra_records(objects, &object, first_number);
+    }
+    let Some(unstored) = migrated.unstored else {
+        objects.clear(&object);
+        return Ok(());
+    };
+    objects.overwrite(&object, migrated.version, &unstored.contents)?;
+    mappings::adopt(objects, &object, &unstored.mappings, first_number)?;
+    mappings::prepare_save(py, objects, &object)?;
+    let updated = index_entries::update(py, objects, &object, |index: &Index, finding| {
+        if let Finding::TakenKey(common) = finding {
+            misfits.add_duplicate(key, index, common);
+        }
+        Ok(())
+    });
+    if let Err(error) = updated {
+        exit_if_out_of_memory(py, &error);
+        misfits.add_invalid(key, failure(py, key, &error).value(py).to_string());
+    }
+    Ok(())
+}
+
+fn store_item(
+    py: Python<'_>,
+    objects: &Objects,
+    class: &Arc<Class>,
+    item: MigratedItem<'_>,
+) -> PyResult<()> {
+    let Some(pair) = item.pair else {
+        objects.delete_record(class, item.record_key.into());
+        return Ok(());
+    };
+    let owner = Key::new(class, &item.name);
+    let record = Pair::new(objects, &pair)?.dump(&owner).map_err(|it| failure(py, &owner, &it))?;
+    objects.add_record(class, item.record_key.into(), item.version, record);
+    Ok(())
+}
+
+/// Deletes the further records that an earlier migration of an object has written.
+fn delete_extra_records(objects: &Objects, object: &Object, first_number: u64) {
+    let Key { class, name } = &object.key;
+    index_entries::delete(objects, object);
+    mappings::drop_all(objects, object);
+    let tombstones = [DROPPED, &item_key::prefix(name)].concat();
+    let mut created = item_key::head(name, first_number);
+    created.truncate(created.len() - COUNTED_BYTES);
+    for prefix in [tombstones, created] {
+        for key in objects.records().keys(&class.name, &prefix, b"", usize::MAX) {
+            objects.delete_record(class, key);
+        }
+    }
+}
+
+fn failure(py: Python<'_>, key: &Key, error: &PyErr) -> PyErr {
+    let object = key.described(py);
+    PyValueError::new_err(format!("{object} can't be migrated: {}", describe(py, error)))
+}

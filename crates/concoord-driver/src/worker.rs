@@ -1,0 +1,71 @@
+//! A worker: the Python process that hosts the objects of one replica.
+//!
+//! It receives requests and sends answers over the socket that is its standard input, and ends when
+//! the replica closes that. It has one thread, because it forks to write large states.
+
+mod checkpoints;
+mod connection;
+mod growth;
+mod saving;
+mod service;
+mod version1;
+
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::prelude::*;
+use rustix::process::Signal;
+
+use self::connection::Connection;
+use self::service::Service;
+use crate::python::host::Host;
+
+/// See [`Worker::guard_clients`]. The sockets of a client are hidden from Python's audit hooks.
+static CLIENT_GUARD: OnceLock<Py<PyAny>> = OnceLock::new();
+
+/// Raises an exception if a hosted object is about to use a client.
+pub fn check_client_is_allowed(py: Python<'_>) -> PyResult<()> {
+    CLIENT_GUARD.get().map_or(Ok(()), |check| check.call0(py).map(drop))
+}
+
+/// The connection of a worker to its replica.
+#[pyclass(frozen, module = "concoord._concoord")]
+pub(crate) struct Worker(Mutex<Option<UnixStream>>);
+
+#[pymethods]
+impl Worker {
+    /// Takes over the socket that is standard input. From now on, the process dies with its
+    /// replica, even during a call that never ends.
+    #[new]
+    fn new() -> PyResult<Self> {
+        concoord_os::signal_on_parent_death(Signal::KILL)?;
+        let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        socket.peer_addr()?;
+        Ok(Self(Mutex::new(Some(socket))))
+    }
+
+    /// Gives the programs that this process executes the same addresses in each run, if possible.
+    /// Returns whether that is a change.
+    #[staticmethod]
+    fn disable_address_randomization() -> PyResult<bool> {
+        Ok(concoord_os::disable_address_randomization()?)
+    }
+
+    /// Makes all clients of this process call `check` before they connect or send. It may raise.
+    #[staticmethod]
+    #[pyo3(signature = (check, /))]
+    fn guard_clients(check: Py<PyAny>) {
+        CLIENT_GUARD.get_or_init(|| check);
+    }
+
+    /// Executes the requests of the replica with `host` until the connection is closed.
+    #[pyo3(signature = (host, /))]
+    fn serve(&self, py: Python<'_>, host: Host) -> PyResult<()> {
+        let socket = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let socket = socket.ok_or_else(|| PyRuntimeError::new_err("this worker serves already"))?;
+        Service::new(py, host, Connection::new(socket)).run()
+    }
+}
