@@ -76,7 +76,15 @@ impl Certificate {
 }
 
 /// Serves connections until the future is dropped. It needs a [`tokio::runtime::LocalRuntime`].
-pub async fn serve(listener: TcpListener, mut config: GatewayConfig) -> Infallible {
+pub fn serve(
+    listener: TcpListener,
+    config: GatewayConfig,
+) -> Pin<Box<dyn Future<Output = Infallible>>> {
+    // Without the box, the caller's crate would compile the whole gateway.
+    Box::pin(accept_all(listener, config))
+}
+
+async fn accept_all(listener: TcpListener, mut config: GatewayConfig) -> Infallible {
     let tls = config.certificate.take().map(|certificate| certificate.0);
     let gateway = Rc::new(Gateway::new(config));
     let mut strangers = VecDeque::<(Weak<HttpPeer>, AbortHandle)>::new();

@@ -1,5 +1,7 @@
 //! Tasks that end when they are dropped.
 
+use std::pin::Pin;
+
 use tokio::task::{JoinHandle, spawn_local};
 
 /// A task on this thread. Dropping it ends the task.
@@ -8,6 +10,8 @@ pub(crate) struct Task(JoinHandle<()>);
 impl Task {
     /// Starts a task.
     pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) -> Self {
+        // With one type for all futures, tokio's code for a task is compiled once.
+        let future: Pin<Box<dyn Future<Output = ()>>> = Box::pin(future);
         Self(spawn_local(future))
     }
 

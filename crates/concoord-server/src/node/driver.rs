@@ -92,15 +92,31 @@ pub async fn run(
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
     let (disk, unlocked) = Disk::new();
-    let reason = run_incarnations(listener, config.into(), serving, shutdown, disk).await;
+    let running =
+        run_boxed(listener.into(), config.into(), Box::new(serving), Box::pin(shutdown), disk);
+    let reason = running.await;
     if tokio::time::timeout(CLOSE_TIMEOUT, unlocked).await.is_err() {
         tracing::warn!("{STILL_LOCKED}");
     }
     reason
 }
 
-pub(super) async fn run_incarnations(
-    listener: impl Into<Option<TcpListener>>,
+/// Returns the future that runs the replica.
+///
+/// Rust compiles a generic or `async` function in each crate that uses it. The boxes keep the code of
+/// the whole server in this crate, so it is compiled once, and with this crate's optimizations.
+pub(super) fn run_boxed<'a>(
+    listener: Option<TcpListener>,
+    config: ReplicaConfig,
+    serving: Box<dyn FnOnce() + 'a>,
+    shutdown: Pin<Box<dyn Future<Output = ()> + 'a>>,
+    disk: Disk,
+) -> Pin<Box<dyn Future<Output = Result<String, RunError>> + 'a>> {
+    Box::pin(run_incarnations(listener, config, serving, shutdown, disk))
+}
+
+async fn run_incarnations(
+    listener: Option<TcpListener>,
     mut config: ReplicaConfig,
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
@@ -115,7 +131,7 @@ pub(super) async fn run_incarnations(
     }
     let folder = config.data_dir.as_ref().and_then(|it| std::path::absolute(it).ok());
     config.object.worker.spool_folder = folder;
-    let endpoint = Endpoint::open(listener.into(), &mut config)?;
+    let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
     let mut rejoin = Rejoin { addresses: config.bootstrap.clone(), greeted_by: None };

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::coop::unconstrained;
 
 use crate::node::config::ReplicaConfig;
-use crate::node::driver::{Disk, STILL_LOCKED, run_incarnations, runtime};
+use crate::node::driver::{Disk, STILL_LOCKED, run_boxed, runtime};
 use crate::node::node_config::NodeConfig;
 use crate::node::node_error::NodeError;
 use crate::node::run_error::RunError;
@@ -196,8 +196,9 @@ fn serve(
     // Run it as a task. Each wake-up of the future in `block_on` costs a system call.
     let task = runtime.spawn_local(async move {
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let serving = || drop(phase.send_replace(Phase::Serving));
-        let reason = run_incarnations(listener, config, serving, stop.notified(), disk).await?;
+        let serving = Box::new(|| drop(phase.send_replace(Phase::Serving)));
+        let shutdown = Box::pin(stop.notified());
+        let reason = run_boxed(Some(listener), config, serving, shutdown, disk).await?;
         tracing::info!("{reason}");
         Ok(())
     });
