@@ -199,6 +199,11 @@ impl Parent<'_> {
         label: impl FnOnce(Place<'_>) -> Option<Node>,
         open: impl FnOnce(Place<'_>) -> Option<Node>,
     ) -> bool {
+        self.offer_boxed(Box::new(label), Box::new(open))
+    }
+
+    /// The boxes let all types of children share one compiled copy of this function.
+    fn offer_boxed(&mut self, label: NodeMaker<'_>, open: NodeMaker<'_>) -> bool {
         let (place, position) = (self.place, self.position);
         self.position += 1;
         if position < self.start {
@@ -243,6 +248,8 @@ impl Parent<'_> {
         Some(node.with_text(&text))
     }
 }
+
+type NodeMaker<'a> = Box<dyn FnOnce(Place<'_>) -> Option<Node> + 'a>;
 
 fn step_by(name: &str) -> Option<PathStep> {
     (cut(name) == name).then(|| PathStep::Name(name.into()))

@@ -46,7 +46,10 @@ impl Encoding {
     }
 
     pub(crate) fn answer(self, message: impl Divisible, budget: &Budget) -> Response {
-        let pieces = self.encode(message, [b"", b""], budget);
+        self.answer_with(self.encode(message, [b"", b""], budget))
+    }
+
+    fn answer_with(self, pieces: Vec<Encoded>) -> Response {
         let length: usize = pieces.iter().map(|piece| piece.0.len()).sum();
         let frames = pieces.into_iter().map(|piece| Ok(Frame::data(Bytes::from_owner(piece))));
         if self == Self::Grpc {

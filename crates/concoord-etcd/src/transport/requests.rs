@@ -80,6 +80,11 @@ impl Requests {
 
     /// Returns the next message; `None` after the last one. It may be cancelled.
     pub(crate) async fn next<T: Message>(&mut self) -> Result<Option<T>, Problem> {
+        let (encoding, bytes) = self.next_encoded().await?;
+        bytes.map(|bytes| decode(encoding, &bytes)).transpose()
+    }
+
+    async fn next_encoded(&mut self) -> Result<(Encoding, Option<Bytes>), Problem> {
         let (encoding, bytes) = match &mut self.source {
             Source::Grpc(stream) => (Encoding::Grpc, stream.message().await.map_err(unreadable)?),
             Source::Json(body, splitter) => loop {
@@ -93,7 +98,7 @@ impl Requests {
             },
         };
         self.arrived.store(0, Relaxed);
-        bytes.map(|bytes| decode(encoding, &bytes)).transpose()
+        Ok((encoding, bytes))
     }
 }
 
