@@ -52,7 +52,8 @@ def package(program: Path | None, python: Path | None = None, name: str = "ConCo
     """Return the build of a program. Without one, install a release build into `.venv`."""
     if program is None:
         setup("build")
-        install("env", f"VIRTUAL_ENV={VENV.parent}", VENV / "maturin", "develop", "--release")
+        develop = VENV / "maturin", "develop", "--profile=release"
+        install("env", f"VIRTUAL_ENV={VENV.parent}", *develop)
         program = VENV / "concoord"
     beside = program.with_name("python")
     return Build(name, program, python or (beside if beside.exists() else VENV / "python"))
@@ -100,7 +101,8 @@ def revision(name: str, wanted: str | None, program: Path | None = None) -> Buil
     program.parent.mkdir(exist_ok=True)
     shutil.copy2(TARGET / "release/concoord", program)
     install(sys.executable, "-m", "venv", "--clear", venv)
-    install(build.python, "-m", "pip", "install", "--quiet", tree)
+    pip = build.python, "-m", "pip"
+    install("env", "MATURIN_PEP517_ARGS=--profile=release", *pip, "install", "--quiet", tree)
     return build
 
 
