@@ -1,13 +1,12 @@
 //! Finds the transaction whose block a call is made in. `_block.py` collects its calls.
 
+use concoord_convert::value::own_error;
 use concoord_protocol::transaction::Flaw;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
-use crate::value::own_error;
-
-const MODULE: &str = "concoord._base.block";
+const MODULE: &str = "concoord._block";
 
 /// Returns the open block of this thread or task.
 pub(crate) fn open_block(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
