@@ -43,7 +43,7 @@ def test_workers_with_different_caches_and_restarts_agree(seeds, prelude):
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first", [1, 2, 3])
+@pytest.mark.parametrize("first", [1, 2, 3, 4])
 def test_workers_agree_while_the_version_is_raised(first, tmp_path):
     prelude = with_jobs_of_2_1(tmp_path)
     with (

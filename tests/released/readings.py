@@ -21,7 +21,7 @@ HOSTED = [
     "-oconcoord.object.ratelimiter.RateLimiter",
 ]
 
-VERSION = 4
+VERSION = 5
 """The cluster version to which this build raises older clusters."""
 
 DAY = 24 * 60 * 60

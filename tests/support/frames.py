@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 WARNINGS_TAG = b"\xdacc\x00\x09"
-VERSION = 4
+VERSION = 5
 """The cluster version, unless a test names another one."""
 ADDR_NO_RANDOMIZE = 0x0040000  # <sys/personality.h>
 

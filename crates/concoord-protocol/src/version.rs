@@ -51,13 +51,15 @@ impl Version {
     pub const V3: Self = Self(3);
     /// The version of release 2.3.
     pub const V4: Self = Self(4);
+    /// The version of release 2.4.
+    pub const V5: Self = Self(5);
     /// The latest version whose formats are final. Tests keep its messages and files.
     pub const RELEASED: Self = Self::V4;
 }
 
 impl Versions {
     /// The versions of this program.
-    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V4 };
+    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V5 };
 
     /// Returns the highest version in both ranges, if there is one.
     #[must_use]

@@ -101,10 +101,13 @@ class Rules:
     has_list_searches: bool = True
     """Methods have `any_of`, `where`, `distinct` and the like, and ranges of a `SortedDict`."""
 
+    # From version 5 on. Each field here is false in `VERSION_4`.
+
 
 LATEST = Rules()
+VERSION_4 = dataclasses.replace(LATEST)
 VERSION_3 = dataclasses.replace(
-    LATEST,
+    VERSION_4,
     stores_functions=False,
     undoes_unpicklable=False,
     indexes_copies=False,
@@ -156,7 +159,7 @@ is_worker = False
 def follow(version: int) -> Rules:
     """Follow the rules of a cluster version from now on, and return them."""
     global current
-    current = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}.get(version, LATEST)
+    current = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}.get(version, LATEST)
     return current
 
 

@@ -7,6 +7,7 @@ import shutil
 import pytest
 from long.released.builds import python_of
 from market import Cart, Clerk
+from released.readings import VERSION
 from support.cluster import DURABLE, NEVER_ALONE, THIS_BUILD, Cluster
 from support.paths import CLASSES
 
@@ -60,7 +61,7 @@ def test_new_calls_begin_with_the_last_replica(tmp_path, monkeypatch, first):
         last = 2 if first == "new" else 0
         cluster.stop(last)
         cluster.serve([last], program=THIS_BUILD)
-        cluster.until(lambda: cluster.status()["version"] == 4)
+        cluster.until(lambda: cluster.status()["version"] == VERSION)
         with contextlib.closing(concoord.Session(cluster.bootstrap)) as db:
             assert db.get(Cart).add(range(3)).items == [range(3)]
         printed = cluster.output("-c", OLD_CLIENT, cluster.bootstrap, program=old[:1])

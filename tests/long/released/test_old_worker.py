@@ -82,7 +82,7 @@ def test_version_4_has_the_results_of_version_3_in_release_2_2(of_2_2):
         "import dataclasses\n"
         "from concoord._host import rules\n"
         f"changes = {dict.fromkeys(changing_rules, False)}\n"
-        "rules.LATEST = dataclasses.replace(rules.LATEST, **changes)\n"
+        "rules.VERSION_4 = dataclasses.replace(rules.VERSION_4, **changes)\n"
     )
     with Workers(cached_objects=4, versions={3: 4}, prelude=prelude) as new:
         assert first_difference(of_2_2, new, range(SEEDS, SEEDS + SEEDS // 10), 3) is None
