@@ -58,6 +58,9 @@ pub(crate) const RELEASE_2_1: Versions = Versions { min: Version::V1, max: Versi
 /// The protocol versions of release 2.2.
 pub(crate) const RELEASE_2_2: Versions = Versions { min: Version::V1, max: Version::V3 };
 
+/// The protocol versions of release 2.3.
+pub(crate) const RELEASE_2_3: Versions = Versions { min: Version::V1, max: Version::V4 };
+
 /// Microseconds.
 pub(crate) type Time = u64;
 
