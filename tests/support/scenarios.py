@@ -42,10 +42,17 @@ POSTPONED_MS = 30_000
 """After this time, the timer of a blocked method is tried again."""
 
 WORKER = """
-from concoord import _traceback
+import importlib, pathlib, concoord
 from concoord._host.worker import main
-_traceback.text = lambda _: ""  # replicas don't compare tracebacks, and they are slow
+package = pathlib.Path(concoord.__file__).parent
+(file,) = package.rglob("*traceback*.py")
+module = ".".join(file.relative_to(package.parent).with_suffix("").parts)
+importlib.import_module(module).text = lambda _: ""
 main()
+"""
+"""A worker of any release, without tracebacks. They are slow, and replicas don't compare them.
+
+The place of the module that formats tracebacks depends on the release.
 """
 
 
@@ -596,7 +603,7 @@ class Record(bytes):
 
 
 class SharedRecord(Record):
-    """Must also name the same classes, since release 2.2 may have to read it."""
+    """Must also name the same classes, since the previous release may have to read it."""
 
     def _describe(self, value, names):
         return repr((value, sorted(names)))

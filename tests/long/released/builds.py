@@ -7,7 +7,13 @@ from pathlib import Path
 from support.paths import ROOT
 
 HERE = Path(__file__).parent
-COMMITS = {"b9b70ff": "b9b70ff", "2.0": "893c05c", "2.1": "3f7954e", "2.2": "c688fcd"}
+COMMITS = {
+    "b9b70ff": "b9b70ff",
+    "2.0": "893c05c",
+    "2.1": "3f7954e",
+    "2.2": "c688fcd",
+    "2.3": "78fca5f",
+}
 
 
 def python_of(release: str) -> Path:

@@ -1,6 +1,7 @@
 """At the cluster versions of old releases, this worker answers and stores what theirs do.
 
-The worker of 2.1 is the measure for versions 1 and 2, and that of 2.2 for version 3.
+The worker of 2.1 is the measure for versions 1 and 2, that of 2.2 for version 3, and that of 2.3
+for version 4.
 """
 
 import os
@@ -38,6 +39,12 @@ def of_2_2():
         yield workers
 
 
+@pytest.fixture(scope="module")
+def of_2_3():
+    with Workers(builds.python_of("2.3"), prelude=USE_OUR_PACKAGES) as workers:
+        yield workers
+
+
 @pytest.fixture
 def old_jobs(tmp_path):
     return with_jobs_of_2_1(tmp_path)
@@ -69,23 +76,20 @@ def test_objects_move_from_version_2_to_3_as_in_release_2_2(old_jobs):
         assert first_difference(old, new, range(SEEDS // 20), 2, 3) is None
 
 
-def test_version_4_has_the_results_of_version_3_in_release_2_2(of_2_2):
-    # The other rules of version 4 change nothing in these scenarios, whose store has no secret.
-    changing_rules = [
-        "contains_load_failures",  # a removal has one more unit that the log may skip
-        "repeats_jobs_of_timers",  # the jobs of timers have other step keys
-        "sends_common_values",  # an `OrderedDict` is a result, and no error
-        "has_facets",  # a method that is a generator runs
-        "leaves_per_key_to_task",  # the history lacks that argument of `start`
-    ]
-    prelude = (
-        "import dataclasses\n"
-        "from concoord._host import rules\n"
-        f"changes = {dict.fromkeys(changing_rules, False)}\n"
-        "rules.VERSION_4 = dataclasses.replace(rules.VERSION_4, **changes)\n"
-    )
-    with Workers(cached_objects=4, versions={3: 4}, prelude=prelude) as new:
-        assert first_difference(of_2_2, new, range(SEEDS, SEEDS + SEEDS // 10), 3) is None
+@CACHES
+def test_results_are_those_of_release_2_3(of_2_3, first_seed, cached_objects):
+    with Workers(cached_objects=cached_objects) as new:
+        assert first_difference(of_2_3, new, range(first_seed, SEEDS, 3), 4) is None
+
+
+def test_objects_move_from_version_3_to_4_as_in_release_2_3(of_2_3):
+    with Workers(cached_objects=4) as new:
+        assert first_difference(of_2_3, new, range(SEEDS // 20), 3, 4) is None
+
+
+def test_version_5_has_the_results_of_version_4_in_release_2_3(of_2_3):
+    with Workers(cached_objects=4, versions={4: 5}) as new:
+        assert first_difference(of_2_3, new, range(SEEDS, SEEDS + SEEDS // 10), 4) is None
 
 
 class Plant(NamedTuple):
@@ -124,6 +128,11 @@ def rule_of_version_3(name):
     return Plant(2, code, aspects=tuple(Aspect))
 
 
+def without_rule_of_version_4(name):
+    code = f"rules.VERSION_4 = dataclasses.replace(rules.VERSION_4, {name}=False)"
+    return Plant(4, code, aspects=tuple(Aspect))
+
+
 def misread(method, change):
     """Change the steps and reads with this method."""
     return Plant(3, rewrite=lambda it: change(*it) if it[0] == method else it)
@@ -147,6 +156,15 @@ UNUSED_RULES = {"reads_deferred_annotations", "has_all_uuids"}
 UNUSED_RULES |= {"has_indexes", "adapts_values", "checks_timers"}
 """No scenario of version 2 has an index, or changes a model or the parameters of a timer."""
 
+USED_RULES_OF_VERSION_4 = [
+    "contains_load_failures",  # a removal has one more unit that the log may skip
+    "repeats_jobs_of_timers",  # the jobs of timers have other step keys
+    "sends_common_values",  # an `OrderedDict` is a result, and no error
+    "has_facets",  # a method that is a generator runs
+    "leaves_per_key_to_task",  # the history lacks that argument of `start`
+]
+"""The other rules of version 4 change nothing in these scenarios, whose store has no secret."""
+
 NOTHING = "lambda *_: None"
 UNCOPIED = "lambda _old, _host, value: value"
 
@@ -156,6 +174,7 @@ PLANTED = {
         for name, is_old in vars(rules.VERSION_2).items()
         if not is_old and getattr(rules.VERSION_3, name) and name not in UNUSED_RULES
     },
+    **{name: without_rule_of_version_4(name) for name in USED_RULES_OF_VERSION_4},
     # Only these name private methods.
     "arguments are shared": replaced(2, "Host.copy", UNCOPIED),
     "woken calls follow an undo": replaced(2, "Host.detached", UNCOPIED),
@@ -197,7 +216,7 @@ PLANTED = {
 @pytest.mark.parametrize("name", PLANTED)
 def test_planted_change_is_found(request, old_jobs, name):
     plant = PLANTED[name]
-    old = request.getfixturevalue("of_2_2" if plant.version == 3 else "of_2_1")
-    prelude = ("" if plant.version == 3 else old_jobs) + PLANT_TOOLS + plant.code
+    old = request.getfixturevalue({3: "of_2_2", 4: "of_2_3"}.get(plant.version, "of_2_1"))
+    prelude = (old_jobs if plant.version < 3 else "") + PLANT_TOOLS + plant.code
     with Workers(prelude=prelude, rewrite=plant.rewrite) as new:
         assert first_difference(old, new, range(300), plant.version, aspects=plant.aspects)
