@@ -19,7 +19,7 @@ from support.paths import CLASSES, TESTS
 
 import concoord
 
-VERSIONS = {"2.0": 1, "2.1": 2, "2.2": 3}
+VERSIONS = {"2.0": 1, "2.1": 2, "2.2": 3, "2.3": 4}
 OPTIONS = DURABLE, NEVER_ALONE, *HOSTED, "-oextremes.Extremes", "--session-timeout=30"
 
 LAG_MIB = 72

@@ -1,4 +1,4 @@
-"""Clients of 2.0 and 2.1 work with this build, and its clients with their clusters.
+"""Clients of 2.0 to 2.2 work with this build, and its clients with their clusters.
 
 The replicas of these releases need not mix with ours. So all stop, and this build opens their data
 folders. The clients and their loads are those of `test_rolling_upgrade.py`.
@@ -31,7 +31,7 @@ def cluster(rollout):
     return rollout.cluster
 
 
-@pytest.mark.parametrize("release", ["2.0", "2.1"])
+@pytest.mark.parametrize("release", ["2.0", "2.1", "2.2"])
 def test_clients_of_both_releases_work_before_and_after_all_replicas_are_replaced(rollout):
     with rollout.step("the old release"):
         pass

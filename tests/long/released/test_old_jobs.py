@@ -1,4 +1,7 @@
-"""Jobs that release 2.1 has stored finish with both classes, and with workers of both releases."""
+"""Jobs that an old release has stored finish with its workers, and with those of this build.
+
+The cluster keeps the stored source of `Jobs`. That of release 2.1 is also upgraded.
+"""
 
 import shutil
 import sys
@@ -14,10 +17,12 @@ from concoord.proxy.jobs import Jobs
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 
-@pytest.mark.parametrize("worker", ["2.1", "this build"])
-@pytest.mark.parametrize("is_upgraded", [False, True])
-def test_jobs_in_each_state_finish(tmp_path, monkeypatch, is_upgraded, worker):
-    old, clock = python_of("2.1"), tmp_path / "clock"
+@pytest.mark.parametrize("worker", ["old release", "this build"])
+@pytest.mark.parametrize(
+    ("release", "is_upgraded"), [("2.1", False), ("2.1", True), ("2.3", False)]
+)
+def test_jobs_in_each_state_finish(tmp_path, monkeypatch, release, is_upgraded, worker):
+    old, clock = python_of(release), tmp_path / "clock"
     count = 300 if is_upgraded else 3  # several pages, and several parts of the conversion
     shutil.copy(HERE / "job_states.py", tmp_path)
     clock.write_text("0")
@@ -44,7 +49,7 @@ def test_jobs_in_each_state_finish(tmp_path, monkeypatch, is_upgraded, worker):
                 assert jobs.show(name) == {**shown, "warnings": []}
 
         filler.kill()
-        python = old if worker == "2.1" else sys.executable
+        python = old if worker == "old release" else sys.executable
         cluster.spawn("worker", python, "-m", "concoord", "worker", "job_states:jobs")
         assert all(jobs.handle(it).retry() for it in ("dead", "cancelled"))
         assert all(jobs.handle(it).signal("go", 7) for it in ("waiting", "cancelled"))

@@ -1,4 +1,4 @@
-"""Moves a cluster under load from release 2.2 to this build and back, one replica at a time.
+"""Moves a cluster under load from release 2.3 to this build and back, one replica at a time.
 
 A client of each release makes calls whose results depend on the order of sets, random numbers,
 time, timers and fencing tokens. Each also runs loads of the soak test. Meanwhile:
@@ -34,7 +34,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 @pytest.fixture
 def rollout(tmp_path, monkeypatch):
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
-    rollout = Rollout(tmp_path, "2.2")
+    rollout = Rollout(tmp_path, "2.3")
     with rollout.cluster:
         rollout.begin()
         yield rollout
@@ -56,7 +56,7 @@ def test_cluster_moves_here_and_back_and_raises_its_version_without_a_rewrite(ro
         rollout.serve(1, "new")
     with rollout.step("the last replica"):
         rollout.raise_version(0)
-    with rollout.step("2.2 refuses the data folder"):
+    with rollout.step("2.3 refuses the data folder"):
         cluster.kill(1)
         after = records_in(cluster.folder / "1")
         check_refusal(rollout, 1, f"the cluster uses protocol version {VERSION}")
