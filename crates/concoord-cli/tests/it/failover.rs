@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use concoord_test::{SOON, until};
+use rustix::process::Signal;
 
-use crate::processes::{Host, Load, Replica, bootstrap, check_agreement, client, leader, report};
+use crate::processes::{
+    Host, Load, Replica, bootstrap, check_agreement, client, leader, report, wait_until_all_vote,
+};
 
 /// Far longer than a failover takes, but shorter than a series of timeouts.
 const GAP_MAX: Duration = Duration::from_secs(5);
@@ -33,8 +36,7 @@ fn kill_two_in_turn(first_to_die: usize) {
         replicas = survivors;
         replicas.swap(0, 1);
         load.wait_for_progress();
-        // On a busy host, a founder may begin alone before the other one has greeted it.
-        until("they are one cluster", || replicas.iter().all(|replica| replica.members() == 2));
+        wait_until_all_vote(&replicas);
     }
     let tally = load.stop();
     assert_eq!(tally.unknown, 0);
@@ -52,6 +54,23 @@ fn second_of_two_replicas_dies_and_returns_then_the_first() {
     kill_two_in_turn(1);
 }
 
+/// The second replica is suspended, so the first one gets no greeting and founds a cluster.
+#[test]
+fn first_replica_that_is_greeted_late_continues_alone_once_it_votes() {
+    let host = Host::new();
+    let first = host.start(&[]);
+    let second = host.join(&[&first]);
+    client(&bootstrap(&[&second]), SOON).increment().unwrap();
+    let (first, mut replicas) = kill(vec![first, second], 0);
+    replicas[0].signal(Signal::STOP);
+    replicas.push(first.restart());
+    assert_eq!(replicas[1].members(), 1);
+    replicas[0].signal(Signal::CONT);
+    wait_until_all_vote(&replicas);
+    let (_second, replicas) = kill(replicas, 0);
+    assert_eq!(client(&bootstrap(&[&replicas[0]]), SOON).getvalue().unwrap(), 1);
+}
+
 #[test]
 fn leader_of_three_dies_ten_times_under_load() {
     let host = Host::new();
@@ -64,6 +83,7 @@ fn leader_of_three_dies_ten_times_under_load() {
         killed.kill();
         gaps.push(load.wait_for_progress());
         replicas.push(killed.restart());
+        wait_until_all_vote(&replicas);
         load.wait_for_progress();
     }
     report(&format!("the longest call at each death: {gaps:?}"));

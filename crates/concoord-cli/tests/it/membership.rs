@@ -18,6 +18,7 @@ use rustix::process::Signal;
 use crate::client::Client;
 use crate::processes::{
     Host, Load, Replica, bootstrap, check_agreement, client, concoord, leader, report,
+    wait_until_all_vote,
 };
 use crate::tls_stream::{KEYS, token};
 
@@ -28,17 +29,12 @@ fn all(replicas: &[Replica]) -> String {
     bootstrap(&replicas.iter().collect::<Vec<_>>())
 }
 
-fn voters(replicas: &[Replica]) -> usize {
-    let view = replicas[0].status().ok().and_then(|status| status.view);
-    view.map_or(0, |view| view.voters().count())
-}
-
 /// Adds replicas until there are `to` of them.
 fn grow(host: &Host, replicas: &mut Vec<Replica>, to: usize) {
     while replicas.len() < to {
         replicas.push(host.join(&[&replicas[0]]));
     }
-    until("all vote", || voters(replicas) == to);
+    wait_until_all_vote(&*replicas);
 }
 
 fn remove(replicas: &[Replica], which: &Replica) {
@@ -67,7 +63,7 @@ fn cluster_grows_to_seven_and_shrinks_to_one_under_load() {
             leaves.signal(Signal::TERM);
         }
         assert_eq!(leaves.wait_for_exit(), 0);
-        until("the others go on without it", || voters(&replicas) == replicas.len());
+        wait_until_all_vote(&replicas);
         gaps.push((replicas.len(), load.wait_for_progress()));
     }
     report(&format!("voters, and the longest call on the way there: {gaps:?}"));
@@ -89,7 +85,7 @@ fn restarted_first_replica_rejoins_the_others() {
         first.kill();
         until("the others have removed it", || second.members() == 2);
         first = first.restart();
-        until("it is a member again", || third.members() == 3);
+        wait_until_all_vote([&first, &second, &third]);
     }
 }
 
@@ -153,7 +149,7 @@ fn all_members_can_be_replaced_under_load() {
     let load = Load::start(&all(&replicas), 4);
     for _ in 0..3 {
         replicas.push(host.join(&[&replicas[0]]));
-        until("four vote", || voters(&replicas) == 4);
+        wait_until_all_vote(&replicas);
         let mut old = replicas.remove(0);
         remove(&replicas, &old);
         assert_eq!(old.wait_for_exit(), 0);
@@ -182,7 +178,7 @@ fn rolling_restart_fails_no_call() {
         assert_eq!(told.wait_for_exit(), 0);
         let stopped = load.wait_for_progress();
         replicas.push(told.restart());
-        until("three vote", || voters(&replicas) == 3);
+        wait_until_all_vote(&replicas);
         gaps.push((led, stopped, load.wait_for_progress()));
     }
     report(&format!("led, the longest call while it stopped and while it returned: {gaps:?}"));

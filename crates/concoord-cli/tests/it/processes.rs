@@ -237,7 +237,7 @@ impl Replica {
     }
 
     pub(crate) fn status(&self) -> Result<Status, Error> {
-        status_of(&self.address.to_string(), Duration::from_secs(2))
+        status_of(&self.address.to_string(), SOON)
     }
 
     pub(crate) fn members(&self) -> usize {
@@ -245,8 +245,15 @@ impl Replica {
         view.map_or(0, |view| view.members.len())
     }
 
+    pub(crate) fn voters(&self) -> usize {
+        let view = self.status().ok().and_then(|status| status.view);
+        view.map_or(0, |view| view.voters().count())
+    }
+
+    /// A replica that is silent for two seconds does not lead. Callers ask again.
     pub(crate) fn leads(&self) -> bool {
-        self.status().is_ok_and(|status| status.ready && status.leader == Some(status.replica.id))
+        let status = status_of(&self.address.to_string(), Duration::from_secs(2));
+        status.is_ok_and(|status| status.ready && status.leader == Some(status.replica.id))
     }
 
     /// The peak memory use of the process, in MiB.
@@ -282,6 +289,15 @@ impl Drop for Replica {
 #[expect(clippy::print_stdout, reason = "it explains why a test failed")]
 pub(crate) fn report(text: &str) {
     println!("{text}");
+}
+
+/// Waits until each of these replicas knows that all of them vote, and no others.
+///
+/// [`Replica::restart`] does not show that. A replica without `-b` may first serve an empty cluster of
+/// its own, and then join the others as a learner.
+pub(crate) fn wait_until_all_vote<'a>(replicas: impl IntoIterator<Item = &'a Replica>) {
+    let replicas: Vec<_> = replicas.into_iter().collect();
+    until("all vote", || replicas.iter().all(|replica| replica.voters() == replicas.len()));
 }
 
 /// Returns the index of the leader, once there is one.

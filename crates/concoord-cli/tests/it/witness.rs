@@ -7,7 +7,9 @@ use concoord_test::{SOON, until};
 use rustix::process::Signal;
 
 use crate::operators::{list, role};
-use crate::processes::{Host, Load, Replica, bootstrap, check_agreement, client, leader, report};
+use crate::processes::{
+    Host, Load, Replica, bootstrap, check_agreement, client, leader, report, wait_until_all_vote,
+};
 
 /// The limit for the memory of a witness without its code, in MiB.
 const WITNESS_MIB_MAX: u64 = 8;
@@ -40,7 +42,7 @@ fn calls_continue_beside_a_witness_whichever_replica_is_killed() {
         let back = replicas.remove(dies).restart();
         replicas.push(back);
         load.wait_for_progress();
-        until("there are three again", || replicas[0].members() == 3);
+        wait_until_all_vote(replicas.iter().chain([&witness]));
     }
     let tally = load.stop();
     assert_eq!(role(&replicas[0], &witness), "witness");

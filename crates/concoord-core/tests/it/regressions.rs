@@ -298,6 +298,48 @@ fn restarted_first_replica_waits_for_greetings_late_in_a_run() {
     }
 }
 
+/// Returns a cluster of two in which the first replica has been restarted and has the given role. The
+/// greeting came late, so that replica has served an empty cluster before.
+fn greeted_late(seed: u64, role: Role) -> World {
+    let mut world = World::new(seed);
+    world.same_host = true;
+    cluster(&mut world, 2);
+    check_calls(&mut world);
+    world.crash(0, End::Killed);
+    world.run_for(SECOND);
+    world.pause(1, SECOND);
+    world.start(0, vec![]);
+    world.wait_for(SECOND, |world| world.has_served(0));
+    assert_eq!(world.role(0, 1), None, "seed {seed}");
+    world.wait_for(20 * SECOND, |world| {
+        world.role(0, 1).is_some() && world.role(0, 0) == Some(role)
+    });
+    world
+}
+
+#[test]
+fn first_replica_that_is_greeted_late_continues_alone_once_it_votes() {
+    for seed in seeds(100) {
+        let mut world = greeted_late(seed, Role::Voter);
+        world.crash(1, End::Killed);
+        world.wait_for(SECOND, |world| world.leads(0) && world.recovery_epoch(0) == 2);
+        check_calls(&mut world);
+        recover_and_check(&mut world);
+    }
+}
+
+/// The only voter answers calls without the learner, so the learner may lack some.
+#[test]
+fn first_replica_that_is_greeted_late_does_not_continue_alone_as_a_learner() {
+    for seed in seeds(20) {
+        let mut world = greeted_late(seed, Role::Learner);
+        world.crash(1, End::Killed);
+        world.run_for(30 * SECOND);
+        assert_eq!((world.role(0, 0), world.recovery_epoch(0)), (Some(Role::Learner), 1));
+        assert!(!world.has_ready_leader(), "seed {seed}");
+    }
+}
+
 /// The member whose greeting a first replica follows is killed, and returns with only that replica in `-b`.
 #[test]
 fn restarted_first_replica_joins_although_its_greeter_is_gone() {
