@@ -6,7 +6,7 @@ use concoord::tokio::Client as Caller;
 use concoord::{Arguments, CallOptions, ObjectName, Options, Value};
 use concoord_core::builtin::map;
 use concoord_protocol::call::{Call, Outcome};
-use concoord_protocol::limits::{KEEP_ALIVE, RESULT_BYTES_MAX, STORED_BYTES_MAX};
+use concoord_protocol::limits::{RESULT_BYTES_MAX, STORED_BYTES_MAX};
 use concoord_protocol::message::{Answer, Request};
 use concoord_test::SOON;
 use tempfile::TempDir;
@@ -89,17 +89,15 @@ fn replies_of_an_idle_client_are_deleted() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        // Before the session of the other client expires, which would be an entry as well.
-        tokio::time::timeout(2 * KEEP_ALIVE, forgotten)
-            .await
-            .expect("the client acknowledges the replies");
+        tokio::time::timeout(SOON, forgotten).await.expect("the client acknowledges the replies");
     });
 }
 
-/// The client makes 200 reads of 4 MB each and reads no reply.
+/// The client makes reads of 4 MiB each and reads no reply. All replies together have three times
+/// the size that the replica may take.
 #[test]
 fn client_that_does_not_read_uses_little_memory_and_delays_no_other() {
-    const READS: u64 = 200;
+    const READS: u64 = 48;
     let host = Host::new();
     let replica = host.start(&[]);
     let address = replica.address.to_string();
@@ -123,7 +121,8 @@ fn client_that_does_not_read_uses_little_memory_and_delays_no_other() {
         }));
     }
     let counter = client(&address, SOON);
-    for _ in 0..100 {
+    // Few calls: the replica disconnects a client that reads nothing for `UNREAD_TIMEOUT`.
+    for _ in 0..10 {
         counter.increment().unwrap();
     }
     let grown = replica.resident_mib_max() - before;

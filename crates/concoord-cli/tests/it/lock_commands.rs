@@ -67,8 +67,8 @@ fn lock_command_returns_the_exit_code_and_releases_the_lock() {
     let (_replica, replicas) = start_one(&host);
     let file = NamedTempFile::new().unwrap();
     let file = file.path().to_str().unwrap();
-    // Each command must get the lock before the previous session could have expired.
-    let at_once = ["--timeout", "2"];
+    // No session expires within this time, so the previous command must have released the lock.
+    let at_once = ["--timeout", "30"];
     let commands: [(&[&str], i32); 6] = [
         (&["true"], 0),
         (&["sh", "-c", "exit 7"], 7),
@@ -118,7 +118,7 @@ fn signals_to_the_lock_command_reach_the_wrapped_command() {
     first.signal(Signal::TERM);
     assert_eq!(first.wait_for_exit(), 128 + 15);
     first.wait_for_children();
-    assert_eq!(code(&replicas, &["--timeout", "2"], &["true"]), Some(0));
+    assert_eq!(code(&replicas, &["--timeout", "30"], &["true"]), Some(0));
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn semaphore_runs_as_many_commands_as_it_has_permits() {
     let third = [&what[..], &["--timeout", "0.1", "--", "true"]].concat();
     assert_eq!(run(&replicas, &third).status.code(), Some(11));
     assert_eq!(first.end_input(), 0);
-    let third = [&what[..], &["--timeout", "2", "--", "true"]].concat();
+    let third = [&what[..], &["--timeout", "30", "--", "true"]].concat();
     assert_eq!(run(&replicas, &third).status.code(), Some(0));
     assert_eq!(second.end_input(), 0);
 }
@@ -318,7 +318,7 @@ fn objects_are_listed_shown_and_removed() {
     let (_replica, replicas) = start_one(&host);
     let object = |class: &str, name: &str| json!({ "class": class, "name": name });
     let list = |class: &[&str]| {
-        read_json(&replicas, &[&["objects", "list", "--json", "--timeout", "5"], class].concat())
+        read_json(&replicas, &[&["objects", "list", "--json", "--timeout", "30"], class].concat())
     };
     assert_eq!(list(&[]), json!([object(COUNTER, "")]));
 

@@ -22,6 +22,10 @@ use crate::tls_stream::KEYS;
 /// With this variable, a [`Host`] gives each replica only so many bytes of memory.
 pub(crate) const MEMORY_CAP: &str = "TEST_MEMORY_CAP";
 
+/// The session timeout, unless a test sets one. The minimal [client](crate::client) sends no
+/// keep-alives, so the default timeout would limit the duration of its tests.
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_hours(1);
+
 pub(crate) fn concoord(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
     command.args(arguments).env_remove("VIRTUAL_ENV").env_remove("CONCOORD_LOG");
@@ -137,6 +141,10 @@ impl Host {
         let mut command = [command, &["-a", &ip, "-p", &port], options].concat();
         if !options.contains(&"-o") {
             command.extend(["-o", Counter::CLASS]);
+        }
+        let session_timeout = SESSION_TIMEOUT.as_secs().to_string();
+        if !options.contains(&"--session-timeout") && !options.contains(&"--witness") {
+            command.extend(["--session-timeout", &session_timeout]);
         }
         let command: Vec<String> = command.into_iter().map(str::to_owned).collect();
         let log = NamedTempFile::new().unwrap();

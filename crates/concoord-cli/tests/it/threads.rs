@@ -14,6 +14,8 @@ use concoord_server::{RunError, run, runtime};
 use concoord_test::SOON;
 use tokio::sync::oneshot;
 
+use crate::processes::SESSION_TIMEOUT;
+
 pub(crate) struct Running {
     pub(crate) address: SocketAddr,
     serving: Receiver<()>,
@@ -68,7 +70,7 @@ impl Running {
             runtime().unwrap().block_on(async {
                 listener.set_nonblocking(true).unwrap();
                 let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-                let config = configure();
+                let config = ReplicaConfig { session_timeout: SESSION_TIMEOUT, ..configure() };
                 let (kill_tx, kill) = oneshot::channel();
                 let stop = async {
                     match ended.await {
