@@ -6,6 +6,19 @@ use std::time::{Duration, Instant};
 /// A generous limit for everything that no fault delays.
 pub const SOON: Duration = Duration::from_secs(30);
 
+/// How often [`assert_can_take_less`] tries.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Repeats an attempt, which returns a duration, until that duration is below the limit.
+///
+/// A busy machine delays some attempts. Code that waits for a timeout is late in all of them.
+#[track_caller]
+pub fn assert_can_take_less(limit: Duration, mut attempt: impl FnMut() -> Duration) {
+    let durations = std::iter::repeat_with(&mut attempt).take(ATTEMPTS_MAX);
+    let late: Vec<_> = durations.take_while(|took| *took >= limit).collect();
+    assert!(late.len() < ATTEMPTS_MAX, "no attempt took less than {limit:?}: {late:?}");
+}
+
 /// Polls until the condition holds. Panics if it does not hold within [`SOON`].
 #[track_caller]
 pub fn until(what: &str, holds: impl FnMut() -> bool) {

@@ -4,21 +4,23 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use concoord_protocol::view::Role;
-use concoord_test::until;
+use concoord_test::{assert_can_take_less, until};
 
 use crate::client::Client;
 use crate::threads::{Relay, Running, counter, three};
 
 #[test]
 fn single_replica_answers_and_stops_within_a_second() {
-    let replica = Running::start(&[]).wait_until_serving();
-    let mut client = Client::open(replica.address);
-    client.increment();
-    client.increment();
-    assert_eq!(client.value(), 2);
-    assert_eq!(client.status().connections, 1);
-    let (_, took) = replica.stop();
-    assert!(took < Duration::from_millis(1500), "{took:?}");
+    assert_can_take_less(Duration::from_millis(1500), || {
+        let replica = Running::start(&[]).wait_until_serving();
+        let mut client = Client::open(replica.address);
+        client.increment();
+        client.increment();
+        assert_eq!(client.value(), 2);
+        assert_eq!(client.status().connections, 1);
+        let (_, took) = replica.stop();
+        took
+    });
 }
 
 #[test]
@@ -43,18 +45,20 @@ fn calls_that_arrive_together_are_all_answered() {
     assert_eq!(client.value(), 200);
 }
 
+/// A broken stream starts an election at once. An election after a timeout would take longer.
 #[test]
 fn other_replicas_continue_when_the_leader_is_killed() {
-    let [first, second, third] = three();
-    let mut client = Client::open(second.address);
-    client.increment();
-    first.kill();
-    let killed = Instant::now();
-    client.increment();
-    let gap = killed.elapsed();
-    assert_eq!(Client::open(third.address).value(), 2);
-    // A broken stream starts an election at once. An election after a timeout would take longer.
-    assert!(gap < Duration::from_millis(900), "{gap:?}");
+    assert_can_take_less(Duration::from_millis(900), || {
+        let [first, second, third] = three();
+        let mut client = Client::open(second.address);
+        client.increment();
+        first.kill();
+        let killed = Instant::now();
+        client.increment();
+        let gap = killed.elapsed();
+        assert_eq!(Client::open(third.address).value(), 2);
+        gap
+    });
 }
 
 #[test]

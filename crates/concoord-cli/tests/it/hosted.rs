@@ -14,6 +14,11 @@ use crate::client::Client;
 use crate::threads::Running;
 
 fn start(scratch: &Path, bootstrap: &[&Running]) -> Running {
+    start_with_limit(scratch, bootstrap, SOON)
+}
+
+/// Starts a replica whose calls may take that time.
+fn start_with_limit(scratch: &Path, bootstrap: &[&Running], apply_timeout: Duration) -> Running {
     let spec = WorkerSpec {
         classes: vec![scratch.to_str().unwrap().into()],
         packages: None,
@@ -23,7 +28,7 @@ fn start(scratch: &Path, bootstrap: &[&Running]) -> Running {
         breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
-        apply_timeout: Duration::from_millis(500),
+        apply_timeout,
         slow_call: Duration::MAX,
     };
     let bootstrap: Vec<_> = bootstrap.iter().map(|replica| replica.address).collect();
@@ -110,7 +115,7 @@ fn step_that_crashes_every_worker_is_skipped_and_all_replicas_agree() {
 #[test]
 fn replica_answers_others_while_a_call_hangs() {
     let scratch = tempfile::tempdir().unwrap();
-    let replica = start(scratch.path(), &[]);
+    let replica = start_with_limit(scratch.path(), &[], Duration::from_millis(500));
     let mut client = Client::open(replica.address);
     let hanging = client.ask("hang");
     let mut other = Client::open(replica.address);

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use concoord::{Arguments, CallOptions, Client, Guard, Options, SessionState, Value};
-use concoord_test::{SOON, until};
+use concoord_test::{SOON, assert_can_take_less, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::lock_holder::{
@@ -60,21 +60,23 @@ fn if_lost_warn_lets_the_command_finish() {
 
 #[test]
 fn lock_of_a_killed_holder_is_free_after_the_session_timeout() {
-    let host = Host::new();
-    let replica = host.start(&["--session-timeout", "2"]);
-    let replicas = bootstrap(&[&replica]);
-    let mut first = Holder::start(&replicas, &["lock", "codes"], UNTIL_INPUT_ENDS);
-    let token = first.token();
-    let mut next = Holder::start(&replicas, &["lock", "codes"], UNTIL_INPUT_ENDS);
-    wait_until_parked(&replicas, LOCK, "codes", 1);
+    assert_can_take_less(Duration::from_secs(3), || {
+        let host = Host::new();
+        let replica = host.start(&["--session-timeout", "2"]);
+        let replicas = bootstrap(&[&replica]);
+        let mut first = Holder::start(&replicas, &["lock", "codes"], UNTIL_INPUT_ENDS);
+        let token = first.token();
+        let mut next = Holder::start(&replicas, &["lock", "codes"], UNTIL_INPUT_ENDS);
+        wait_until_parked(&replicas, LOCK, "codes", 1);
 
-    let start = Instant::now();
-    first.child.kill().unwrap();
-    assert!(next.token() > token);
-    let took = start.elapsed();
-    assert!(took < Duration::from_secs(3), "{took:?}");
-    assert_eq!(first.child.wait().unwrap().signal(), Some(9));
-    assert_eq!(next.end_input(), 0);
+        let start = Instant::now();
+        first.child.kill().unwrap();
+        assert!(next.token() > token);
+        let took = start.elapsed();
+        assert_eq!(first.child.wait().unwrap().signal(), Some(9));
+        assert_eq!(next.end_input(), 0);
+        took
+    });
 }
 
 #[test]

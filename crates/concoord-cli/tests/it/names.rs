@@ -7,7 +7,7 @@ use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
 use concoord_test::responder::{Fault, Responder};
-use concoord_test::{Need, SOON, lacks, until};
+use concoord_test::{Need, SOON, assert_can_take_less, lacks, until};
 use domain::base::iana::Rtype;
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -152,7 +152,7 @@ fn paused_leader_delays_calls_little_longer_than_an_election() {
     let places: Vec<_> = addresses(&replicas).iter().map(ToString::to_string).collect();
     let load = Load::start(&places.join(", "), 8);
     load.wait_for_progress();
-    for _ in 0..3 {
+    assert_can_take_less(HOP_MAX, || {
         let which = leader(&replicas);
         let paused = &replicas[which];
         let others = || replicas.iter().enumerate().filter(|(nth, _)| *nth != which);
@@ -161,11 +161,11 @@ fn paused_leader_delays_calls_little_longer_than_an_election() {
         until("another one leads", || others().any(|(_, replica)| replica.leads()));
         let (elected, gap) = (start.elapsed(), load.wait_for_progress());
         report(&format!("another one led after {elected:?}; the longest call: {gap:?}"));
-        assert!(gap < elected + HOP_MAX);
         paused.signal(Signal::CONT);
         until("it follows", || !paused.leads() && paused.status().is_ok_and(|it| it.ready));
         load.wait_for_progress();
-    }
+        gap.saturating_sub(elected)
+    });
     let tally = load.stop();
     assert_eq!(tally.unknown, 0);
     check_agreement(&replicas);

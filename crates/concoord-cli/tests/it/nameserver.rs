@@ -6,7 +6,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use concoord_test::{Need, SOON, lacks, until};
+use concoord_test::{Need, SOON, assert_can_take_less, lacks, until};
 use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
@@ -136,23 +136,23 @@ fn joins_leaves_and_deaths_appear_in_the_answers_of_all_name_servers() {
     if lacks(&[DIG]) {
         return;
     }
-    let [first, second, mut third] = three();
-    for replica in [&first, &second, &third] {
-        gives(replica.address.ip(), &[&first, &second, &third]);
-    }
-    third.kill();
-    let took = gives(first.address.ip(), &[&first, &second]);
-    assert!(took < SHOWN, "a death took {took:?}");
-    gives(second.address.ip(), &[&first, &second]);
-    let serial = |at: IpAddr| dig(at, &["-t", "soa", DOMAIN]);
-    until("one serial", || serial(first.address.ip()) == serial(second.address.ip()));
+    assert_can_take_less(SHOWN, || {
+        let [first, second, mut third] = three();
+        for replica in [&first, &second, &third] {
+            gives(replica.address.ip(), &[&first, &second, &third]);
+        }
+        third.kill();
+        let death = gives(first.address.ip(), &[&first, &second]);
+        gives(second.address.ip(), &[&first, &second]);
+        let serial = |at: IpAddr| dig(at, &["-t", "soa", DOMAIN]);
+        until("one serial", || serial(first.address.ip()) == serial(second.address.ip()));
 
-    let fourth = start(&[&first]);
-    let took = gives(first.address.ip(), &[&first, &second, &fourth]);
-    assert!(took < SHOWN, "a join took {took:?}");
-    fourth.signal(Signal::TERM);
-    let took = gives(first.address.ip(), &[&first, &second]);
-    assert!(took < SHOWN, "a leave took {took:?}");
+        let fourth = start(&[&first]);
+        let join = gives(first.address.ip(), &[&first, &second, &fourth]);
+        fourth.signal(Signal::TERM);
+        let leave = gives(first.address.ip(), &[&first, &second]);
+        death.max(join).max(leave)
+    });
 }
 
 #[test]

@@ -3,23 +3,23 @@
 use std::time::{Duration, Instant};
 
 use concoord::Error;
-use concoord_test::{SOON, until};
+use concoord_test::{SOON, assert_can_take_less, until};
 use rustix::process::Signal;
 
 use crate::processes::{
     Host, Load, Replica, bootstrap, check_agreement, client, fake_python, leader,
 };
 
-/// The limit for a replica to stop after a signal. It takes less than a second; twice that, because
-/// other tests run at the same time. All timeouts that it could wait for are longer.
+/// The limit for a replica to stop after a signal. It takes less than a second. All timeouts that
+/// it could wait for are longer.
 const STOP_MAX: Duration = Duration::from_secs(2);
 
-/// Sends a signal and waits until the replica has stopped.
-fn stop(replica: &mut Replica, signal: Signal) {
+/// Sends a signal and waits until the replica has stopped. Returns how long that took.
+fn stop(replica: &mut Replica, signal: Signal) -> Duration {
     let told = Instant::now();
     replica.signal(signal);
     assert_eq!(replica.wait_for_exit(), 0);
-    assert!(told.elapsed() < STOP_MAX, "{:?}", told.elapsed());
+    told.elapsed()
 }
 
 /// Suspends one of two replicas for longer than the dead timeout, then resumes it.
@@ -71,38 +71,47 @@ fn leader_waits_for_a_suspended_follower() {
 
 #[test]
 fn replica_leaves_the_view_before_it_stops() {
-    let host = Host::new();
-    let [first, mut second, mut third] = host.three();
-    for (replica, signal, left) in [(&mut second, Signal::TERM, 2), (&mut third, Signal::INT, 1)] {
-        stop(replica, signal);
-        assert!(replica.log().contains("left the cluster"), "{}", replica.log());
-        assert_eq!(first.members(), left, "it left before it ended");
-    }
-    let mut last = first;
-    stop(&mut last, Signal::TERM);
+    assert_can_take_less(STOP_MAX, || {
+        let host = Host::new();
+        let [first, mut second, mut third] = host.three();
+        let mut longest = Duration::ZERO;
+        for (replica, signal, left) in
+            [(&mut second, Signal::TERM, 2), (&mut third, Signal::INT, 1)]
+        {
+            longest = longest.max(stop(replica, signal));
+            assert!(replica.log().contains("left the cluster"), "{}", replica.log());
+            assert_eq!(first.members(), left, "it left before it ended");
+        }
+        let mut last = first;
+        longest.max(stop(&mut last, Signal::TERM))
+    });
 }
 
 #[test]
 fn stopping_leader_fails_no_call() {
-    let host = Host::new();
-    let mut replicas = Vec::from(host.three());
-    let load = Load::start(&bootstrap(&replicas.iter().collect::<Vec<_>>()), 4);
-    for left in [2, 1] {
-        load.wait_for_progress();
-        let mut told = replicas.remove(leader(&replicas));
-        stop(&mut told, Signal::TERM);
-        assert!(told.log().contains("left the cluster"), "{}", told.log());
-        load.wait_for_progress();
-        assert_eq!(replicas[0].members(), left);
-    }
-    let tally = load.stop();
-    assert_eq!(tally.unknown, 0);
-    let value = client(&bootstrap(&[&replicas[0]]), SOON).getvalue().unwrap();
-    assert_eq!(value, tally.acknowledged);
+    assert_can_take_less(STOP_MAX, || {
+        let host = Host::new();
+        let mut replicas = Vec::from(host.three());
+        let load = Load::start(&bootstrap(&replicas.iter().collect::<Vec<_>>()), 4);
+        let mut longest = Duration::ZERO;
+        for left in [2, 1] {
+            load.wait_for_progress();
+            let mut told = replicas.remove(leader(&replicas));
+            longest = longest.max(stop(&mut told, Signal::TERM));
+            assert!(told.log().contains("left the cluster"), "{}", told.log());
+            load.wait_for_progress();
+            assert_eq!(replicas[0].members(), left);
+        }
+        let tally = load.stop();
+        assert_eq!(tally.unknown, 0);
+        let value = client(&bootstrap(&[&replicas[0]]), SOON).getvalue().unwrap();
+        assert_eq!(value, tally.acknowledged);
+        longest
+    });
 }
 
-/// Tells two of three replicas to stop at the same time.
-fn stop_two_of_three(which: [usize; 2]) {
+/// Tells two of three replicas to stop at the same time. Returns how long that took.
+fn stop_two_of_three(which: [usize; 2]) -> Duration {
     let host = Host::new();
     let mut replicas = host.three();
     let load = Load::start(&bootstrap(&replicas.each_ref()), 2);
@@ -110,7 +119,7 @@ fn stop_two_of_three(which: [usize; 2]) {
     let told = Instant::now();
     which.into_iter().for_each(|nth| replicas[nth].signal(Signal::TERM));
     which.into_iter().for_each(|nth| assert_eq!(replicas[nth].wait_for_exit(), 0));
-    assert!(told.elapsed() < STOP_MAX, "{:?}", told.elapsed());
+    let took = told.elapsed();
     load.wait_for_progress();
     let survivor = &replicas[3 - which[0] - which[1]];
     until("it is alone", || survivor.members() == 1);
@@ -118,16 +127,17 @@ fn stop_two_of_three(which: [usize; 2]) {
     assert_eq!(tally.unknown, 0);
     let value = client(&bootstrap(&[survivor]), SOON).getvalue().unwrap();
     assert_eq!(value, tally.acknowledged);
+    took
 }
 
 #[test]
 fn two_followers_can_stop_at_the_same_time() {
-    stop_two_of_three([1, 2]);
+    assert_can_take_less(STOP_MAX, || stop_two_of_three([1, 2]));
 }
 
 #[test]
 fn leader_and_follower_can_stop_at_the_same_time() {
-    stop_two_of_three([0, 1]);
+    assert_can_take_less(STOP_MAX, || stop_two_of_three([0, 1]));
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
         breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],
         load_timeout: SOON,
-        apply_timeout: Duration::from_secs(5),
+        apply_timeout: SOON,
         slow_call: Duration::MAX,
     };
     move || ObjectSpec::of(&spec.classes.clone(), |_| spec)

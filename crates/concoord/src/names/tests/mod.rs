@@ -18,10 +18,15 @@ fn responder() -> Responder {
     Responder::start("127.0.0.1:0".parse().unwrap())
 }
 
-/// A resolver that asks these servers, with a short timeout.
+/// A resolver that asks these servers, and waits for their answers.
 fn resolver(responders: &[&Responder]) -> Resolver {
     let servers = responders.iter().map(|responder| responder.address).collect();
-    Resolver { timeout: Duration::from_millis(250), ..Resolver::with_servers(servers) }
+    Resolver { timeout: LONG, ..Resolver::with_servers(servers) }
+}
+
+/// A resolver with a short timeout, for tests in which a server does not answer.
+fn impatient(responders: &[&Responder]) -> Resolver {
+    Resolver { timeout: Duration::from_millis(250), ..resolver(responders) }
 }
 
 fn address(text: &str) -> SocketAddr {
@@ -242,7 +247,7 @@ fn next_server_is_asked_if_one_fails() {
         let (bad, good) = (responder(), responder());
         bad.set_fault(fault);
         good.set_replicas(DOMAIN, &addresses(["10.0.0.2:14001"]));
-        let found = resolver(&[&bad, &good]).find(DOMAIN, None);
+        let found = impatient(&[&bad, &good]).find(DOMAIN, None);
         assert_eq!(found, Ok(addresses(["10.0.0.2:14001"])), "{fault:?}");
     }
 }
@@ -255,7 +260,7 @@ fn dead_server_costs_its_timeout_once() {
     good.set("_concoord._tcp.a.example", replicas.collect());
     // The responder adds only IPv4 addresses, so the resolver queries each target.
     (1..=9).for_each(|nth| good.set(&format!("r{nth}.example"), vec![ip("::1")]));
-    assert_eq!(resolver(&[&dead, &good]).find("a.example", None).unwrap().len(), 9);
+    assert_eq!(impatient(&[&dead, &good]).find("a.example", None).unwrap().len(), 9);
     assert_eq!(dead.with(|state| state.queries.len()), 1);
 }
 
@@ -310,7 +315,7 @@ fn errors_name_the_server_and_its_answer() {
     assert!(text.contains(&format!("{} answers SERVFAIL: see /etc/resolv.conf", dns.address)));
 
     dns.set_fault(Fault::Silent);
-    let text = resolver.fail(DOMAIN, None);
+    let text = impatient(&[&dns]).fail(DOMAIN, None);
     assert!(text.contains(&format!("{} does not answer", dns.address)), "{text}");
 }
 

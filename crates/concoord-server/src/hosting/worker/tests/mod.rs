@@ -23,6 +23,9 @@ use crate::hosting::worker_switch::WorkerSwitch;
 /// Far longer than any step takes.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The time limit of calls, in the tests in which a worker hangs.
+const HANG_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Other tests run this program again with only this test.
 #[test]
 #[ignore = "other tests run it as a process"]
@@ -40,7 +43,7 @@ fn spec(class: &str) -> WorkerSpec {
         breakpoint_lock: None,
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
         load_timeout: 3 * TIMEOUT,
-        apply_timeout: Duration::from_millis(500),
+        apply_timeout: 3 * TIMEOUT,
         slow_call: TIMEOUT,
     }
 }
@@ -149,6 +152,16 @@ fn hosted<F: Future<Output = ()>>(test: impl FnOnce(Hosted) -> F) {
     });
 }
 
+/// The same as [`hosted`], for a test with a call that hangs.
+fn hosted_with_limit<F: Future<Output = ()>>(test: impl FnOnce(Hosted) -> F) {
+    let scratch = tempfile::tempdir().expect("it can be created");
+    let class = scratch.path().to_str().expect("it is UTF-8");
+    run_local(async {
+        test(Hosted::load_as(WorkerSpec { apply_timeout: HANG_TIMEOUT, ..spec(class) }).await)
+            .await;
+    });
+}
+
 fn run_local(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     LocalSet::new().block_on(&runtime.expect("it can be created"), test);
@@ -202,7 +215,7 @@ fn changed_package_is_reported_until_it_is_restored() {
 
 #[test]
 fn call_that_hangs_once_is_repeated() {
-    hosted(|mut hosted| async move {
+    hosted_with_limit(|mut hosted| async move {
         hosted.apply(&["add", "hang_once"]);
         assert_eq!(hosted.done(2).await, [(1, Ok(1)), (2, Ok(101))]);
     });
@@ -223,7 +236,7 @@ fn call_that_always_crashes_the_worker_is_reported_and_can_be_skipped() {
 
 #[test]
 fn call_that_always_hangs_is_reported() {
-    hosted(|mut hosted| async move {
+    hosted_with_limit(|mut hosted| async move {
         hosted.apply(&["hang"]);
         assert!(matches!(hosted.event().await, Event::CallCrashed(1)));
     });
@@ -231,7 +244,7 @@ fn call_that_always_hangs_is_reported() {
 
 #[test]
 fn hanging_call_after_a_restored_state_gets_no_more_time() {
-    hosted(|mut hosted| async move {
+    hosted_with_limit(|mut hosted| async move {
         hosted.worker.request(WorkerAction::Restore(vec![0; 8].into()));
         assert!(matches!(hosted.event().await, Event::Restored(Ok(()))));
         // Each new worker restores the state first, for which it has far more time.
@@ -289,7 +302,11 @@ fn saving_a_state_without_progress_fails_and_calls_continue() {
     std::fs::write(scratch.path().join(HANGS_OF_SNAPSHOT), "").expect("it can be written");
     let class = scratch.path().to_str().expect("it is UTF-8");
     run_local(async {
-        let spec = WorkerSpec { load_timeout: Duration::from_secs(2), ..spec(class) };
+        let spec = WorkerSpec {
+            load_timeout: Duration::from_secs(2),
+            apply_timeout: HANG_TIMEOUT,
+            ..spec(class)
+        };
         let mut hosted = Hosted::load_as(spec).await;
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(1, Ok(1))]);
