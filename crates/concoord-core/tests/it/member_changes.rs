@@ -6,7 +6,7 @@ use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, MemberSele
 use concoord_protocol::view::{Cause, Role};
 use tracing::Level;
 
-use crate::sim::{SECOND, check_calls, cluster, recover_and_check, seeds};
+use crate::sim::{SECOND, check_calls, cluster, few_or_all_seeds, recover_and_check, seeds};
 use crate::world::World;
 use crate::world::disk::End;
 
@@ -217,8 +217,9 @@ fn two_members_that_die_and_return_in_turn_lose_no_call() {
 /// must not take itself for the survivor of two.
 #[test]
 fn member_removed_while_paused_does_not_continue_alone() {
+    let seeds = few_or_all_seeds(30, 150);
     let mut removals = 0;
-    for seed in 0..150 {
+    for seed in seeds.clone() {
         let mut world = World::new(seed);
         (world.same_host, world.refused_is_dead) = (seed % 2 == 0, seed % 2 == 1);
         cluster(&mut world, 2);
@@ -232,7 +233,7 @@ fn member_removed_while_paused_does_not_continue_alone() {
         let view = world.view_of(other).unwrap();
         let without = view.role(world.id(sleeper)).is_none();
         let grown = without || view.role(world.id(third)) == Some(Role::Voter);
-        removals += u32::from(without);
+        removals += u64::from(without);
         world.crash(other, End::Killed);
         world.crash(third, End::Killed);
         world.heal();
@@ -241,7 +242,7 @@ fn member_removed_while_paused_does_not_continue_alone() {
             assert_eq!(world.recovery_epoch(sleeper), 0, "{}", world.dump());
         }
     }
-    assert!(removals > 30, "{removals}");
+    assert!(removals > seeds.end / 5, "{removals}");
 }
 
 /// A firewall between two members refuses connections in the name of both, and refusals count as

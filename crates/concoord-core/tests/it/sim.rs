@@ -15,7 +15,7 @@ use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, Time, Wor
 pub(crate) const SECOND: Time = 1_000_000;
 
 /// The default number of runs. `make test-long` has many more.
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 
 /// Enough runs for each expected event to occur.
 const SEEDS_FOR_ALL_EVENTS: u64 = 250;
@@ -23,9 +23,14 @@ const SEEDS_FOR_ALL_EVENTS: u64 = 250;
 /// An event that excuses a failed check may occur once in so many runs. The limit is rounded up.
 const SEEDS_PER_EXCUSE: u64 = 200;
 
-/// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise the first four.
+/// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise up to four.
 pub(crate) fn seeds(all: u64) -> Range<u64> {
-    0..std::env::var_os("SIM_SEEDS").map_or(4, |_| all)
+    few_or_all_seeds(all.min(4), all)
+}
+
+/// The same as [`seeds`], for a scenario that needs another number in `make test`.
+pub(crate) fn few_or_all_seeds(few: u64, all: u64) -> Range<u64> {
+    0..std::env::var_os("SIM_SEEDS").map_or(few, |_| all)
 }
 
 /// Runs many seeds and prints how often each kind of event happened. Fails if an `expected` one

@@ -5,7 +5,9 @@ use concoord_protocol::value::Value;
 
 use crate::history::Kind;
 use crate::list::LIST;
-use crate::sim::{SECOND, cluster, for_seeds, recover_and_check, restart_all, seeds};
+use crate::sim::{
+    SECOND, cluster, few_or_all_seeds, for_seeds, recover_and_check, restart_all, seeds,
+};
 use crate::world::checks::HANDOVER_FOR_PAUSES;
 use crate::world::clients::{ClientId, object};
 use crate::world::disk::End;
@@ -356,7 +358,7 @@ fn leader_keeps_the_pace_of_two_slow_followers() {
 
 #[test]
 fn slow_followers_that_return_set_the_pace_without_a_pause() {
-    for seed in seeds(10) {
+    for seed in few_or_all_seeds(2, 10) {
         let count = if seed.is_multiple_of(2) { 3 } else { 5 };
         let mut world = hosts(seed, count);
         let leader = world.leader();

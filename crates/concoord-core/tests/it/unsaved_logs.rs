@@ -4,7 +4,7 @@ use concoord_protocol::limits::CHECKPOINT_LOG_BYTES_MAX;
 use concoord_protocol::value::Value;
 use concoord_protocol::view::Role;
 
-use crate::sim::{SECOND, any_end, check_calls, cluster, recover_and_check, seeds};
+use crate::sim::{SECOND, any_end, check_calls, cluster, few_or_all_seeds, recover_and_check};
 use crate::world::World;
 use crate::world::clients::object;
 use crate::world::disk::End;
@@ -70,7 +70,7 @@ fn begin_to_catch_up(world: &mut World, lagging: usize) {
 
 #[test]
 fn replica_catches_up_from_the_disk_of_the_leader_and_outlives_another_failure() {
-    for seed in seeds(18) {
+    for seed in few_or_all_seeds(3, 18) {
         let (mut world, lagging) = cluster_with_long_log(seed);
         let leader = world.leader();
         let needed = world.log_on_disk(leader).1;

@@ -6,7 +6,7 @@ use concoord_protocol::view::{Role, View};
 
 use crate::sim::{
     ALWAYS, DURABLE, SECOND, add_clients, all, apply_faults, change, check_calls, cluster,
-    durable_fault, for_seeds, recover_and_check, run_under_faults, seeds,
+    durable_fault, few_or_all_seeds, for_seeds, recover_and_check, run_under_faults, seeds,
 };
 use crate::world::World;
 use crate::world::disk::End;
@@ -228,7 +228,7 @@ pub(crate) fn restart_witness_of_lagging_replica(seed: u64) -> World {
 /// replicas refuse calls and report the missing replica, and serve again once that one is back.
 #[test]
 fn no_replica_serves_while_only_a_dead_one_has_the_last_calls() {
-    for seed in 0..6 {
+    for seed in few_or_all_seeds(2, 6) {
         let mut world = World::new(seed);
         world.same_host = false;
         world.durable = true;
