@@ -199,7 +199,17 @@ fn state_of(store: &Store, tables: &Tables, state: Bytes) -> State {
 
 #[test]
 fn each_kept_point_restores_despite_two_writers_outages_and_interrupted_pruning() {
-    for seed in 0..20 {
+    check_kept_points(0..4);
+}
+
+#[test]
+#[ignore = "it belongs to `make test-long`"]
+fn each_kept_point_restores_with_more_seeds() {
+    check_kept_points(4..20);
+}
+
+fn check_kept_points(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let (mut world, mut confirmed) = (World::new(seed), Vec::new());
         let mut writers = [world.writer(), world.writer()];
         for round in 0..200 {

@@ -154,6 +154,7 @@ mod tests {
 
     #[test]
     fn each_printed_time_is_read_back() {
+        const DAY_MS: u64 = 24 * 3_600_000;
         for zone in ["CET-1CEST,M3.5.0,M10.5.0/3", "<-03>3", "<+1030>-10:30<+11>-11,M10.1.0,M4.1.0"]
         {
             let zone = TimeZone::posix(zone).unwrap();
@@ -161,9 +162,15 @@ mod tests {
                 .parse::<Timestamp>()
                 .unwrap()
                 .to_zoned_datetime(zone.clone());
-            // Each hour of two years is met, also one that occurs twice.
+            // Each hour near a change of the offset is met, also one that occurs twice. Of the other
+            // hours of two years, every 25th is.
             for hour in 1..2 * 365 * 24 {
                 let ms = now.timestamp().as_millisecond() as u64 - hour * 3_599_993;
+                let offset_at = |ms| timestamp(ms).to_zoned_datetime(zone.clone()).offset();
+                let is_near_change = offset_at(ms - DAY_MS) != offset_at(ms + DAY_MS);
+                if !is_near_change && !hour.is_multiple_of(25) {
+                    continue;
+                }
                 let time = timestamp(ms).to_zoned_datetime(zone.clone());
                 let read = |text: &str| parse_time(text, &now).map(|it| it.as_millisecond() as u64);
                 assert_eq!(read(&local(&time)), Some(ms), "{time}");

@@ -152,7 +152,17 @@ fn each_lost_write_is_damage_or_harmless() {
 /// A disk that loses all writes of the last commits shows an earlier state, as after a crash.
 #[test]
 fn many_lost_writes_never_mix_two_states() {
-    for seed in 0..300 {
+    lose_many_writes(0..75);
+}
+
+#[test]
+#[ignore = "it belongs to `make test-long`"]
+fn many_lost_writes_never_mix_two_states_with_more_seeds() {
+    lose_many_writes(75..300);
+}
+
+fn lose_many_writes(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let mut random = Rng::with_seed(seed);
         let (start, percent) = (random.u32(..200), [20, 80, 100][random.usize(..3)]);
         let writes = start..start + random.u32(2..40);
@@ -286,7 +296,17 @@ fn moments(seed: u64) -> Vec<(Disk, Vec<State>)> {
 
 #[test]
 fn power_cut_at_any_write_is_no_damage() {
-    for seed in 0..3 {
+    cut_power_at_each_write(0..1);
+}
+
+#[test]
+#[ignore = "it belongs to `make test-long`"]
+fn power_cut_at_any_write_is_no_damage_with_more_seeds() {
+    cut_power_at_each_write(1..3);
+}
+
+fn cut_power_at_each_write(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let mut random = Rng::with_seed(seed);
         for (at, (disk, states)) in moments(seed).into_iter().enumerate() {
             let folder = disk.after_power_cut(&mut random);

@@ -134,7 +134,17 @@ fn violation_shows_the_calls_that_fit_no_order() {
 /// time.
 #[test]
 fn long_correct_histories_pass_and_one_wrong_reply_is_found() {
-    for seed in 0..20 {
+    check_long_histories(0..4);
+}
+
+#[test]
+#[ignore = "it belongs to `make test-long`"]
+fn long_histories_are_judged_correctly_with_more_seeds() {
+    check_long_histories(4..20);
+}
+
+fn check_long_histories(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let mut history = sequential(&mut Random::new(seed), 300);
         history.push(call(Read, 0, u64::MAX - 1, Number(0)));
         good(&history);

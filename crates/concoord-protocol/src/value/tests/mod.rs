@@ -126,6 +126,17 @@ fn writer_counts_bytes_beyond_its_limit() {
 /// Replicas of release 2.0 decode all arguments, and must get the same bytes and errors.
 #[test]
 fn arguments_are_copied_as_if_they_were_decoded() {
+    compare_copies_of_changed_arguments(7);
+}
+
+#[test]
+#[ignore = "it belongs to `make test-long`"]
+fn arguments_are_copied_as_if_they_were_decoded_after_each_change_of_a_byte() {
+    compare_copies_of_changed_arguments(1);
+}
+
+/// Changes each byte to every `step`th value. The first value depends on the position.
+fn compare_copies_of_changed_arguments(step: usize) {
     let deep = (1..VALUE_DEPTH_MAX).fold(Value::None, |value, _| Value::List(vec![value]));
     let arguments = Arguments { positional: samples(), keyword: vec![("deep".into(), deep)] };
     let valid = arguments.encode().unwrap();
@@ -134,8 +145,9 @@ fn arguments_are_copied_as_if_they_were_decoded() {
         to.copy(bytes, 1).unwrap();
         to.into_bytes()
     };
-    // Each change of a byte: to other kinds and lengths, longer forms of integers, unsorted sets.
-    for (at, byte) in (0..valid.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+    // The changes give other kinds and lengths, longer forms of integers, unsorted sets.
+    let bytes_at = |at| (0..=u8::MAX).skip(at % step).step_by(step).map(move |byte| (at, byte));
+    for (at, byte) in (0..valid.len()).flat_map(bytes_at) {
         let mut bytes = valid.to_vec();
         bytes[at] = byte;
         let decoded = Arguments::decode(&bytes).map(|it| {
