@@ -28,4 +28,4 @@ pub mod watch_checker;
 pub use needs::{Need, SKIPPED_VARIABLE, lacks, venv_python};
 pub use random::Random;
 pub use reserved_port::ReservedPort;
-pub use wait::{SOON, assert_can_take_less, holds_soon, until};
+pub use wait::{SOON, assert_can_take_less, at_once, holds_soon, until};

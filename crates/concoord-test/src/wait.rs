@@ -19,6 +19,16 @@ pub fn assert_can_take_less(limit: Duration, mut attempt: impl FnMut() -> Durati
     assert!(late.len() < ATTEMPTS_MAX, "no attempt took less than {limit:?}: {late:?}");
 }
 
+/// Checks each case in a thread of its own, so that their waits for timeouts overlap.
+pub fn at_once<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
+    let check = &check;
+    thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(move || check(case));
+        }
+    });
+}
+
 /// Polls until the condition holds. Panics if it does not hold within [`SOON`].
 #[track_caller]
 pub fn until(what: &str, holds: impl FnMut() -> bool) {

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output, Stdio};
 
-use concoord_test::{Need, ReservedPort, lacks, until};
+use concoord_test::{Need, ReservedPort, at_once, lacks, until};
 
 use crate::processes::{Host, bootstrap, concoord, write_fake_python};
 
@@ -223,11 +223,11 @@ fn replica_reports_that_nobody_answers_and_joins_later() {
 fn learner_and_witness_are_not_told_to_create_a_cluster() {
     let host = Host::new();
     let boot = format!("{}:14009", host.ip);
-    for role in ["--learner", "--witness"] {
+    at_once(["--learner", "--witness"], |role| {
         let joining = host.spawn(&["-b", &boot, role]);
         until("it reports that", || joining.log().contains("trying again"));
         assert!(!joining.log().contains("omit -b"), "{}", joining.log());
-    }
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@ use concoord::{Value, status_of};
 use concoord_protocol::call::Outcome;
 use concoord_protocol::message::Answer;
 use concoord_server::node::config::ReplicaConfig;
-use concoord_test::{SOON, until};
+use concoord_test::{SOON, at_once, until};
 
 use crate::client::Client;
 use crate::processes::{self, Host};
@@ -90,7 +90,7 @@ fn leader_that_is_cut_off_returns_no_stale_read_and_reports_the_reason() {
 /// The replicas run in one process, so only the refused connections show that one is gone.
 #[test]
 fn replica_continues_alone_if_refused_connections_prove_death() {
-    for opts_in in [false, true] {
+    at_once([false, true], |opts_in| {
         let start = |bootstrap: Vec<_>| {
             let listener = TcpListener::bind((IpAddr::from(Host::new().ip), 0)).unwrap();
             let address = listener.local_addr().unwrap();
@@ -129,5 +129,5 @@ fn replica_continues_alone_if_refused_connections_prove_death() {
             assert!(text.contains("no quorum"), "{text}");
             assert_eq!(client.status().view.unwrap().recovery_epoch, 0);
         }
-    }
+    });
 }

@@ -6,6 +6,8 @@ use std::io::Write as _;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output};
 
+use concoord_test::at_once;
+
 use super::*;
 use crate::storage::discard::delete_discarded_for;
 use crate::storage::segment_allocator::RETRY;
@@ -277,14 +279,15 @@ fn marking_a_folder_as_used_waits_for_space() {
 /// Connections of clients may have used all of them. This does not mean that the disk is faulty.
 #[test]
 fn file_creation_is_tried_again_when_descriptors_run_out() {
-    for (name, file) in [
+    let cases = [
         ("create-segment", "log-1 can't be created"),
         ("open-segment", "log-1 can't be created"),
         ("create-snapshot", "the snapshot at 0 can't be written"),
         ("folder-snapshot", "the snapshot at 0 can't be written"),
-    ] {
+    ];
+    at_once(cases, |(name, file)| {
         check_wait(&format!("{name}=1*return(EMFILE)"), &format!("{file}: Too many open files"));
-    }
+    });
 }
 
 #[test]
@@ -300,22 +303,27 @@ fn discarded_state_is_deleted_when_a_request_waits_for_space() {
 
 #[test]
 fn discarded_state_is_kept_if_its_space_would_help_no_request() {
-    for (point, reason) in [
+    let cases = [
         ("create-segment=return(EMFILE)", "log-1 can't be created"),
         ("write-identity=1*off->return(EMFILE)", "identity can't be written"),
         ("write-snapshot=return(EMFILE)", "the snapshot at 0 can't be written"),
         // Only the spare segment lacks space. Either failure may be reported first.
         ("create-segment=1*off->return(ENOSPC)", "can't be"),
-    ] {
+    ];
+    // A process that starts inherits the locks of all open folders for a moment. So these come first.
+    let cases = cases.map(|(point, reason)| {
         let folder = used();
         let state = open(folder.path()).1;
+        (point, reason, folder, state)
+    });
+    at_once(cases, |(point, reason, folder, state)| {
         // The new replica never gets a state, which would replace the old one.
         let failpoints = format!("storage::{point};storage::sync-snapshot=return(EMFILE)");
         let output = run("discard_and_wait_for_a_retry_process", folder.path(), &failpoints);
         assert!(output.status.success(), "{failpoints}: {output:?}");
         assert!(stdout(&output).contains(reason), "{failpoints}: {output:?}");
         check_discarded(folder.path(), state.as_ref());
-    }
+    });
 }
 
 #[test]
