@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::history::check;
 use crate::world::checks::{Counts, HANDOVER_FOR_PAUSES, QUORUM_LOST_BY_REMOVAL};
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, Time, World};
+use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
 /// The default number of runs. `make test-long` has many more.
-const SEEDS: u64 = 12;
+const SEEDS: u64 = 6;
 
 /// Enough runs for each expected event to occur.
 const SEEDS_FOR_ALL_EVENTS: u64 = 250;
@@ -23,9 +23,14 @@ const SEEDS_FOR_ALL_EVENTS: u64 = 250;
 /// An event that excuses a failed check may occur once in so many runs. The limit is rounded up.
 const SEEDS_PER_EXCUSE: u64 = 200;
 
-/// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise the first four.
+/// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise up to four.
 pub(crate) fn seeds(all: u64) -> Range<u64> {
-    0..std::env::var_os("SIM_SEEDS").map_or(4, |_| all)
+    few_or_all_seeds(all.min(4), all)
+}
+
+/// The same as [`seeds`], for a scenario that needs another number in `make test`.
+pub(crate) fn few_or_all_seeds(few: u64, all: u64) -> Range<u64> {
+    0..std::env::var_os("SIM_SEEDS").map_or(few, |_| all)
 }
 
 /// Runs many seeds and prints how often each kind of event happened. Fails if an `expected` one
@@ -134,12 +139,13 @@ pub(crate) fn all(rows: &[&[&'static str]]) -> Vec<&'static str> {
     rows.concat()
 }
 
-/// Lets some clusters stay at version 1, some raise the version from 1, 2 or 3, and some workers crash
-/// or fail at checkpoints.
+/// Lets some clusters stay at version 1, some raise the version from an earlier one, and some
+/// workers crash or fail at checkpoints.
 pub(crate) fn vary_checkpoints(world: &mut World) {
     match world.random.below(6) {
         0 => world.release = RELEASE_2_0,
-        1 | 2 => world.first_release = Some(RELEASE_2_0),
+        1 => world.first_release = Some(RELEASE_2_0),
+        2 => world.first_release = Some(RELEASE_2_3),
         3 => world.first_release = Some(RELEASE_2_1),
         4 => world.first_release = Some(RELEASE_2_2),
         _ => {}
