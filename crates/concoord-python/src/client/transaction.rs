@@ -6,7 +6,7 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
-const MODULE: &str = "concoord._block";
+const MODULE: &str = "concoord._base.block";
 
 /// Returns the open block of this thread or task.
 pub(crate) fn open_block(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
