@@ -307,10 +307,11 @@ fn greeted_late(seed: u64, role: Role) -> World {
     check_calls(&mut world);
     world.crash(0, End::Killed);
     world.run_for(SECOND);
-    world.pause(1, SECOND);
+    world.partition(0, 1);
     world.start(0, vec![]);
     world.wait_for(SECOND, |world| world.has_served(0));
     assert_eq!(world.role(0, 1), None, "seed {seed}");
+    world.heal();
     world.wait_for(20 * SECOND, |world| {
         world.role(0, 1).is_some() && world.role(0, 0) == Some(role)
     });
