@@ -5,7 +5,7 @@ exceptions. `-k` selects a release and a language, and `OLD_TESTS` some of their
 
     OLD_TESTS='test_gateway.py::* *::test_run_forever*' pytest -m long FILE -k 'python and 2.0'
 
-Without `OLD_TESTS`, a test of 2.1 does not run if 2.2 has the same one.
+Without `OLD_TESTS`, a test of 2.1 or 2.2 does not run if the next release has the same one.
 
 The folder `target/released/tests-RELEASE` has the output of the old tests in `log`, and the tests
 that did not run in `omitted.py.txt` and `omitted.rs.txt`.
@@ -32,11 +32,12 @@ TESTS_MIN = {
     "2.0": {".py": 315, ".rs": 105},
     "2.1": {".py": 760, ".rs": 165},
     "2.2": {".py": 870, ".rs": 160},
+    "2.3": {".py": 1200, ".rs": 160},
 }
 """How many tests must remain after the rule and the exclusions."""
 
-SUCCESSORS = {"2.1": "2.2"}
-"""A test that the successor has, too, runs only there. Others get `CONCOORD_COMPAT`."""
+SUCCESSORS = {"2.1": "2.2", "2.2": "2.3"}
+"""A test that the successor has, too, runs only there."""
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -127,14 +128,14 @@ def test_examples_of_the_crates_work(tree):
 PLANTED = {
     # The client ignores CONCOORD_COMPAT.
     "2.0": (
-        ("_compat.py", "cls(compat_release())", "cls.V2_2"),
+        ("cls(compat_release())", "cls.V2_2"),
         "test_schedule.py::test_run_forever_retries_a_failed_job_and_ends_with_the_proxy",
     ),
     # The worker no longer decodes Base64.
     **dict.fromkeys(
-        ["2.1", "2.2"],
+        ["2.1", "2.2", "2.3"],
         (
-            ("_json/shape.py", "base64.b64decode(text, validate=True)", "text.encode()"),
+            ("base64.b64decode(text, validate=True)", "text.encode()"),
             "test_json_types.py::test_plain_json_becomes_the_type_and_returns_as_the_schema_says",
         ),
     ),
@@ -142,11 +143,12 @@ PLANTED = {
 
 
 def test_planted_change_of_behaviour_is_found(tree, package):
-    (file, old, new), test = PLANTED[tree.release]
+    (old, new), test = PLANTED[tree.release]
+    (file,) = (it for it in package.rglob("*.py") if old in it.read_text())
     suite = PythonSuite(tree, package)
     tests = matching(tree.definitions[".py"].public_tests(), [test])
     assert not matching(tests, exclusions(tree.release).patterns)
     check(suite, tests, processes=1)
-    (package / file).write_text((package / file).read_text().replace(old, new))
+    file.write_text(file.read_text().replace(old, new))
     with pytest.raises(AssertionError, match=f"(?s)E +(AssertionError: )?assert .*fail:.*{test}"):
         check(suite, tests, processes=1)

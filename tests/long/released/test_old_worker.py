@@ -103,10 +103,10 @@ class Plant(NamedTuple):
     aspects: tuple[Aspect, ...] = (Aspect.RESULTS,)
 
 
-PLANT_TOOLS = """
+PLANT_TOOLS = f"""
 import dataclasses
 import concoord
-from concoord._host import rules
+import {rules.__name__} as rules
 from concoord._host.host import Host
 from concoord._host.waits import ObjectWaits
 

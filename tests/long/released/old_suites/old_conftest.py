@@ -13,6 +13,12 @@ def pytest_configure() -> None:
     assert Path(concoord.__file__).parent == Path(os.environ["OLD_SUITE_PACKAGE"])
 
 
+def pytest_plugin_registered(plugin: object) -> None:
+    # Release 2.3 names the file with the fixtures of the package. That private file may move.
+    if getattr(plugin, "__name__", None) == "support.cluster_marker":
+        plugin.FOLDERS += tuple(Path(concoord.__file__).parent.rglob("*pytest*.py"))
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for pattern in os.environ["OLD_SUITE_EXCLUDED_CASES"].split():
         test, _, case = pattern.removesuffix("]").partition("[")

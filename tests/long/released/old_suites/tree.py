@@ -13,12 +13,14 @@ from long.released.builds import COMMITS
 from long.released.old_suites import python_definitions, rust_definitions
 from support.paths import ROOT
 
-RELEASES = "2.0", "2.1", "2.2"
+RELEASES = "2.0", "2.1", "2.2", "2.3"
 PROCESSES = min(os.cpu_count() or 1, 8)
 
 READERS = {".py": python_definitions.read, ".rs": rust_definitions.read}
 
-OMITTED = ":!fuzz", ":!crates/concoord-python/python", ":!*Cargo.toml", ":!rust-toolchain.toml"
+PACKAGE_FOLDERS = "crates/concoord-python/python", "python"
+"""The place of the Python package up to release 2.3, and its later place."""
+OMITTED = [f":!{it}" for it in (*PACKAGE_FOLDERS, "fuzz", "*Cargo.toml", "rust-toolchain.toml")]
 
 
 def extract(release: str, folder: Path) -> None:
