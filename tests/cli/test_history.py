@@ -409,17 +409,19 @@ def test_stuck_worker_delays_only_the_first_query(shared, address: str, session)
 
     lock = Lock(session=session, name="stuck")
     lock.acquire()
+    # A worker that has just started may still hold back this record.
+    until(lambda: methods() == (["acquire"], None))
     with ThreadPoolExecutor() as pool, stopped_worker(shared):
         pool.submit(Tens(session=session, name="stuck").increment)
         while not metric(address, 'queue_length{queue="worker"}', "concoord"):
             time.sleep(0.01)
         lock.release()
-        seen, until = methods()
-        assert (seen, until is None) == (["acquire"], False)
+        seen, complete_until = methods()
+        assert (seen, complete_until is None) == (["acquire"], False)
         # Another replica may have given out this position.
         ahead = f"{metric(address, 'applied_index', 'concoord'):.0f}.0"
         with takes_less_than(2):
-            assert methods(after=ahead) == ([], until)
+            assert methods(after=ahead) == ([], complete_until)
         assert "wait for a slow method" in run(address, "objects", "history").stderr
     assert methods() == (["release", "acquire"], None)
 

@@ -38,12 +38,12 @@ def test_replica_and_worker_together_make_one_copy_of_the_changes(site: Site, sh
         pytest.skip("large records stay in memory on a disk that is nearly full")
     site.write(0, with_method("size(self)", "return len(self.blobs)", source=SHAPES[shape]))
     site.start(0, "-o", "ledger.Ledger")
-    with concoord.connect(site.address()) as ledger:
+    with concoord.connect(site.address(), timeout=240) as ledger:
         # Each sample visits all pages. The copy exists for the whole checkpoint.
         with memory_samples(site.cluster.replicas[0].pid, pause_seconds=0.03) as samples:
             for method in ledger.fill, ledger.size:
                 method()
-                site.cluster.ask("snapshot", "save", site.folder / "backup")
+                site.cluster.ask("snapshot", "save", site.folder / "backup", "--timeout=240s")
         # The data, its copy, and the pages that a fork touches.
         assert max(samples) < 2.8 * MEGABYTES * 1e6
         site.kill()
