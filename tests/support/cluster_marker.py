@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import concoord.testing
+from concoord._tools import pytest_plugin
 from support.cluster import Cluster
 from support.dev import Dev
 from support.folders import Project
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 STARTERS = Cluster, Dev, Machine, Pods, Project, concoord.testing.Cluster
 STARTING_COMMANDS = {"replica", "dev", "restore"}
 
-FOLDERS = ROOT / "tests", ROOT / "examples", Path(concoord.__file__).with_name("_pytest.py")
+FOLDERS = ROOT / "tests", ROOT / "examples", Path(pytest_plugin.__file__)
 """The places of fixtures and helpers."""
 
 _unmarked_test: str | None = None

@@ -35,7 +35,6 @@ MOVED = {
     "concoord._schedules.rules": "concoord._jobs.schedules.rules",
     "concoord._search": "concoord._base.search",
     "concoord._session": "concoord._client.session",
-    "concoord._traceback": "concoord._base.tracebacks",
     "concoord._unrecorded": "concoord._base.unrecorded",
     "concoord._waits": "concoord._host.runtime.timers",
 }

@@ -1,4 +1,4 @@
-"""All that the driver needs of Python. `src/driver/python.rs` declares the same methods."""
+"""All that the driver needs of Python. The driver's `python/host.rs` declares the same methods."""
 
 from __future__ import annotations
 

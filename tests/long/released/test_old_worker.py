@@ -15,7 +15,7 @@ from support import scenarios
 from support.frames import Skip
 from support.scenarios import Aspect, Workers, first_difference, with_jobs_of_2_1
 
-from concoord._host import rules
+from concoord._base import rules
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(7200)]
 

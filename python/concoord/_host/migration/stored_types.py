@@ -1,8 +1,8 @@
 """Decides whether new code reads the records of a class as they are, without reading any of them.
 
-Each table lists its types and timers (`src/driver/objects/type_list.rs`). The old and the new code
-each state *facts* about these: all that a migration would adapt or check. The class is spared if
-each fact of the old code still holds. A fact has a subject, which completes "... has changed".
+Each table lists its types and timers (the driver's `objects/type_list.rs`). The old and the new
+code each state *facts* about these: all that a migration would adapt or check. The class is spared
+if each fact of the old code still holds. A fact has a subject, which completes "... has changed".
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The functions of `concoord` that need the driver: `src/driver/functions.rs` does the work."""
+"""The functions of `concoord` that need the driver, whose `calls/functions.rs` does the work."""
 
 from __future__ import annotations
 

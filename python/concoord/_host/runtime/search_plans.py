@@ -1,4 +1,4 @@
-"""Turns a search into ranges of sort keys. `src/driver/objects/index_search.rs` reads them."""
+"""Turns a search into ranges of sort keys. The driver's `objects/index_search.rs` reads them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A mapping with a record for each item. `src/driver/items.rs` has those of a hosted object."""
+"""A mapping with a record for each item. The driver's `collections/items.rs` stores the items."""
 
 # ruff: noqa: SLF001 - the functions of this module are not for users, so they are no methods
 

@@ -1,4 +1,4 @@
-"""The record of a class's header. `src/driver/objects/headers.rs` describes the fields.
+"""The record of a class's header. The driver's `objects/headers.rs` describes the fields.
 
 The driver has a header as nested dicts. The record is the pickle of a tuple, whose order is fixed.
 Then follow one element with the fields that version 3 has added, and two of version 4: the

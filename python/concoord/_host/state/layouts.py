@@ -1,4 +1,4 @@
-"""Tells the driver how to take values apart (`src/driver/parts.rs`), and refills them.
+"""Tells the driver's `pickling/parts.rs` how to take values apart, and refills them.
 
 Results depend on the layouts, so they are rules of the cluster version.
 """

@@ -1,4 +1,4 @@
-"""Tells the driver which classes it may pickle itself (`src/driver/plain.rs`), and how."""
+"""Tells the driver's `pickling/plain.rs` which classes it may pickle itself, and how."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""The records of hosted objects. `src/driver/objects/keys.rs` has their keys.
+"""The records of hosted objects. The driver's `objects/keys.rs` has their keys.
 
 A record is the pickle of a tuple: the object, the state of its waits, and how many ends of sessions
 it has seen. One with entries in indexes, mappings or a numbered migration has a fourth part, which
-`src/driver/extra_records.rs` describes. Bytes after the pickle are ignored.
+the driver's `formats/extra_records.rs` describes. Bytes after the pickle are ignored.
 
-`src/driver/objects/object_records.rs` loads and writes those of plain objects itself.
+the driver's `objects/object_records.rs` loads and writes those of plain objects itself.
 """
 
 from __future__ import annotations
