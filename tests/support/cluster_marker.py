@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 STARTERS = Cluster, Dev, Machine, Pods, Project, concoord.testing.Cluster
 STARTING_COMMANDS = {"replica", "dev", "restore"}
 
-FOLDERS = ROOT / "tests", ROOT / "examples", Path(concoord.__file__).with_name("_pytest.py")
+STARTING_FIXTURES = {"concoord_cluster", "concoord_cluster_of"}
+"""The fixtures of the package. They import `Cluster` only when they run, so no global names it."""
+
+FOLDERS = ROOT / "tests", ROOT / "examples"
 """The places of fixtures and helpers."""
 
 _unmarked_test: str | None = None
@@ -45,7 +48,8 @@ def pytest_configure() -> None:
 
 def pytest_itemcollected(item: pytest.Function) -> None:
     fixtures = [each[-1].func for each in item._fixtureinfo.name2fixturedefs.values()]
-    if any(map(names_a_starter, [item.function, *fixtures])):
+    has_starting_fixture = not STARTING_FIXTURES.isdisjoint(item.fixturenames)
+    if has_starting_fixture or any(map(names_a_starter, [item.function, *fixtures])):
         item.add_marker(pytest.mark.cluster)
 
 
