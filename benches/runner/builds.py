@@ -140,6 +140,8 @@ def setup(name: str) -> None:
 def install(*words: str | Path, folder: Path = ROOT) -> None:
     """Run a command whose output is no part of the report."""
     environment = {**os.environ, "CARGO_TARGET_DIR": str(TARGET)}
+    # `scripts/lib/environment.sh` sets this variable for tests, but users build without it.
+    environment.pop("AWS_LC_SYS_NO_JITTER_ENTROPY", None)
     subprocess.run(words, stdout=sys.stderr, check=True, cwd=folder, env=environment)
 
 

@@ -92,7 +92,6 @@ def connect_layers() -> None:
     hooks.asyncio_proxy_class = _asyncio_proxy_class
     hooks.load_own_class = _load_own_class
     hooks.load_names_for_methods = _load_names_for_methods
-    hooks.advice_on_unsendable = _advice_on_unsendable
     hooks.unguarded = _unguarded
     hooks.apart = _apart
     old_names.install()
@@ -123,12 +122,6 @@ def _load_names_for_methods() -> None:
     for names in _NAMES_FOR_METHODS.values():
         for name in names:
             load(name)
-
-
-def _advice_on_unsendable(value: object) -> str | None:
-    from concoord._host.unsendable import advice
-
-    return advice(value)
 
 
 def _unguarded() -> AbstractContextManager[None]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import graphlib
+import json
 import pickle
 import re
 import subprocess
@@ -33,19 +34,14 @@ LAYERS = {
     "worker": ("_host", "threadingobject"),
     "jobs": ("_jobs",),
     "tools": ("_tools",),
-    "top": ("__main__", "_wiring", "aio", "proxy", "testing", "tooz"),
+    "top": ("", "__main__", "_pytest", "_wiring", "aio", "proxy", "testing", "tooz"),
 }
 """The entries of the package, from the lowest layer to the highest."""
-
-# `concoord.testing` is built on the tools, and the plugin for pytest on `concoord.testing`.
-LAYER_OF_MODULE = {"concoord": "top", "concoord._tools.pytest_plugin": "top"}
 
 
 def rank(module: str) -> int:
     entry = module.partition(".")[2].partition(".")[0]
-    if module in LAYER_OF_MODULE:
-        layer = LAYER_OF_MODULE[module]
-    elif module.startswith("concoord.object."):
+    if module.startswith("concoord.object."):
         layer = "jobs"  # the ready-made hosted classes
     else:
         (layer,) = (name for name, entries in LAYERS.items() if entry in entries)
@@ -116,7 +112,10 @@ def test_no_module_imports_a_higher_layer() -> None:
 
 
 def test_client_imports_nothing_of_the_worker_and_the_worker_no_session() -> None:
-    client = loaded_by("import concoord, concoord.aio, concoord.proxy.lock; concoord.open")
+    client = loaded_by(
+        "import collections, concoord, concoord.aio, concoord.proxy.lock\n"
+        "concoord.open, concoord.decode(concoord.encode(collections.deque([1])))"
+    )
     assert not {name for name in client if name.startswith("concoord._host")}
     worker = loaded_by(
         "import concoord._host.host, concoord.object.jobs, concoord.object.schedule\n"
@@ -160,6 +159,14 @@ def test_value_of_an_own_class_arrives_before_a_program_has_used_that_class(valu
     loaded_by(
         f"import concoord; value = concoord.decode({concoord.encode(value)!r})\n"
         f"assert type(value).__module__ == {type(value).__module__!r}, type(value)"
+    )
+
+
+def test_standard_exception_arrives_before_a_program_has_imported_its_module() -> None:
+    error = json.JSONDecodeError("bad", "", 0)
+    loaded_by(
+        f"import concoord; error = concoord.decode({concoord.encode(error)!r})\n"
+        "assert type(error).__module__ == 'json.decoder', type(error)"
     )
 
 

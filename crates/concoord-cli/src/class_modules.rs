@@ -1,5 +1,5 @@
 //! Replaces the names of Python modules by those of their classes. The rule is in
-//! `concoord/_module_classes.py`.
+//! `concoord/_values/module_classes.py`.
 
 use std::path::Path;
 use std::process::Stdio;

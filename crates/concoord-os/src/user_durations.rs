@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::user_text::unpadded;
 
-/// The names of each unit of time, and its milliseconds. Python's `_duration.py` has the same.
+/// The names of each unit of time, and its milliseconds. Python's `duration.py` has the same.
 const TIME_UNITS: [(&[&str], u32); 6] = [
     (&["ms"], 1),
     (&["s", "sec", "second", "seconds"], 1000),

@@ -32,7 +32,7 @@ OTHER_SESSION = (
 _block: contextvars.ContextVar[Block | None] = contextvars.ContextVar("transaction", default=None)
 
 inherited_block = _block.get
-"""Returns the block of this context, which may have ended. `src/transaction.rs` calls it."""
+"""Returns the block of this context, which may have ended. The extension calls it."""
 
 # A forked process would lose the calls that it adds, or send those of its parent again.
 os.register_at_fork(after_in_child=lambda: _block.set(None))

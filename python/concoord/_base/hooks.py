@@ -25,9 +25,6 @@ load_own_class: Callable[[str, str], None]
 load_names_for_methods: Callable[[], None]
 """Loads the public names that hosted methods use."""
 
-advice_on_unsendable: Callable[[object], str | None]
-"""Returns what to send in place of a value that has no encoding."""
-
 unguarded: Callable[[], AbstractContextManager[None]]
 """Returns a block in which a worker allows I/O, also while a method runs."""
 

@@ -23,7 +23,7 @@ F = TypeVar("F", bound="Callable[..., Any]")
 
 
 def native(function: F) -> F:
-    """Replace a method by the native one of the same name (`src/client/native_method.rs`).
+    """Replace a method by the native one of the same name (`native_method.rs`).
 
     A signal handler may raise an exception between any two bytecodes, and native code has none.
     So the exception comes before or after the call, and never between the cluster's reply and the

@@ -1,4 +1,4 @@
-"""Makes the calls of asyncio tasks. `src/client/loop_calls.rs` sends them."""
+"""Makes the calls of asyncio tasks. The extension's `loop_calls.rs` sends them."""
 
 from __future__ import annotations
 

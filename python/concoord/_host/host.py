@@ -13,10 +13,7 @@ from concoord._base.interface import CREATE, INIT
 from concoord._base.search import Search
 from concoord._base.unrecorded import unrecorded_methods
 from concoord._concoord import JSON_MARK, Contents
-from concoord._host import (
-    arguments,
-    unsendable,  # noqa: F401 - loaded now, so that no method has to wait for it
-)
+from concoord._host import arguments
 from concoord._host.arguments import Arguments
 from concoord._host.json.methods import JsonMethods
 from concoord._host.json.results import plain, plain_outcome

@@ -98,7 +98,7 @@ class Call(NamedTuple):
 
 
 class LocalStep:
-    """Has the values of a step in place of their encodings. `src/local_driver.rs` uses it."""
+    """Has the values of a step in place of their encodings. `local_driver.rs` uses it."""
 
     def __init__(self, number: int, clock_ms: int, caller: Caller, calls: list[Call]) -> None:
         """Describe a step that has not run."""

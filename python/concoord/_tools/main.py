@@ -14,8 +14,7 @@ def main() -> int:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     if not any(word.removeprefix("--boot=").startswith((".", "/", "~")) for word in sys.argv[2:]):
         return run(sys.argv, sys.executable)
-    from concoord._client.folder.commands import (
-        run_with_folder,  # other commands start faster without it
-    )
+    # Other commands start faster without this module.
+    from concoord._client.folder.commands import run_with_folder
 
     return run_with_folder(sys.argv)

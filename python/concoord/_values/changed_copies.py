@@ -12,7 +12,6 @@ attributes.
 from __future__ import annotations
 
 import array
-import atexit
 import collections
 import contextlib
 import decimal
@@ -133,7 +132,7 @@ class _Held:
 
 
 _held = _Held()
-atexit.register(_held.compare_all)
+compare_all = _held.compare_all
 release_unused = _held.release_unused
 
 

@@ -1,6 +1,6 @@
 """Sends the common values that the encoding has no types for, such as a `deque` or a `range`.
 
-Each is encoded as an instance of the reserved module `MODULE`. `src/value/common.rs` calls the
+Each is encoded as an instance of the reserved module `MODULE`. `value/common.rs` calls the
 first functions. A receiver builds only the types that are named here.
 """
 

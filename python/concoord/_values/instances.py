@@ -1,10 +1,12 @@
 """Sends instances of the classes of users.
 
 An instance is encoded as the name of its class and the values of its attributes. The receiver looks
-for the class among the modules that it has imported: a name from the network never imports
-anything. A worker looks only among the modules that its hosted modules have imported. The instance
-is created without `__init__`, `__reduce__` or `__setstate__`. A program that lacks the class gets a
-stand-in (`standin.py`).
+for the class among the modules that it has imported. A name from the network loads nothing but
+modules that ConCoord itself uses.
+
+A worker looks only among the modules that its hosted modules have imported. The instance is created
+without `__init__`, `__reduce__` or `__setstate__`. A program that lacks the class gets a stand-in
+(`standin.py`).
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import contextlib
 import contextvars
 import datetime
 import decimal
+import importlib
 import inspect
 import sys
 import uuid
@@ -34,6 +37,7 @@ from concoord._values import (
     named_tuples,
     own_copies,
     pydantic_models,
+    unsendable,
 )
 from concoord._values.adapter import (
     BUILT,
@@ -62,6 +66,15 @@ _EXACT = frozenset({
     datetime.time, datetime.timedelta, decimal.Decimal, uuid.UUID, Record, Row,
 })  # fmt: skip
 """The classes whose own instances have an encoding, unlike those of their subclasses."""
+
+_ALWAYS_KNOWN = frozenset({
+    "_hashlib", "binascii", "concurrent.futures._base", "json.decoder", "signal",
+    "zoneinfo._common",
+})  # fmt: skip
+"""Modules of the standard library that ConCoord uses, but may not have loaded yet.
+
+A program gets their exceptions and enums, such as `JSONDecodeError`, without importing them.
+"""
 
 _modules: Container[str] | None = None
 
@@ -145,7 +158,7 @@ def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attrib
 
 def advice(value: object) -> str | None:
     """Return what to send in place of a value that has no encoding."""
-    return hooks.advice_on_unsendable(value)
+    return unsendable.advice(value)
 
 
 def deserialize(
@@ -287,11 +300,14 @@ def find(module: str, name: str) -> type | None:
     if modules is not None and module not in modules:
         return None
     found = _find_imported(module, name)
-    if found is None and (module == "concoord" or module.startswith("concoord._")):
-        # ConCoord loads its own classes lazily, which must not decide what a value becomes.
+    if found is not None:
+        return found
+    # ConCoord loads its modules lazily, which must not decide what a value becomes.
+    if module in _ALWAYS_KNOWN:
+        importlib.import_module(module)
+    elif module == "concoord" or module.startswith("concoord._"):
         hooks.load_own_class(module, name)
-        found = _find_imported(module, name)
-    return found
+    return _find_imported(module, name)
 
 
 def _find_imported(module: str, name: str) -> type | None:

@@ -1,4 +1,4 @@
-"""The kinds of values that may be keys. `src/sort_key.rs` encodes them."""
+"""The kinds of values that may be keys. The driver's `sort_key.rs` encodes them."""
 
 from __future__ import annotations
 

@@ -152,7 +152,7 @@ fn paused_leader_delays_calls_little_longer_than_an_election() {
     let places: Vec<_> = addresses(&replicas).iter().map(ToString::to_string).collect();
     let load = Load::start(&places.join(", "), 8);
     load.wait_for_progress();
-    assert_can_take_less(HOP_MAX, || {
+    let pause_leader = || {
         let which = leader(&replicas);
         let paused = &replicas[which];
         let others = || replicas.iter().enumerate().filter(|(nth, _)| *nth != which);
@@ -165,7 +165,10 @@ fn paused_leader_delays_calls_little_longer_than_an_election() {
         until("it follows", || !paused.leads() && paused.status().is_ok_and(|it| it.ready));
         load.wait_for_progress();
         gap.saturating_sub(elected)
-    });
+    };
+    for _ in 0..3 {
+        assert_can_take_less(HOP_MAX, pause_leader);
+    }
     let tally = load.stop();
     assert_eq!(tally.unknown, 0);
     check_agreement(&replicas);

@@ -1,6 +1,6 @@
 //! Converts the durations in calls of built-in objects to seconds, the only form that replicas take.
 //!
-//! `concoord/_duration.py` reads them. A call whose durations are numbers runs no Python code here.
+//! `_base/duration.py` reads them. A call whose durations are numbers runs no Python code here.
 
 use std::ffi::CString;
 

@@ -1,4 +1,4 @@
-//! Finds the transaction whose block a call is made in. `_block.py` collects its calls.
+//! Finds the transaction whose block a call is made in. `_base/block.py` collects its calls.
 
 use concoord_convert::value::own_error;
 use concoord_protocol::transaction::Flaw;

@@ -32,7 +32,7 @@ MAPPINGS: dict[type, type] = {
 """For each annotation, the class that an object becomes."""
 
 COLLIDING_KEYS_MAX = 64
-"""As in `src/value/keys.rs`: more keys with the same hash would take quadratic time."""
+"""As in `value/keys.rs`: more keys with the same hash would take quadratic time."""
 
 KEY_CHARS_MAX, KEY_DEPTH_MAX = 1000, 16
 """Limits for a key that is parsed as JSON."""

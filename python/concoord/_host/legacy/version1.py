@@ -1,4 +1,4 @@
-"""The objects of a worker in cluster version 1. `src/worker/version1.rs` calls the public methods.
+"""The objects of a worker in cluster version 1. The driver calls the public methods.
 
 All are in memory, share one `Waits`, and are saved as one dump. Each worker has an object of its
 first class from the start, and leaves the name of that class out of its key. If it is the default

@@ -19,6 +19,7 @@ from concoord._concoord import sort_key
 from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
 from concoord._host.runtime.zoned_keys import AWARE, Keys, as_stored
+from concoord._values import unsendable
 from concoord._values.sort_kinds import Kind
 
 if TYPE_CHECKING:
@@ -517,3 +518,11 @@ def take_items(mapping: SortedDict[Any, Any], number: int) -> list[Item]:
     mapping._place = number
     keys = items.scan(b"", END, is_reverse=False, count=items.length())
     return [Item(key, items.get(key)) for key in keys]
+
+
+def _advice(value: object) -> str | None:
+    is_own = type(value) is SortedDict or type(value).__module__ == __name__
+    return copies.NOT_SENT if is_own else None
+
+
+unsendable.advisers.append(_advice)

@@ -47,7 +47,7 @@ _NEAR_KEYS_MAX = 16
 """So many keys are checked on each side of a bound."""
 
 _HEAD_BYTES = 4
-"""The kind, the sign and the exponent of a number. `src/sort_key.rs` has the encoding."""
+"""The kind, the sign and the exponent of a number. The driver's `sort_key.rs` has the encoding."""
 _EXPONENT_ZERO = 0x8000
 
 

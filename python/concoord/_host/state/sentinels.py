@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._base import rules
 from concoord._host.state import pickling
+from concoord._values import unsendable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -79,3 +80,6 @@ def has_only_identity(cls: type) -> bool:
 def _reduce(value: Any) -> Any:
     names = names_of(value)
     return (sentinel, (type(value), names[0])) if names else value.__reduce_ex__(pickling.PROTOCOL)
+
+
+unsendable.advisers.append(lambda value: unsendable.FOR_SENTINEL if names_of(value) else None)
