@@ -13,7 +13,8 @@ from support import needs
 from support.bank import Bank
 from support.cluster import Cluster
 from support.folders import Project
-from support.frames import WorkerProcess
+from support.forked_workers import Template
+from support.frames import WorkerProcess, start_as_a_replica_does
 from support.ledger_site import Site
 from support.office import Office
 from support.waiting import until
@@ -110,6 +111,15 @@ def _quick_inner_pytest() -> Iterator[None]:
     """Keep Hypothesis out of each pytest that a test starts, where it can take seconds to load."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTEST_ADDOPTS", "-p no:hypothesispytest", prepend=" ")
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _forked_workers(
+    first_in_path: Path, _own_keys: None, _quick_inner_pytest: None
+) -> Iterator[None]:
+    """Make `WorkerProcess` quick. The template starts after the fixtures that set variables."""
+    with contextlib.closing(Template(start_as_a_replica_does)) as WorkerProcess.template:
         yield
 
 

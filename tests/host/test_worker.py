@@ -66,7 +66,7 @@ def test_results_are_sent_before_a_long_call(entries: int) -> None:
     slow = "tencounter.Slow"
     frame = frames.apply(1, 0, [long, endless], of=slow)
     both = frames.apply(1, 0, [long], of=slow) + frames.apply(2, 0, [endless], of=slow)
-    with WorkerProcess(slow) as worker:
+    with WorkerProcess(slow, start=frames.start_as_a_replica_does) as worker:
         worker.socket.sendall(frame if entries == 1 else both)
         assert worker.answer() == ("done", [(1, 1_000_000)], None)
         resume(worker)
@@ -75,7 +75,7 @@ def test_results_are_sent_before_a_long_call(entries: int) -> None:
 
 def test_time_of_the_next_timer_is_sent_with_each_result() -> None:
     calls = [(1, ("spin_later", (5, 1))), (2, ("spin", (1_000_000,))), (3, ("halt",))]
-    with WorkerProcess("tencounter.Slow") as worker:
+    with WorkerProcess("tencounter.Slow", start=frames.start_as_a_replica_does) as worker:
         worker.socket.sendall(frames.apply(1, 0, calls, 1000, of=worker.of))
         done, wakes = [], set()
         while len(done) < 2:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from support.forked_workers import Template
+
 WARNINGS_TAG = b"\xdacc\x00\x09"
 VERSION = 5
 """The cluster version, unless a test names another one."""
@@ -584,6 +586,9 @@ class WorkerProcess:
 
     is_of_2_1 = False
 
+    template: Template | None = None
+    """If it is set, workers are its forks, unless a test passes `start`."""
+
     def __init__(
         self,
         name: str | None = COUNTER,
@@ -591,18 +596,21 @@ class WorkerProcess:
         folder: Path = CLASSES,
         version: int = VERSION,
         cached_objects: int = 1000,
-        start: Callable[..., subprocess.Popen] = start_as_a_replica_does,
+        start: Callable[..., subprocess.Popen] | None = None,
     ) -> None:
         self.socket, theirs = socket.socketpair()
         self.socket.settimeout(30)
         environment = {**os.environ, "PYTHONPATH": str(folder)}
         with theirs:
-            self.process = start(
-                [sys.executable, "-m", "concoord._host.worker"],
-                stdin=theirs,
-                stdout=subprocess.DEVNULL,
-                env=environment,
-            )
+            if start is None and self.template and self.template.fits(str(folder)):
+                self.process = self.template.fork(theirs, str(folder))
+            else:
+                self.process = (start or start_as_a_replica_does)(
+                    [sys.executable, "-m", "concoord._host.worker"],
+                    stdin=theirs,
+                    stdout=subprocess.DEVNULL,
+                    env=environment,
+                )
         self.pending = bytearray()
         self.threads = ThreadPoolExecutor()
         self.states: dict[int, Future[bytes]] = {}
