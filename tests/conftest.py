@@ -118,7 +118,7 @@ def _quick_inner_pytest() -> Iterator[None]:
 def _forked_workers(
     first_in_path: Path, _own_keys: None, _quick_inner_pytest: None
 ) -> Iterator[None]:
-    """Make `WorkerProcess` quick. The template starts after the fixtures that set variables."""
+    """Make `WorkerProcess` quick. The template needs the variables that these fixtures set."""
     with contextlib.closing(Template(start_as_a_replica_does)) as WorkerProcess.template:
         yield
 

@@ -530,4 +530,4 @@ def decode_event(encoded: bytes, /) -> Any:
     """Decode the value of an event, as the result of a call would be."""
 
 def decode(encoded: bytes, /) -> Any:
-    """Decode what `encode` has returned. As for arguments, this imports nothing."""
+    """Decode what `encode` has returned. This imports no module of the program."""

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 NUMBER = struct.Struct("i")
+START_SECONDS = 120
 
 # For each request, the template forks a keeper. The keeper forks the worker, and sends the
 # worker's process id and later its exit code.
@@ -61,6 +62,8 @@ current_folder, module_path = pickle.loads(request)
 os.chdir(current_folder)
 os.environ["PYTHONPATH"] = module_path
 sys.path[:] = [*module_path.split(os.pathsep), *filter(None, sys.path)]
+# A worker that restarts itself runs this command.
+sys.orig_argv = [sys.executable, "-m", "concoord._host.worker"]
 worker.main()
 """
 
@@ -92,39 +95,51 @@ class ForkedWorker:
         self.send_signal(signal.SIGKILL)
 
     def _receive(self) -> int:
-        (number,) = NUMBER.unpack(self._reports.recv(NUMBER.size))
+        report = self._reports.recv(NUMBER.size)
+        assert report, "the template or the keeper of the worker has ended"
+        (number,) = NUMBER.unpack(report)
         return number
 
 
 class Template:
-    """The process that workers are forked from."""
+    """The process that workers are forked from. It starts with the first worker."""
 
     def __init__(self, start: Callable[..., subprocess.Popen]) -> None:
+        self._start = start
         self._environment = _environment()
-        self._requests, theirs = socket.socketpair()
-        with theirs:
-            command = [sys.executable, "-c", TEMPLATE]
-            self._process = start(
-                command, env=self._environment, stdin=theirs, stdout=subprocess.DEVNULL
-            )
+        self._requests: socket.socket | None = None
 
     def fits(self, module_path: str) -> bool:
-        """Return whether a fork equals a new process. A test may change how Python starts."""
+        """Return whether a fork can replace a new process. A test may change how Python starts."""
         folders = map(Path, module_path.split(os.pathsep))
         is_customized = any((folder / "sitecustomize.py").exists() for folder in folders)
         return not is_customized and _environment() == self._environment
 
     def fork(self, connection: socket.socket, module_path: str) -> ForkedWorker:
         """Start a worker that serves this connection."""
+        if self._requests is None:
+            self._start_process()
         reports, theirs = socket.socketpair()
+        reports.settimeout(START_SECONDS)
         with theirs:
             request = pickle.dumps((os.getcwd(), module_path))
             socket.send_fds(self._requests, [request], [connection.fileno(), 2, theirs.fileno()])
         return ForkedWorker(reports)
 
     def close(self) -> None:
-        self._requests.close()
-        self._process.wait()
+        if self._requests is not None:
+            # A fork of this process may have a copy of the socket.
+            self._requests.shutdown(socket.SHUT_RDWR)
+            self._requests.close()
+            self._process.wait()
+
+    def _start_process(self) -> None:
+        self._requests, theirs = socket.socketpair()
+        with theirs:
+            command = [sys.executable, "-c", TEMPLATE]
+            self._process = self._start(
+                command, env=self._environment, stdin=theirs, stdout=subprocess.DEVNULL
+            )
 
 
 def _environment() -> dict[str, str]:

@@ -67,13 +67,13 @@ _EXACT = frozenset({
 })  # fmt: skip
 """The classes whose own instances have an encoding, unlike those of their subclasses."""
 
-_ALWAYS_KNOWN = frozenset({
+_STANDARD_MODULES = frozenset({
     "_hashlib", "binascii", "concurrent.futures._base", "json.decoder", "signal",
-    "zoneinfo._common",
+    "zoneinfo._common", "zoneinfo._tzpath",
 })  # fmt: skip
-"""Modules of the standard library that ConCoord uses, but may not have loaded yet.
+"""Modules with exceptions or enums that `import concoord` loaded in release 2.3.
 
-A program gets their exceptions and enums, such as `JSONDecodeError`, without importing them.
+So programs rely on getting a `JSONDecodeError`, for example, although they never import `json`.
 """
 
 _modules: Container[str] | None = None
@@ -303,7 +303,7 @@ def find(module: str, name: str) -> type | None:
     if found is not None:
         return found
     # ConCoord loads its modules lazily, which must not decide what a value becomes.
-    if module in _ALWAYS_KNOWN:
+    if module in _STANDARD_MODULES:
         importlib.import_module(module)
     elif module == "concoord" or module.startswith("concoord._"):
         hooks.load_own_class(module, name)
