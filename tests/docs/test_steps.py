@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import subprocess
 
 import pytest
@@ -28,6 +29,8 @@ def run(script):
     return subprocess.run(
         ["bash", "-c", f"{PREAMBLE}{script}\nsummary"],
         cwd=ROOT,
+        # A run in the background of a shell ignores Ctrl-C, and bash could then not trap it.
+        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
         capture_output=True,
         text=True,
         check=False,
