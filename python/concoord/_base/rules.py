@@ -9,7 +9,8 @@ from __future__ import annotations
 import dataclasses
 
 
-@dataclasses.dataclass(frozen=True)
+# Each generated method costs each start of a program, and nothing compares or prints rules.
+@dataclasses.dataclass(frozen=True, eq=False, repr=False)
 class Rules:
     """The defaults are those of the latest version."""
 

@@ -11,9 +11,7 @@ import gc
 import os
 import signal
 import sys
-from pathlib import Path
 
-from concoord._base import duration, hooks, rules
 from concoord._concoord import OPEN_FILES_FOLDER, Worker
 
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
@@ -54,12 +52,19 @@ def _restart_deterministic() -> None:
 
 def _inherited_files() -> list[int]:
     files = []
-    for file in (int(path.name) for path in Path(OPEN_FILES_FOLDER).glob("*")):
+    for file in _open_files():
         # The descriptor that listed the folder is closed already.
         with contextlib.suppress(OSError):
             if file > sys.stderr.fileno() and os.get_inheritable(file):
                 files.append(file)
     return files
+
+
+def _open_files() -> list[int]:
+    try:
+        return list(map(int, os.listdir(OPEN_FILES_FOLDER)))  # noqa: PTH208 - `glob` is slow
+    except OSError:
+        return []
 
 
 def main() -> None:
@@ -81,6 +86,7 @@ def main() -> None:
 def _serve(worker: Worker) -> None:
     # Modules stay until the end, so no collection of garbage needs to look at their contents.
     gc.disable()
+    from concoord._base import duration, hooks, rules
     from concoord._host.code.classes import Classes
     from concoord._host.code.renames import Renames
     from concoord._host.host import Host

@@ -203,10 +203,19 @@ def _imports(file: str, text: bytes) -> Iterator[str]:
         message = f"{file}, line {error.lineno}: {error.msg}"
         raise LoadError(message) from error
     package = ".".join(file.split("/")[:-1])
-    for node in ast.walk(tree):
+    for node in _statements(tree):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             with contextlib.suppress(ImportError):
                 base = importlib.util.resolve_name("." * node.level + (node.module or ""), package)
                 yield from (f"{base}.{alias.name}" for alias in node.names)
+
+
+def _statements(tree: ast.AST) -> list[ast.AST]:
+    """Return what `ast.walk` yields, but without expressions, which contain no statements."""
+    nodes = [tree]
+    # The list grows during the loop.
+    for node in nodes:
+        nodes += (it for it in ast.iter_child_nodes(node) if not isinstance(it, ast.expr))
+    return nodes

@@ -24,7 +24,7 @@ _BY_NAME = {Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY}
 _DURATIONS = {"delay", "per", "seconds", "time_limit", "timeout"}
 """The ready-made classes annotate these as numbers, since their proxies convert the units."""
 
-_LOST_PLUS = re.compile(r"(:\d\d(?:\.\d+)?) (?=\d\d:?\d\d$)")
+_LOST_PLUS = r"(:\d\d(?:\.\d+)?) (?=\d\d:?\d\d$)"
 """The `+` of an offset arrives as a space, unless the client has escaped it."""
 
 
@@ -128,7 +128,7 @@ class JsonMethod:
         """Return the text if a schema allows only strings, or no JSON of this type."""
         parts = [it for it in self._definitions.alternatives(schema) if it.get("type") != "null"]
         if all(it.get("format") in ("date-time", "time") for it in parts):
-            return _LOST_PLUS.sub(r"\1+", text)
+            return re.sub(_LOST_PLUS, r"\1+", text)
         if all(it.get("type") == "string" or it.get("format") == "decimal" for it in parts):
             return text
         types = self._definitions.types(schema)

@@ -32,7 +32,7 @@ _TYPE_OF: dict[type, str] = {
 _TAKEN = ("Session", "Problem")
 """The names of the schemas that the gateway has itself."""
 
-_REFERENCE = re.compile(r'(?<!\\)"(#/\d+/([^"]+))"')
+_REFERENCE = r'(?<!\\)"(#/\d+/([^"]+))"'
 
 
 def type_of(value: object) -> str | None:
@@ -117,7 +117,7 @@ class Definitions(dict[str, Schema]):
                 name = names.get(found[1])
                 return found[0] if name is None else f'"#/components/schemas/{name}"'
 
-            return json.loads(_REFERENCE.sub(replace, text))
+            return json.loads(re.sub(_REFERENCE, replace, text))
 
         components = {name: published(texts[reference]) for reference, name in names.items()}
         return published(json.dumps(arguments)), published(json.dumps(results)), components
@@ -128,7 +128,7 @@ def _reached(text: str, texts: dict[str, str]) -> list[str]:
     found: dict[str, None] = {}
     open_ = [text]
     while open_:
-        for reference, _ in _REFERENCE.findall(open_.pop()):
+        for reference, _ in re.findall(_REFERENCE, open_.pop()):
             if reference in texts and reference not in found:
                 found[reference] = None
                 open_.append(texts[reference])
@@ -138,5 +138,5 @@ def _reached(text: str, texts: dict[str, str]) -> list[str]:
 def _content(reference: str, texts: dict[str, str]) -> frozenset[tuple[str, str]]:
     """Return what a definition says, without the numbers of its references."""
     reached = _reached(f'"{reference}"', texts)
-    named = [(it.split("/", 2)[2], _REFERENCE.sub(r'"\2"', texts[it])) for it in reached]
+    named = [(it.split("/", 2)[2], re.sub(_REFERENCE, r'"\2"', texts[it])) for it in reached]
     return frozenset([*named, ("", named[0][1])])

@@ -47,12 +47,12 @@ class Shape(NamedTuple):
 
 ANY = Shape(lambda value, _: value, {}, {})
 
-_DURATION = re.compile(
+_DURATION = (
     r"([-+]?)P(?=.)(?:(\d+)Y)?(?:(\d+)W)?(?:(\d+)D)?"
     r"(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+)(?:[.,](\d+))?S)?)?"
 )
 
-_CLOCK_END = re.compile(r"(?<=:\d\d)(?:[.,](\d+))?([Zz]|[-+][\d:]+)?$")
+_CLOCK_END = r"(?<=:\d\d)(?:[.,](\d+))?([Zz]|[-+][\d:]+)?$"
 
 
 def _single(cls: type, what: str, schema: Schema, **parsers: Callable[[Any], Any]) -> Shape:
@@ -96,11 +96,11 @@ def _iso(text: str) -> str:
         fraction = f".{found[1]:0<6.6}" if found[1] else ""
         return fraction + (found[2] or "").upper().replace("Z", "+00:00")
 
-    return _CLOCK_END.sub(replace, text, count=1)
+    return re.sub(_CLOCK_END, replace, text, count=1)
 
 
 def _duration(text: str) -> datetime.timedelta:
-    found = _DURATION.fullmatch(text[:200])
+    found = re.fullmatch(_DURATION, text[:200])
     if found is None or found.end() < len(text):
         return _timedelta(text)
     years, weeks, days, hours, minutes, seconds = (int(it or 0) for it in found.groups()[1:7])
