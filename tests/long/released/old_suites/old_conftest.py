@@ -13,10 +13,11 @@ def pytest_configure() -> None:
     assert Path(concoord.__file__).parent == Path(os.environ["OLD_SUITE_PACKAGE"])
 
 
-def pytest_plugin_registered(plugin: object) -> None:
-    # Release 2.3 names the file with the fixtures of the package. That private file may move.
-    if getattr(plugin, "__name__", None) == "support.cluster_marker":
-        plugin.FOLDERS += tuple(Path(concoord.__file__).parent.rglob("*pytest*.py"))
+def pytest_itemcollected(item: pytest.Item) -> None:
+    # In release 2.3, only a test with this marker may start replicas. The hook that sets the marker
+    # uses a private file of the package, and so is dropped.
+    if item.config.pluginmanager.has_plugin("support.cluster_marker"):
+        item.add_marker("cluster")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
