@@ -9,6 +9,10 @@
 
 import atexit
 import functools
+
+# `logging` locks itself for a fork. Imported here, it does so only after `_before_fork` has waited
+# for the imports of other threads, which need that lock.
+import logging  # noqa: F401
 import os
 import sys
 from typing import TYPE_CHECKING, Any
@@ -144,6 +148,7 @@ def _close_in_children_of(util: Any) -> None:
 
 
 def _before_fork() -> None:
+    _wiring.finish_loading()
     before_fork()
     if "multiprocessing.util" in sys.modules:
         _close_in_children_of(sys.modules["multiprocessing.util"])
@@ -162,6 +167,7 @@ def _warn_of_changed_copies() -> None:
 # Exit handlers run in reverse order. So the handlers that a program registers after its import of
 # this package run first, and can still make calls.
 atexit.register(_warn_of_changed_copies)
+atexit.register(_wiring.add_names_of_imported_modules)
 atexit.register(_leave_all_folders)
 # At exit, threads and listeners may still refer to proxies, so close the sessions explicitly.
 atexit.register(close_all)

@@ -14,6 +14,7 @@ from concoord._base import hooks, old_names
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
+    from types import ModuleType
 
 _NAMES_FOR_METHODS = {
     "concoord._base.duration": ("Duration",),
@@ -75,15 +76,45 @@ HOMES = {
 SUBMODULES = ("exception", "standin")
 """A program can use these modules after a plain `import concoord`."""
 
+_requested: list[str] = []
+"""The modules whose import `load` has begun."""
+
 
 def load(name: str) -> Any:
     """Import a public name, and add it to the package. Python finds it there from then on."""
     if name in SUBMODULES:
-        return importlib.import_module(f"concoord.{name}")
+        return _import(f"concoord.{name}")
     if name not in HOMES:
         raise AttributeError(f"module 'concoord' has no attribute {name!r}")
-    value = getattr(importlib.import_module(HOMES[name]), name)
+    value = getattr(_import(HOMES[name]), name)
     return vars(sys.modules["concoord"]).setdefault(name, value)
+
+
+def finish_loading() -> None:
+    """Wait until other threads have finished their imports of this package's modules.
+
+    A forked child has no other threads. It would wait forever for a half-imported module.
+    """
+    # An import waits for the thread that is importing the same module. The list can grow meanwhile.
+    for module in _requested:
+        importlib.import_module(module)
+    # The extension imports further modules, for example when it first sends a data class.
+    for module in list(sys.modules):
+        if module.startswith("concoord."):
+            importlib.import_module(module)
+
+
+def add_names_of_imported_modules() -> None:
+    """Add the public names that need no import to the package.
+
+    At the very end of a program, Python can import nothing. But a `__del__` may then still use a
+    name for the first time, such as `concoord.close`.
+    """
+    package = vars(sys.modules["concoord"])
+    for name, module in HOMES.items():
+        # A daemon thread may be in the middle of the import, so the name can be missing.
+        if value := getattr(sys.modules.get(module), name, None):
+            package.setdefault(name, value)
 
 
 def connect_layers() -> None:
@@ -95,6 +126,12 @@ def connect_layers() -> None:
     hooks.unguarded = _unguarded
     hooks.apart = _apart
     old_names.install()
+
+
+def _import(module: str) -> ModuleType:
+    if module not in _requested:
+        _requested.append(module)
+    return importlib.import_module(module)
 
 
 def _proxy_class(name: str) -> Any:

@@ -181,6 +181,42 @@ counter.increment()
     assert "connected" in subprocess.check_output([sys.executable, "-c", program], text=True)
 
 
+def test_finalizer_at_the_end_of_a_program_can_use_a_name_for_the_first_time() -> None:
+    program = """
+import concoord, concoord.proxy.counter
+class Last:
+    def __del__(self, concoord=concoord):
+        print(concoord.close.__name__)
+last = Last()
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "close\n"
+
+
+def test_child_can_use_a_name_that_another_thread_was_loading_at_the_fork() -> None:
+    # The loading thread stops in the middle of its imports, until the main thread begins to fork.
+    program = """
+import concoord, logging, os, signal, sys, threading
+is_loading = threading.Event()
+is_forking = threading.Event()
+loader = threading.Thread(target=lambda: concoord.Session)
+def pause(frame, event, _):
+    if frame.f_globals["__name__"] == "concoord._client.session":
+        sys.setprofile(None)
+        is_loading.set()
+        is_forking.wait()
+        logging.getLogger("needs the lock of logging")
+threading.setprofile(pause)
+os.register_at_fork(before=is_forking.set)
+loader.start()
+is_loading.wait()
+if os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+signal.alarm(60)
+concoord.Session
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+
+
 def test_only_legacy_modules_import_legacy_modules() -> None:
     users = {name for name, used in all_imports().items() if any(".legacy." in it for it in used)}
     assert {name.split(".")[2] for name in users} == {"legacy"}
