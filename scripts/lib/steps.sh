@@ -125,6 +125,7 @@ summary() {
     if [[ -s $notes/failed ]]; then
         printf '\nFailed, each with the command that repeats it:\n'
         print_table "$notes/failed"
+        print_failed_tests
         exit 1
     fi
     if [[ -n ${CI-} ]] && ((EUID == 0)) && hash apt-get 2>/dev/null &&
@@ -133,6 +134,14 @@ summary() {
         exit 1
     fi
     printf '\nAll good.\n'
+}
+
+# The names come last, because the log of a CI system may show only its end.
+print_failed_tests() {
+    local tests
+    tests=$(sed -nE -e 's/^test (.*) \.\.\. FAILED.*/\1/p' \
+        -e 's/^(FAILED|ERROR) (.*\.py\b.*)/\2/p' "$notes/output" | cut -c -300 | sed 's/^/  /')
+    [[ -z $tests ]] || printf '\nThe tests that failed:\n%s\n' "$tests"
 }
 
 print_table() {

@@ -62,6 +62,15 @@ def test_independent_steps_run_after_a_failure_and_the_summary_lists_all_failure
     assert "All good" not in done.stdout
 
 
+def test_summary_ends_with_the_tests_that_failed():
+    done = run("""
+        print_and_fail() { printf '%s\\n' "$@"; false; }
+        step rust print_and_fail 'test a::good ... ok <0.1s>' 'test a::bad ... FAILED <0.2s>'
+        step pytest print_and_fail 'ERROR a log line' 'FAILED tests/test_b.py::test_c - assert 0'
+    """)
+    assert done.stdout.endswith("failed:\n  a::bad\n  tests/test_b.py::test_c - assert 0\n")
+
+
 def test_steps_that_need_a_failed_step_are_listed_as_not_run(tmp_path):
     done = run(f"step build false; step package touch {tmp_path}/a; step tests touch {tmp_path}/b")
     assert not os.listdir(tmp_path)
