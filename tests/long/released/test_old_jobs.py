@@ -1,4 +1,4 @@
-"""Jobs that an old release has stored finish with its workers, and with those of this build.
+"""Jobs that an old release has stored finish with its workers, and with the workers of this build.
 
 The cluster keeps the stored source of `Jobs`. That of release 2.1 is also upgraded.
 """

@@ -4,7 +4,7 @@ A record is the pickle of a tuple: the object, the state of its waits, and how m
 it has seen. One with entries in indexes, mappings or a numbered migration has a fourth part, which
 the driver's `formats/extra_records.rs` describes. Bytes after the pickle are ignored.
 
-The driver's `objects/object_records.rs` loads and writes those of plain objects itself.
+The driver's `objects/object_records.rs` loads and writes the records of plain objects itself.
 """
 
 from __future__ import annotations
