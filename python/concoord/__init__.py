@@ -159,14 +159,8 @@ def _leave_all_folders() -> None:
         presence.leave_all_folders()
 
 
-def _warn_of_changed_copies() -> None:
-    if changed_copies := sys.modules.get("concoord._values.changed_copies"):
-        changed_copies.compare_all()
-
-
 # Exit handlers run in reverse order. So the handlers that a program registers after its import of
 # this package run first, and can still make calls.
-atexit.register(_warn_of_changed_copies)
 atexit.register(_wiring.add_names_of_imported_modules)
 atexit.register(_leave_all_folders)
 # At exit, threads and listeners may still refer to proxies, so close the sessions explicitly.

@@ -107,30 +107,21 @@ def test_equality_concerns_the_class_and_the_name(db, name):
             db.get(Cart, wrong)
 
 
-def test_assignment_within_the_copy_of_an_attribute_warns(db, name, recwarn):
+def test_assignment_within_the_copy_of_an_attribute_changes_only_the_copy(db, name):
     cart = db.get(Cart, name)
-    copy.copy(cart.notes["to"][0]).lines = []
+    address = cart.notes["to"][0]
+    address.lines = []
+    assert cart.echo(address).lines == []
     assert cart.notes["to"][0].lines == ["Elm Street"]
-    sent = cart.notes["to"][0]
-    sent.lines = []
-    cart.echo(sent)
-    del sent
-    assert not recwarn
-    with pytest.warns(
-        ConcoordWarning, match=r"Address\.lines was changed only in the copy"
-    ) as seen:
-        cart.notes["to"][0].lines = []
-    assert seen[0].filename == __file__
-    with pytest.warns(ConcoordWarning, match=r"Address\.lines was changed only in the copy"):
-        db.get(Clerk).attempt("field")
+    assert db.get(Clerk).attempt("field") is None
+    assert db.get(Cart, "tried").notes["to"][0].lines == ["Elm Street"]
 
 
-def test_list_that_c_code_changes_in_the_copy_of_an_attribute_warns(db, name):
+def test_heapq_changes_only_the_copy_of_an_attribute(db, name):
     cart = db.get(Cart, name).add("tea")
-    with pytest.warns(ConcoordWarning, match="a list was changed only in the copy"):
-        heapq.heappush(cart.items, "jam")
-    with pytest.warns(ConcoordWarning, match="a list was changed only in the copy"):
-        db.get(Clerk).pop_from_copy(name)
+    heapq.heappush(cart.items, "jam")
+    assert db.get(Clerk).pop_from_copy(name) == "tea"
+    assert cart.items == ["tea"]
 
 
 def test_attribute_refuses_changes_at_every_depth(db, name):

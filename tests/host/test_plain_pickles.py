@@ -10,14 +10,7 @@ from fuzzing.targets import plain_pickles
 from fuzzing.targets.plain_pickles import PLAIN, Line, Pair, compare, plain
 
 from concoord import SortedDict
-from concoord._values import changed_copies, frozen, opaque_copies
-
-
-@pytest.fixture(autouse=True)
-def _no_watched_copies(monkeypatch):
-    """Other tests leave copies of attributes in this process."""
-    monkeypatch.setattr(changed_copies, "_by_id", {})
-    opaque_copies.begin_call()
+from concoord._values import frozen
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -80,6 +73,6 @@ def test_mapping_is_stored_but_not_copied():
     assert plain.copy(value) is None
 
 
-def test_instance_is_left_to_pickle_while_a_copy_of_an_attribute_is_watched():
-    watched = frozen.frozen(Line("tea"))
-    assert plain.copy(watched) is None
+def test_copy_of_an_attribute_is_plain_unless_it_has_a_frozen_container():
+    assert compare(frozen.frozen(Line("tea")))
+    assert plain.copy(frozen.frozen(Line(["tea"]))) is None

@@ -55,4 +55,4 @@ def _caller() -> _Caller:
 def _is_own(frame: FrameType) -> bool:
     is_generated = frame.f_code.co_filename.startswith("<proxy of ")
     module = frame.f_globals.get("__name__", "")
-    return is_generated or module.startswith("concoord.") or module == "weakref"
+    return is_generated or module.startswith("concoord.")

@@ -21,7 +21,6 @@ from concoord._host.platform_parts import platform_parts
 from concoord._host.runtime import (
     blas,
     copies,
-    copy_digests,
     determinism,
     functions,
     origins,
@@ -46,11 +45,9 @@ from concoord._host.waits import (
 )
 from concoord._values import (
     caller_warnings,
-    changed_copies,
     exceptions,  # noqa: F401 - in version 1, a step may be unable to import it
     frozen,
     instances,
-    opaque_copies,
     partly_run,
     zones,  # noqa: F401 - the same
 )
@@ -102,7 +99,6 @@ class Host:
 
     deliverable = staticmethod(results.deliverable)
     copy = staticmethod(copies.copy)
-    is_watching_copies = staticmethod(changed_copies.is_watching)
     detached = staticmethod(copies.detached)
     raised_again = staticmethod(copies.raised_again)
     copy_parts = staticmethod(copies.copy_parts)
@@ -133,7 +129,6 @@ class Host:
         renames: Renames | None = None,
     ) -> None:
         """`failures` gets the exception of each timer or hook, after it was logged."""
-        copy_digests.install()
         self._renames = renames
         self.hosted = hosted
         self._failures = failures
@@ -292,8 +287,6 @@ class Host:
 
     def take_warnings(self) -> list[str]:
         """Return the warnings for the caller of the call that has just ended."""
-        for text in frozen.warnings_of_call():
-            caller_warnings.add(text)
         return caller_warnings.take()
 
     def warn(self, text: str) -> None:
@@ -416,7 +409,6 @@ def _forget_warnings() -> None:
     caller_warnings.clear()
     if rules.is_worker:
         frozen.begin_call()
-    opaque_copies.begin_call()
     instances.take_mark_of_stand_ins()
 
 

@@ -1,7 +1,13 @@
-"""Makes the copy of an attribute refuse changes, which would be lost.
+"""Makes the copy of an attribute refuse changes, because its object would never see them.
 
-In a worker, that ends with the call. An object may store the copy, and its record loads as a
-plain one.
+A proxy returns a copy of each attribute, so `cart.items.append(1)` would change only that copy. To
+*freeze* a copy is to replace its lists, dicts, sets and containers of `collections` by subclasses
+that raise `TypeError` at a change, and to make its arrays read-only. Other instances still accept
+assignments, since an instance of a subclass would not equal the original.
+
+In a client, a copy stays frozen. In a worker, a container refuses changes only until the call that
+has got the copy ends. The reason is that an object may store the copy: a replica that loads this
+object from its record gets a plain container, and all replicas must behave alike.
 """
 
 from __future__ import annotations
@@ -14,6 +20,7 @@ import dataclasses
 import datetime
 import decimal
 import enum
+import functools
 import itertools
 import logging
 import pathlib
@@ -22,8 +29,6 @@ import types
 import uuid
 from typing import TYPE_CHECKING, Any
 
-from concoord._base import program_warnings
-from concoord._values import caches, changed_copies, opaque_copies
 from concoord._values.warning_signs import signs
 
 if TYPE_CHECKING:
@@ -43,7 +48,7 @@ _CHANGES = (
 )  # fmt: skip
 
 _OF_COPY = ("__or__", "__ror__", "__add__", "__mul__", "__rmul__")
-"""Some bases would build the result of these in their subclass."""
+"""Operators that run on a plain copy, since some base classes would return a frozen result."""
 
 _SCALARS = frozenset({
     str, int, float, bytes, bool, type(None), decimal.Decimal, uuid.UUID, datetime.date,
@@ -52,36 +57,23 @@ _SCALARS = frozenset({
 })  # fmt: skip
 
 _SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
-"""A copy has the same one of these as its original."""
+"""Pickle stores instances of these classes by name, so a copy shares them with its original."""
+
+_DICTS_OF_MODELS = "__pydantic_private__", "__pydantic_extra__"
+"""The dicts in which a model of pydantic keeps its private and its extra attributes."""
 
 _of_this_call: dict[int, Any] | None = None
-"""The containers that refuse changes, by their ids. `None` outside of a worker, where all do."""
+"""In a worker: the containers that the running call has frozen, by their ids.
+
+Only these containers refuse changes. Outside of a worker, this is `None`, and all frozen containers
+refuse changes.
+"""
 
 
 def begin_call() -> None:
-    """Let the copies of earlier calls accept changes."""
+    """Begin a call in a worker. The containers that earlier calls froze now accept changes."""
     global _of_this_call
     _of_this_call = {}
-    changed_copies.begin_call()
-
-
-def warnings_of_call() -> list[str]:
-    """Return a warning for each change of a copy that the running call of a worker has made."""
-    texts = changed_copies.warnings_of_call()
-    if _of_this_call and any(map(_is_changed, _of_this_call.values())):
-        texts.append(changed_copies.LIST_WARNING)
-    return texts
-
-
-def _is_changed(container: Any) -> bool:
-    """Return whether C code such as `heapq` has gone around the methods of a list."""
-    first = getattr(container, "_first_items", None)
-    return first is not None and not changed_copies.are_same(first, container)
-
-
-def _warn_if_changed(self: Any) -> None:
-    if _of_this_call is None and _is_changed(self):
-        program_warnings.show([changed_copies.LIST_WARNING], may_raise=False)
 
 
 def _note(container: Any) -> None:
@@ -90,30 +82,36 @@ def _note(container: Any) -> None:
 
 
 class _Seen(dict[int, tuple[Any, Any]]):
-    """Has each value with its result, since a copy within a worker may have cycles."""
+    """Maps the id of each visited value to that value and its frozen form.
+
+    A copy from another object of the same worker may have cycles, so no value is visited twice.
+    """
 
     def __init__(self) -> None:
         self.instances: list[Any] = []
-        """Those whose attributes are not frozen yet."""
-        self.opaque: list[Any] = []
-        """Those whose changes show only in their pickles."""
+        """The visited instances whose attributes are not frozen yet."""
 
 
 def frozen(value: Any) -> Any:
-    """Return a value whose containers refuse changes. It takes over the parts of this one."""
+    """Return an equal value whose containers refuse changes.
+
+    The instances in `value` are changed in place, so `value` must be a copy that nobody else uses.
+    """
+    # This makes a worker call `begin_call` before its next call.
     signs.add("the copy of an attribute")
-    changed_copies.release_unused()
     seen = _Seen()
     result = _frozen(value, seen)
-    # No recursion, since a chain of instances may be long.
+    # A long chain of instances would exceed the recursion limit, so a loop visits the instances.
     while seen.instances:
         _freeze_attributes(seen.instances.pop(), seen)
-    opaque_copies.watch(seen.opaque)
     return result
 
 
 def frozen_callable(items: list[Any] | dict[Any, Any], call: Callable[..., Any]) -> Any:
-    """As `frozen`, for the items of a view that can also be called, as `graph.edges` can."""
+    """Freeze the items of a view that can also be called, such as `graph.edges` in networkx.
+
+    The result is a frozen list or dict. A call of the result goes to the function `call`.
+    """
     result = _CALLABLE[type(items)](frozen(items))
     result.call = call
     _note(result)
@@ -121,7 +119,7 @@ def frozen_callable(items: list[Any] | dict[Any, Any], call: Callable[..., Any])
 
 
 def unfrozen(value: Any) -> Any:
-    """Return a plain container with the same items. Return all other values as they are."""
+    """Return a plain container with the items of a frozen one, and any other value as it is."""
     base = _BASES.get(type(value))
     return value if base is None else _filled(_empty_like(value, base), base, value)
 
@@ -137,18 +135,15 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         seen[id(value)] = value, result
         _note(result)
         if cls is set or issubclass(cls, dict):
-            _watch_all(value, seen)
+            _freeze_instances_in(value, seen)
         if cls is set:
             return _filled(result, cls, value)
         if issubclass(cls, dict):
             return _filled(result, cls, {key: _frozen(it, seen) for key, it in value.items()})
-        items = [_frozen(it, seen) for it in value]
-        if cls is list:
-            result._first_items = items  # noqa: SLF001 - of this module
-        return _filled(result, cls, items)
+        return _filled(result, cls, [_frozen(it, seen) for it in value])
     if cls is frozenset:
         seen[id(value)] = value, value
-        _watch_all(value, seen)
+        _freeze_instances_in(value, seen)
         return value
     if cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_fields")):
         result = tuple.__new__(cls, [_frozen(it, seen) for it in value])
@@ -162,8 +157,8 @@ def _frozen(value: Any, seen: _Seen) -> Any:
     return value
 
 
-def _watch_all(values: Iterable[Any], seen: _Seen) -> None:
-    """Watch the instances in values that must stay in their places, such as the keys of a dict."""
+def _freeze_instances_in(values: Iterable[Any], seen: _Seen) -> None:
+    """Freeze the instances within values that must not be replaced, such as the keys of a dict."""
     for value in values:
         if type(value) not in _SCALARS:
             _frozen(value, seen)
@@ -172,35 +167,58 @@ def _watch_all(values: Iterable[Any], seen: _Seen) -> None:
 def _freeze_attributes(value: Any, seen: _Seen) -> None:
     cls = type(value)
     fields = _fields(value)
-    for name in itertools.filterfalse(caches.is_named_as_cache, fields):
+    for name in itertools.filterfalse(_is_named_as_cache, fields):
         object.__setattr__(value, name, _frozen(getattr(value, name), seen))
-    for part in changed_copies.parts_of_model(value):
-        # Its own containers are only compared: a read may fill a private one.
-        _watch_all(part.values(), seen)
+    for attributes in _dicts_of_model(value):
+        # The containers among these attributes stay plain, since a read may fill a private one.
+        _freeze_instances_in(attributes.values(), seen)
     if _is_ordinary(cls) or dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__"):
         _freeze_ordinary(value, seen)
     if issubclass(cls, dict):
         dict.update(value, {key: _frozen(it, seen) for key, it in dict.items(value)})
     elif issubclass(cls, list):
         list.__setitem__(value, slice(None), [_frozen(it, seen) for it in list.__iter__(value)])
-    if isinstance(value, _SHARED):
-        return
-    is_opaque = not fields and _pickles_itself(cls)
-    changed_copies.watch(value, is_opaque=is_opaque)
-    # An array is read-only, but not the objects in it.
-    if is_opaque and (not _is_array(cls) or value.dtype.hasobject):
-        seen.opaque.append(value)
+    if cls.__dictoffset__ and not isinstance(value, _SHARED):
+        # This read creates the `__dict__` of an exception or the like, and so changes its pickle
+        # (see `lazy_dicts.py`). Release 2.3 reads it, and all releases must store the same records.
+        object.__getattribute__(value, "__dict__")
 
 
 def _freeze_ordinary(value: Any, seen: _Seen) -> None:
     cls: Any = type(value)
     if cls.__dictoffset__:
-        state = {name: it for name, it in vars(value).items() if not caches.is_named_as_cache(name)}
+        state = {name: it for name, it in vars(value).items() if not _is_named_as_cache(name)}
         vars(value).update({name: _frozen(it, seen) for name, it in state.items()})
-    for slot in changed_copies.slots_of(cls):
-        if not caches.is_named_as_cache(slot.__name__):
-            with contextlib.suppress(AttributeError):  # it is empty
+    for slot in _slots_of(cls):
+        if not _is_named_as_cache(slot.__name__):
+            with contextlib.suppress(AttributeError):  # the slot is empty
                 slot.__set__(value, _frozen(slot.__get__(value), seen))
+
+
+def _is_named_as_cache(name: str) -> bool:
+    """Return whether a name is private and suggests a cache, as `_cache` or `_cached_total` does.
+
+    Such an attribute is not frozen, because a method that only reads may fill it.
+    """
+    # `_Account__cached_total` is how Python stores `__cached_total`.
+    own_name = name.rstrip("_").rpartition("__")[2].lower()
+    is_cache = own_name.endswith("cache") or "_cached" in f"_{own_name}"
+    return name.startswith("_") and is_cache
+
+
+def _dicts_of_model(instance: object) -> list[dict[str, Any]]:
+    """Return the `_DICTS_OF_MODELS` that an instance has. Only a model of pydantic has any."""
+    if not hasattr(type(instance), "__pydantic_validator__"):
+        return []
+    found = (getattr(instance, name, None) for name in _DICTS_OF_MODELS)
+    return [it for it in found if it is not None]
+
+
+@functools.lru_cache(maxsize=1024)
+def _slots_of(cls: type) -> list[Any]:
+    """Return the descriptors of the slots of a class and its bases."""
+    members = (it for base in cls.__mro__ for it in vars(base).values())
+    return [it for it in members if type(it) is types.MemberDescriptorType]
 
 
 def _is_fraction(cls: type) -> bool:
@@ -211,20 +229,19 @@ def _is_array(cls: type) -> bool:
     return cls is getattr(sys.modules.get("numpy"), "ndarray", None)
 
 
-def _pickles_itself(cls: type) -> bool:
-    has_own_state = getattr(cls, "__getstate__", None) is not getattr(object, "__getstate__", None)
-    return has_own_state or not _is_ordinary(cls)
-
-
 def _is_ordinary(cls: Any) -> bool:
-    """Return whether a copy is surely a new instance. That of a logger or a class is shared."""
+    """Return whether pickle copies the instances of a class in its default way.
+
+    Only then is the copy surely a new instance, which may be changed in place. A class with its own
+    hooks may return a shared instance, as a logger does.
+    """
     hooks = "__new__", "__reduce__", "__reduce_ex__", "__setstate__"
     is_usual = all(getattr(cls, it, None) is getattr(object, it, None) for it in hooks)
     return is_usual and cls not in copyreg.dispatch_table
 
 
 def _fields(value: Any) -> list[str]:
-    """Return the fields of a stand-in, a pydantic model, a dataclass or an attrs class."""
+    """Return the field names of a stand-in, a pydantic model, a dataclass or an attrs class."""
     cls = type(value)
     if hasattr(cls, "__concoord_origin__") or hasattr(cls, "__pydantic_validator__"):
         return list(getattr(value, "__dict__", ()))
@@ -255,6 +272,7 @@ def _filled(empty: Any, base: Any, items: Any) -> Any:
 
 
 def _is_thawed(container: Any) -> bool:
+    """Return whether a container accepts changes, since an earlier call of a worker froze it."""
     return _of_this_call is not None and id(container) not in _of_this_call
 
 
@@ -280,6 +298,7 @@ def _of_copy(name: str) -> Any:
 
 
 def _default(self: Any, key: object) -> Any:
+    """Replace `__missing__` of a `defaultdict`. While frozen, it does not store the default."""
     if _is_thawed(self):
         return collections.defaultdict.__missing__(self, key)
     if self.default_factory is None:
@@ -297,15 +316,13 @@ def _frozen_class(base: Any) -> type:
     }
     members |= {name: _refusing(getattr(base, name)) for name in _CHANGES if hasattr(base, name)}
     members |= {name: _of_copy(name) for name in _OF_COPY if hasattr(base, name)}
-    if base is list:
-        members |= {"__slots__": ("_first_items",), "__del__": _warn_if_changed}
     if base is collections.defaultdict:
         members["__missing__"] = _default
     return type(f"frozen_{base.__name__}", (base,), members)
 
 
 def _reduced(self: Any, protocol: int) -> Any:
-    """Make pickles and copies plain."""
+    """Replace `__reduce_ex__`, so that a frozen container is pickled and copied as a plain one."""
     plain = unfrozen(self)
     if type(plain) is list:
         return list, (), None, iter(plain)

@@ -26,7 +26,6 @@ from concoord._base.block import Placeholder
 from concoord._base.interface import main_module, module_name
 from concoord._values import (
     attrs_classes,
-    changed_copies,
     common,
     data_classes,
     enums,
@@ -135,7 +134,6 @@ def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attrib
     The parts are: kind, hashable, ordered, module, class name, compared attributes, other
     attributes.
     """
-    changed_copies.note_sent(value)
     cls = type(value)
     if cls is Placeholder:
         value._refuse()  # noqa: SLF001 - of this package

@@ -68,10 +68,6 @@ impl Plain<'_> {
         if or_none(py, writer.write(value))?.is_none() || writer.has_part_of_object {
             return Ok(None);
         }
-        // Python must see the copy of an attribute leave, or it would warn of a lost change.
-        if writer.has_mutable_instance && self.host.is_watching_copies(py)? {
-            return Ok(None);
-        }
         self.load(py, &writer.into_pickle())
     }
 }

@@ -82,7 +82,6 @@ python_class! {
 
         fn deliverable(instance: &Any<'py>, result: &Any<'py>, is_shared: bool, is_inner: bool) -> Any<'py>;
         fn copy(value: &Any<'py>) -> Any<'py>;
-        fn is_watching_copies() -> bool;
         fn detached(value: &Any<'py>) -> Any<'py>;
         fn raised_again(error: &Any<'py>) -> Any<'py>;
         fn copy_parts(error: &Any<'py>) -> Py<PyAny>;

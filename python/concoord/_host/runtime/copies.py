@@ -14,7 +14,7 @@ from concoord._base import rules
 from concoord._host.runtime.determinism import unguarded
 from concoord._host.state import pickling
 from concoord._host.state.model_state import slots_of
-from concoord._values import changed_copies, errors, iterators
+from concoord._values import errors, iterators
 
 T = TypeVar("T")
 
@@ -91,19 +91,12 @@ def replace_parts(error: BaseException, parts: list[tuple[Any, bytes | None, Any
 
 def _dumps(value: Any) -> bytes:
     """Pickle a value. Views arrive as their items, as they would in a message."""
-    if changed_copies.is_watching():
-        return pickling.dumps(value, reducer_override=_reduce_watched)
     try:
         return pickling.dumps(value)
     except TypeError:
         if not rules.current.sends_common_values:
             raise
     return pickling.dumps(value, reducer_override=_reduce_view)
-
-
-def _reduce_watched(part: Any) -> Any:
-    changed_copies.note_sent(part)
-    return _reduce_view(part)
 
 
 def _reduce_view(part: Any) -> Any:

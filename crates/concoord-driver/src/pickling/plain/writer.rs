@@ -36,7 +36,6 @@ pub(super) struct Writer<'a, 'py> {
     reductions: Vec<Bound<'py, PyTuple>>,
     /// Whether the value has a `SortedDict` or a lock.
     pub(super) has_part_of_object: bool,
-    pub(super) has_mutable_instance: bool,
 }
 
 impl<'a, 'py> Writer<'a, 'py> {
@@ -51,7 +50,6 @@ impl<'a, 'py> Writer<'a, 'py> {
             memo_length: 0,
             reductions: Vec::new(),
             has_part_of_object: false,
-            has_mutable_instance: false,
         }
     }
 
@@ -243,7 +241,6 @@ impl<'a, 'py> Writer<'a, 'py> {
             return Err(Stop::NotPlain);
         }
         self.has_part_of_object |= layout.stays_in_object;
-        self.has_mutable_instance |= layout.is_mutable;
         match form {
             PlainForm::Attributes => {
                 self.new_object(layout.cls.bind(py), std::iter::empty())?;
