@@ -435,8 +435,6 @@ class StoredItems:
     def count(self, start: bytes, stop: bytes) -> int: ...
     def delete_range(self, start: bytes, stop: bytes, limit: int) -> int:
         """Delete the first items of a range, and return their number."""
-    def uncounted(self) -> RecordRange:
-        """Return the records, for reads that don't count towards the limit of a call."""
     def clear(self) -> None: ...
 
 def sort_key(value: object) -> bytes:

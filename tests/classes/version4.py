@@ -159,29 +159,9 @@ class Diary:
     def has_slot(self, hour):
         return at(hour) in self.slots
 
-    def slots_from(self, hour):
-        return self.slots.values(start=at(hour), limit=1)
-
-    @concoord.atomic
-    def count_from(self, hour):
-        return concoord.count(Diary.by_start, "D", start=at(hour))
-
     @concoord.atomic
     def count_at(self, hour):
         return concoord.count(Diary.by_start, "D", at(hour))
-
-    @concoord.atomic
-    def count_at_any(self, hour):
-        times = [at(hour).replace(month=7), at(hour)]
-        return concoord.count(Diary.by_start, "D", concoord.any_of(times))
-
-    @concoord.readonly
-    def count_before(self, text):
-        return concoord.count(Diary.by_start, "D", stop=datetime.datetime.fromisoformat(text))
-
-    @concoord.readonly
-    def count_equal(self, text):
-        return concoord.count(Diary.by_start, "D", datetime.datetime.fromisoformat(text))
 
     @concoord.readonly
     def between(self, start, stop):

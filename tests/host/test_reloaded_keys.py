@@ -160,36 +160,20 @@ def test_keys_of_an_index_are_found_with_other_zone_data(diary):
         assert isinstance(taken.error, DuplicateError)
 
 
-@pytest.mark.parametrize("method", ["has_slot", "count_at", "slots_from", "count_from"])
 @pytest.mark.parametrize(
-    ("hours", "hour", "warns"),
-    [
-        (-7, 10, True),
-        (-7, 11, True),
-        (-9, 10, True),
-        (-7, 14, False),
-        (-8, 10, False),
-        (-8, 9, False),
-    ],
+    ("hours", "hour", "is_found"), [(-8, 10, True), (-7, 10, False), (-7, 11, True)]
 )
-def test_local_time_of_a_moved_key_warns_its_caller(
-    diary, booked, capfd, method, hours, hour, warns
-):
+def test_lookup_finds_a_key_by_its_stored_moment(diary, booked, hours, hour, is_found):
     with diary(hours, booked(-8)) as new:
-        new.call(method, hour)
-    assert ("stored under other rules of its time zone" in capfd.readouterr().err) == warns
+        assert new.call("has_slot", hour) is is_found
+        assert new.call("count_at", hour) == int(is_found)
 
 
-@pytest.mark.parametrize(
-    "method", ["has_slot", "count_at", "count_at_any", "slots_from", "count_from"]
-)
 @pytest.mark.parametrize(("before", "now"), [(-4.5, -4), (8, 11), (-11, 13)])
-def test_key_long_after_a_large_change_warns_its_caller(diary, booked, capfd, method, before, now):
+def test_unique_index_refuses_a_local_time_long_after_a_large_change(diary, booked, before, now):
     with diary(now, booked(before), until_2016=before) as new:
-        new.call(method, 10)
         (taken,) = new.apply(call("bob", "begin", 10))
     assert isinstance(taken.error, DuplicateError)
-    assert "stored under other rules of its time zone" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize("hours", [-7, -9.5, 3])
@@ -210,18 +194,7 @@ def test_each_range_has_the_same_keys_under_any_rules(diary, capfd, hours):
     assert "by_start has a key that was stored under other rules" in capfd.readouterr().err
 
 
-@pytest.mark.parametrize(("hours", "warns"), [(-7, True), (-8, False)])
-@pytest.mark.parametrize("method", ["count_before", "count_equal"])
-def test_count_warns_of_a_moved_key_beside_a_time_in_utc(diary, capfd, method, hours, warns):
-    with diary(-8) as old:
-        old.apply(call("ann", "begin", 10))
-        tables = old.snapshot()
-    with diary(hours, tables) as new:
-        assert new.read(method, "2027-01-15T17:00+00:00") == 0
-    assert ("stored under other rules" in capfd.readouterr().err) == warns
-
-
-def test_lookup_probes_each_hour_where_the_database_has_no_local_time():
+def test_unique_index_probes_each_hour_where_the_database_has_no_local_time():
     vostok = ZoneInfo.from_file(io.BytesIO(zone_file(0, 0).replace(b"TST", b"-00")))
     now, old = (datetime(1994, 7, 1, tzinfo=it) for it in (vostok, timezone(timedelta(hours=6))))
     assert zoned_keys.joined((old,)) in zoned_keys.earlier_sort_keys((now,))

@@ -269,10 +269,6 @@ impl StoredItems {
         Ok(count)
     }
 
-    fn uncounted(&self) -> RecordRange {
-        self.records.clone()
-    }
-
     fn clear(&self, py: Python<'_>) -> PyResult<()> {
         self.begin_change()?;
         let open = self.open(py);

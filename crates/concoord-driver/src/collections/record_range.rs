@@ -16,7 +16,6 @@ use crate::python::host::Any;
 use crate::runner::Runner;
 
 /// Its methods take and return keys without the prefix. `_concoord.pyi` describes them.
-#[derive(Clone)]
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct RecordRange {
     runner: Arc<Runner>,

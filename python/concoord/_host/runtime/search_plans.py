@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import itertools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base import rules
@@ -14,13 +13,10 @@ from concoord._host.runtime import key_kinds, key_texts
 from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.key_texts import Range
 from concoord._host.runtime.sorted_dict import AFTER_NONE, END, check_bound
-from concoord._host.runtime.zoned_keys import AWARE, Keys, joined
+from concoord._host.runtime.zoned_keys import joined
 
 if TYPE_CHECKING:
     from concoord._concoord import RecordRange
-
-_CHECKED_RANGES_MAX = 8
-"""So many ranges of an `any_of` are checked for moved keys at their bounds."""
 
 
 class Filter(NamedTuple):
@@ -136,26 +132,6 @@ def _whole_attributes(index: Index) -> list[str | None]:
     return [None if at == index.each_position else it for at, it in enumerate(index.attributes)]
 
 
-def _check_zones(
-    index: Index, search: Search, entries: RecordRange, bounds: list[Any], *, is_empty: bool
-) -> None:
-    """Warn if new rules of a time zone have moved a key that the search may mean."""
-    choices = [it if type(it) is list else [it] for it in search.values]
-    examples = (next((it for it in each if it is not None), None) for each in choices)
-    if AWARE not in joined(tuple(examples)) + b"".join(map(sort_key, bounds)):
-        return
-    keys = Keys(f"the index {index}", entries, lambda pair: pair[1])
-    for number, values in enumerate(itertools.product(*choices)):
-        keys.check_lookup(values)
-        if number >= _CHECKED_RANGES_MAX:
-            continue
-        for at, value in enumerate(values if is_empty else ()):
-            keys.check_fixed_bound(values[:at], value)
-        for bound in bounds:
-            keys.check_bound(values, bound)
-            keys.check_fixed_bound(values, bound)
-
-
 def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: bool) -> None:
     """Warn of values that don't fit the stored keys, and refuse such bounds."""
     if search.has_texts or any(it == [] for it in search.values if type(it) is list):
@@ -168,7 +144,6 @@ def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: 
         check_bound(entries, prefix, bound, lambda pair: pair[1][len(values)])
     if prefix and is_empty and (clash := entries.clash(prefix)):
         key_kinds.warn(f"a search in {index}", clash)
-    _check_zones(index, search, entries, bounds, is_empty=is_empty)
     for condition in _conditions(search):
         other = index_named(index.owner, condition.index_name)
         check_keys(other, condition, entries_of(other), is_empty=is_empty)

@@ -18,7 +18,7 @@ from concoord._base.search import check_limit
 from concoord._concoord import sort_key
 from concoord._host.runtime import copies, key_kinds, scope
 from concoord._host.runtime.determinism import check_version_3
-from concoord._host.runtime.zoned_keys import AWARE, Keys, as_stored
+from concoord._host.runtime.zoned_keys import AWARE, as_stored
 from concoord._values import unsendable
 from concoord._values.sort_kinds import Kind
 
@@ -261,12 +261,6 @@ class _View:
         for bound, key in (start, self._start), (stop, self._stop):
             if bound is not None and key[:1] != items_of(mapping).last()[:1]:
                 check_bound(items_of(mapping), b"", bound, lambda pair: pair[0])
-            if (
-                bound is not None
-                and AWARE in key
-                and not isinstance(items := items_of(mapping), _Memory)
-            ):
-                _zoned_keys(items).check_bound((), bound)
 
     def limited(self, limit: int | None) -> Any:
         check_limit(limit)
@@ -406,7 +400,7 @@ def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
 
 
 def _checked(items: StoredItems | _Memory, key: object) -> bytes:
-    """Return the sort key. Warn the caller if the stored keys are of another kind or zone."""
+    """Return the sort key. Warn the caller if the stored keys are of another kind."""
     checked = sort_key(key)
     if isinstance(items, _Memory) or not rules.current.warns_callers:
         return checked
@@ -415,14 +409,7 @@ def _checked(items: StoredItems | _Memory, key: object) -> bytes:
         return checked
     if clash := items.clash(checked):
         key_kinds.warn(f"a key for a SortedDict of {scope.current.class_name}", clash)
-    if AWARE in checked:
-        _zoned_keys(items).check_lookup((key,))
     return checked
-
-
-def _zoned_keys(items: StoredItems) -> Keys:
-    subject = f"a SortedDict of {scope.current.class_name}"
-    return Keys(subject, items.uncounted(), lambda pair: pair[:1])
 
 
 def _migrated_lengths() -> Mapping[object, int]:

@@ -1,8 +1,14 @@
-"""Keeps a stored key findable when the rules of its time zone change.
+"""Handles stored keys that contain a `datetime`, after the rules of its time zone have changed.
 
-The sort key of a `datetime` is its moment, but its pickle has the local time and the name of the
-zone. With other zone data, that pickle loads as another moment. Such a key is then given the offset
-that it had when it was stored. A caller who uses its local time gets a warning.
+An index or a `SortedDict` stores each key twice: as a *sort key*, the bytes that order the records,
+and as a pickle. The sort key of a `datetime` is its moment, but the pickle has the local time and
+the name of the zone. With other zone data, the pickle therefore loads as another moment.
+
+- `as_stored` and `values_as_stored` give such a loaded key the offset that it had when it was
+  stored, so that the key finds its record again.
+- `earlier_sort_keys` lets a unique index refuse a local time that it has under its old moment.
+
+These functions decide the results of logged calls, so their behaviour must not change.
 """
 
 from __future__ import annotations
@@ -12,7 +18,7 @@ import functools
 import itertools
 import operator
 import zoneinfo
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from concoord._base import rules
 from concoord._concoord import index_key, sort_key
@@ -20,39 +26,48 @@ from concoord._values import caller_warnings
 from concoord._values.sort_kinds import MICROSECOND, Kind, local_microseconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from concoord._base.index import Index
-    from concoord._concoord import RecordRange
 
 AWARE = int(Kind.AWARE_DATETIME)
-"""A sort key without this byte has no time zone."""
+"""Begins the sort key of a `datetime` with a zone. A key without this byte contains none."""
 
-_END = b"\xff"
 _FIXED_ZONES = "timezone", "TzInfo"
+"""The names of the classes of zones with a fixed offset, in Python and in pydantic."""
+
 _NO_TIME = datetime.timedelta()
 _HOUR = datetime.timedelta(hours=1)
 _HISTORY_YEARS = range(1970, 2040)
+"""The years in which `_offsets_of` looks for the offsets of a zone."""
 
 _CORRECTIONS = (_HOUR,)
+"""By how much a release of the time zone database may have corrected the offset of a time."""
 _EARLY_CORRECTIONS = _HOUR / 2, _HOUR, 2 * _HOUR
+"""The corrections for a time before `_SETTLED_SINCE_YEAR`, where they have varied more."""
 _SETTLED_SINCE_YEAR = 2000
-"""The time zone database has made larger corrections only for the years before."""
 
 _UNINHABITED = "-00"
-"""The database has no local time for such a place. Older rules may have guessed any."""
+"""The abbreviation of a zone while the database has no local time for it.
+
+Older releases of the database may have given such a time any of the `_WHOLE_HOURS` as its offset.
+"""
 _WHOLE_HOURS = frozenset(it * _HOUR for it in range(-12, 15))
 
-_NEAR_KEYS_MAX = 16
-"""So many keys are checked on each side of a bound."""
-
 _HEAD_BYTES = 4
-"""The kind, the sign and the exponent of a number. The driver's `sort_key.rs` has the encoding."""
+"""The sort key of a number begins with this many bytes: its kind, its sign and its exponent.
+
+The driver's `sort_key.rs` defines the encoding.
+"""
 _EXPONENT_ZERO = 0x8000
 
 
 def as_stored(key: Any, stored: bytes) -> Any:
-    """Return a loaded key, or an equivalent of it that has the sort key `stored`."""
+    """Return a loaded key with the moments that its stored sort key has.
+
+    Usually that is `key` itself. If new rules of a zone have moved a `datetime` in the key, that
+    `datetime` keeps its local time, and gets its former offset in place of its zone.
+    """
     if AWARE not in stored or not rules.current.survives_zone_changes or not _has_zone(key):
         return key
     if sort_key(key) == stored:
@@ -61,14 +76,15 @@ def as_stored(key: Any, stored: bytes) -> Any:
         restored = _restored(key, stored)
         return restored if sort_key(restored) == stored else key
     except (ValueError, OverflowError):
-        # It differs for another reason, such as a new value of a member of an enum.
+        # The sort keys differ for another reason, such as a new value of a member of an enum.
         return key
 
 
 def values_as_stored(index: Index, values: tuple[Any, ...], stored: bytes) -> tuple[Any, ...]:
-    """As `as_stored`, for the values of an entry of an index. Its name follows their sort keys.
+    """Do what `as_stored` does, for the values in an entry of an index.
 
-    If they have moved, the caller gets a warning: the object's attributes are other moments now.
+    `stored` has the sort keys of these values, and then the name of the object. If a value has
+    moved, the caller gets a warning, since the object's attribute is now another moment.
     """
     if all(map(_is_fixed, values)) or not rules.current.survives_zone_changes:
         return values
@@ -77,74 +93,22 @@ def values_as_stored(index: Index, values: tuple[Any, ...], stored: bytes) -> tu
     except (ValueError, OverflowError):
         return values
     if any(map(operator.is_not, restored, values)):
-        _warn(f"the index {index}")
+        caller_warnings.add(
+            f"the index {index} has a key that was stored under other rules of its time zone. It "
+            "stays the same moment, so its local time is another key now: store it again"
+        )
     return restored
 
 
-def _warn(subject: str) -> None:
-    caller_warnings.add(
-        f"{subject} has a key that was stored under other rules of its time zone. It stays the "
-        "same moment, so its local time is another key now: store it again"
-    )
-
-
-class Keys(NamedTuple):
-    """The stored keys of a mapping or an index."""
-
-    subject: str
-    records: RecordRange
-    values_of: Callable[[Any], tuple[Any, ...]]
-    """Returns the values of the key of a loaded record."""
-
-    def check_lookup(self, values: tuple[Any, ...]) -> None:
-        """Warn if new rules have moved a key that begins with these moments or local times."""
-        if not _movable_times(values):
-            return
-        # The neighbours matter only if the key itself is absent.
-        found = self._first(joined(values))
-        self._check(found or [key for it in earlier_sort_keys(values) for key in self._first(it)])
-
-    def check_bound(self, values: tuple[Any, ...], bound: object) -> None:
-        """Warn if new rules have moved a key near the bound of the value after these."""
-        if earlier := earlier_sort_keys((*values, bound)):
-            at = joined((*values, bound))
-            before = self.records.scan(min(earlier), at, is_reverse=True, count=_NEAR_KEYS_MAX)
-            stop = max(earlier) + _END
-            self._check(
-                before + self.records.scan(at, stop, is_reverse=False, count=_NEAR_KEYS_MAX)
-            )
-
-    def check_fixed_bound(self, values: tuple[Any, ...], bound: object) -> None:
-        """Warn if new rules have moved one of the two keys beside a bound that has no rules."""
-        if (
-            rules.current.survives_zone_changes
-            and _has_zone(bound)
-            and not _movable_times((bound,))
-        ):
-            prefix, at = joined(values), joined((*values, bound))
-            self._check(self.records.scan(prefix, at, is_reverse=True, count=1))
-            self._check(self.records.scan(at, prefix + _END, is_reverse=False, count=1))
-
-    def _first(self, prefix: bytes) -> list[bytes]:
-        return self.records.scan(prefix, prefix + _END, is_reverse=False, count=1)
-
-    def _check(self, keys: list[bytes]) -> None:
-        if any(map(self._has_moved, keys)):
-            _warn(self.subject)
-
-    def _has_moved(self, stored: bytes) -> bool:
-        try:
-            values = self.values_of(self.records.peek(stored))
-            return _has_zone(values) and not stored.startswith(joined(values))
-        except MemoryError:
-            raise
-        except Exception:  # the call itself may not need that record
-            return False
-
-
 def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
-    """Return the sort keys that these local times have probably had under older rules."""
-    times = _movable_times(values)
+    """Return the sort keys that the values of a new entry may have had under older zone rules.
+
+    A unique index looks under each of these sort keys for another object with the same local times.
+    The old rules are unknown, so these are guesses. The list is empty if no value has zone rules.
+    """
+    if not rules.current.survives_zone_changes:
+        return []
+    times = list(_times_with_rules(values))
     found = []
     try:
         shifts = [_likely_shifts(it) for it in times]
@@ -152,16 +116,13 @@ def earlier_sort_keys(values: tuple[Any, ...]) -> list[bytes]:
             for shift in sorted(set.intersection(*(shifts[at] for at in group))):
                 moved = (_shifted(it, shift) if at in group else it for at, it in enumerate(times))
                 found.append(joined(_replaced(values, moved)))
-    except (ValueError, OverflowError):  # near the ends of the calendar
+    except (ValueError, OverflowError):  # a time is near the first or the last year of `datetime`
         return []
     return found
 
 
-def _movable_times(values: tuple[Any, ...]) -> list[datetime.datetime]:
-    return list(_times_with_rules(values)) if rules.current.survives_zone_changes else []
-
-
 def _times_with_rules(key: Any) -> Iterator[datetime.datetime]:
+    """Yield each `datetime` in a key whose zone is no fixed offset, also from nested tuples."""
     if isinstance(key, tuple):
         for part in key:
             yield from _times_with_rules(part)
@@ -174,7 +135,10 @@ def _has_rules(value: Any) -> bool:
 
 
 def _groups(times: list[datetime.datetime]) -> list[tuple[int, ...]]:
-    """Return the positions that may have moved together: each alone, those of a zone, and all."""
+    """Return the groups of times that one change of rules may have moved, as positions in `times`.
+
+    The groups are each time alone, all times of one zone, and all times.
+    """
     positions = range(len(times))
     zones = [getattr(it.tzinfo, "key", None) for it in times]
     groups = {(at,) for at in positions} | {tuple(positions)}
@@ -199,25 +163,29 @@ def _shifted(time: datetime.datetime, shift: datetime.timedelta) -> datetime.dat
 
 @functools.lru_cache(maxsize=1024)
 def _offsets_of(zone: zoneinfo.ZoneInfo) -> frozenset[datetime.timedelta]:
-    """Return all that a zone has had. Older rules have predicted that one of them would last."""
+    """Return the offsets that a zone has had, from one sample in each month.
+
+    If a zone has changed its offset, older rules have predicted that a former offset would last.
+    """
     months = itertools.product(_HISTORY_YEARS, range(1, 13))
     times = (datetime.datetime(year, month, 15, tzinfo=zone) for year, month in months)
     return frozenset(it.utcoffset() or _NO_TIME for it in times)
 
 
 def _replaced(key: Any, times: Iterator[datetime.datetime]) -> Any:
+    """Return a key in which the next of `times` replaces each `datetime` with zone rules."""
     if isinstance(key, tuple):
         return tuple(_replaced(it, times) for it in key)
     return next(times) if _has_rules(key) else key
 
 
 def joined(values: tuple[Any, ...]) -> bytes:
-    """Return the sort keys of these values, also if they are too large for one entry."""
+    """Return the sort keys of these values in a row, also if they are too large for one entry."""
     return b"".join(index_key((it,)) for it in values)
 
 
 def _is_fixed(key: Any) -> bool:
-    """Return whether no rules of a zone can move a value. This is quick for the usual ones."""
+    """Return true only if no zone rules can move a value. It is fast for `str` and `datetime`."""
     if type(key) is datetime.datetime:
         return key.tzinfo is None or type(key.tzinfo) is datetime.timezone
     return type(key) is str or not _has_zone(key)
@@ -230,7 +198,7 @@ def _has_zone(key: Any) -> bool:
 
 
 def _restored(key: Any, stored: bytes) -> Any:
-    """Return the key whose sort key is at the beginning of `stored`."""
+    """Return a key with the offsets that give it the sort key at the beginning of `stored`."""
     if not _has_zone(key) or stored.startswith(sort_key(key)):
         return key
     if isinstance(key, tuple):
@@ -248,7 +216,8 @@ def _restored_parts(parts: tuple[Any, ...], stored: bytes) -> list[Any]:
 
 
 def _moment_in(stored: bytes) -> int:
-    """Decode the positive integer at the beginning of a sort key."""
+    """Return the moment, in microseconds, of the `datetime` whose sort key begins `stored`."""
     length = int.from_bytes(stored[2:_HEAD_BYTES], "big") - _EXPONENT_ZERO
+    # Each byte is two decimal digits plus 1. Zeros at the end of the number are left out.
     pairs = stored[_HEAD_BYTES:].partition(b"\0")[0]
     return int("".join(f"{pair - 1:02}" for pair in pairs).ljust(length, "0")[:length])
