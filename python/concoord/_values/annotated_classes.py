@@ -1,4 +1,10 @@
-"""Follows an annotation through a value, and finds the class that each stand-in should have."""
+"""Replaces stand-ins in the arguments of a method by instances of their annotated classes.
+
+If a worker lacks the class of a value that it receives, it decodes the value as a *stand-in*: a
+`Record` or a `Row` with the same fields (`standin.py`). The annotation of the parameter may name a
+class that the worker has. This module walks through the value and the annotation together, and
+*fits* the value: it replaces each stand-in by an instance of the class that is annotated for it.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +35,22 @@ class Fitter:
     def __init__(
         self, revive: Callable[[Any, type], Any], is_known: Callable[[type], bool]
     ) -> None:
-        """`revive` returns an instance of a class for a stand-in, or `None`."""
+        """Take the two functions that need the worker's classes.
+
+        `revive(stand_in, cls)` returns an instance of `cls` with the fields of the stand-in, or
+        `None` if the fields don't suit that class. `is_known(cls)` returns whether a value from a
+        client may become an instance of `cls`.
+        """
         self._revive = revive
         self._is_known = is_known
         self._revived: dict[tuple[int, type], tuple[Any, Any]] = {}
-        """Nested unions would otherwise try a stand-in exponentially often."""
+        """Caches each stand-in with its result of `revive`, by its id and the class.
+
+        Without the cache, nested unions would make `revive` run exponentially often.
+        """
 
     def fit(self, value: Any, annotation: Any) -> Any:
-        """Return the value, or a copy with instances in place of stand-ins."""
+        """Return a copy of a value with instances in place of stand-ins, or else the value."""
         if type(value) in {Record, Row}:
             return self._instance(value, _choices(annotation))
         if type(value) not in {dict, *_COLLECTIONS}:
@@ -46,16 +60,16 @@ class Fitter:
             return value
         try:
             fitted = self._parts(value, choices[0])
-        except TypeError:  # an instance has no hash
+        except TypeError:  # a new instance is a key or in a set, but is not hashable
             return value
-        # Instances may be equal where their stand-ins are not.
+        # Different stand-ins may have become equal instances, so that a set or a dict lost items.
         if len(fitted) != len(value):
             return value
-        # A copy of a set may have another order.
+        # If nothing was replaced, keep the original, since a copy of a set may have another order.
         return value if _addresses(fitted) == _addresses(value) else fitted
 
     def fit_fields(self, cls: type, fields: Values) -> Values:
-        """Do the same for the fields of a class."""
+        """Apply `fit` to the value of each field, with the annotation that `cls` has for it."""
         annotations = _field_annotations(cls)
         return {name: self.fit(it, annotations.get(name)) for name, it in fields.items()}
 
@@ -71,7 +85,11 @@ class Fitter:
         return type(value)(self.fit(it, first) for it in value)
 
     def _instance(self, stand_in: Record | Row, choices: list[Any]) -> Any:
-        """Prefer a class of the same name. Otherwise, only one of the annotated ones may fit."""
+        """Return an instance for a stand-in if exactly one class suits it, and else the stand-in.
+
+        The candidates are the annotated classes and their subclasses that have the name of the
+        stand-in's class. If none has that name, they are all annotated classes that can be sent.
+        """
         origins = (typing.get_origin(it) or it for it in choices)
         annotated = [it for it in origins if isinstance(it, type) and it not in {object, Any}]
         name = stand_in.__concoord_origin__.name
@@ -88,13 +106,16 @@ class Fitter:
     def _once(self, stand_in: Record | Row, cls: type) -> Any:
         key = id(stand_in), cls
         if key not in self._revived:
-            # The stand-in must stay alive, or another one could get its id.
+            # The cache keeps the stand-in alive, or another stand-in could get the same id.
             self._revived[key] = stand_in, self._revive(stand_in, cls)
         return self._revived[key][1]
 
 
 def resolved(annotation: Any, names: dict[str, Any], owner: type) -> Any:
-    """Evaluate the texts in an annotation of a class. Return `Any` if one has an unknown name."""
+    """Evaluate the forward references in an annotation within the class `owner`.
+
+    `names` are the globals for that. Return `Any` if the evaluation fails, as for an unknown name.
+    """
     nested = {name: it for name, it in vars(owner).items() if isinstance(it, type)}
     alone = types.SimpleNamespace(__annotations__={"it": annotation})
     try:
@@ -111,7 +132,7 @@ def _addresses(container: Any) -> set[int]:
 
 
 def _choices(annotation: Any) -> list[Any]:
-    """Return the alternatives of a union, without aliases and qualifiers."""
+    """Return the types that an annotation allows. Unwrap unions, aliases and qualifiers."""
     origin = typing.get_origin(annotation)
     if origin is typing.Union or origin is types.UnionType:
         return [it for each in typing.get_args(annotation) for it in _choices(each)]
@@ -122,13 +143,14 @@ def _choices(annotation: Any) -> list[Any]:
     if isinstance(annotation, typing.TypeVar):
         return _choices(annotation.__bound__ or Any)
     if type(annotation).__name__ == "TypeAliasType":
-        # Its value may have a name that exists only under `TYPE_CHECKING`.
+        # The value of the alias may use a name that exists only under `TYPE_CHECKING`.
         with contextlib.suppress(NameError):
             return _choices(annotation.__value__)
     return [annotation]
 
 
 def _may_be(container: Any, annotation: Any) -> bool:
+    """Return whether an annotation is a `TypedDict` or a generic type of this container."""
     if hasattr(annotation, "__required_keys__"):
         return type(container) is dict
     origin = typing.get_origin(annotation)
@@ -143,7 +165,8 @@ def _with_subclasses(cls: type) -> list[type]:
 
 @functools.lru_cache(maxsize=1024)
 def _field_annotations(cls: Any) -> dict[str, Any]:
-    # Replicas get here in different steps, and annotations may run code.
+    # Evaluating an annotation may run a user's code, and each replica fills this cache in another
+    # call. So `apart` keeps that code from affecting the running call.
     with hooks.apart():
         found = {
             name: resolved(it, getattr(sys.modules.get(base.__module__), "__dict__", {}), base)
@@ -152,6 +175,6 @@ def _field_annotations(cls: Any) -> dict[str, Any]:
         }
         if is_model(cls):
             checks.core_schema(cls)
-            # These have the type arguments of a generic model.
+            # In a generic model, only `model_fields` has the actual type arguments.
             found |= {name: it.annotation for name, it in cls.model_fields.items()}
     return found

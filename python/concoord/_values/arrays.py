@@ -1,4 +1,7 @@
-"""Sends numpy's numbers and arrays of numbers. This never imports numpy."""
+"""Takes numpy's numbers and arrays of numbers apart for sending, and builds them again.
+
+This module never imports numpy: a program that has such a value has imported numpy already.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,15 @@ ITEM_BYTES = {
     "bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8, "uint8": 1, "uint16": 2, "uint32": 4,
     "uint64": 8, "float16": 2, "float32": 4, "float64": 8, "complex64": 8, "complex128": 16,
 }  # fmt: skip
-"""The types whose bytes mean the same on all hosts."""
+"""The size of an item, for each dtype that can be sent. Their format is the same on all hosts."""
 
 DIMENSIONS_MAX = 32
 
 EMPTY_SHAPE_MAX = 1 << 20
-"""Limit for the product of the other lengths if one is 0. A loop over such an array takes time."""
+"""For an array with a length of 0: the limit for the product of its other lengths.
+
+An array of the shape `(10**12, 0)` has no data, but a loop over its rows would run for hours.
+"""
 
 _NUMBERS = {"b": bool, "i": int, "u": int, "f": float, "c": complex}
 
@@ -33,7 +39,7 @@ def is_number(value: Any) -> bool:
 
 
 def array_fields(array: Any) -> dict[str, Any]:
-    """Return the parts of an array. Its data is in row-major order, and little-endian."""
+    """Return the fields that are sent for an array. `data` is row-major and little-endian."""
     check_shape(list(array.shape))
     data = array.astype(array.dtype.newbyteorder("<"), copy=False).tobytes()
     return {"dtype": array.dtype.name, "shape": list(array.shape), "data": data}
@@ -50,7 +56,7 @@ def check_shape(shape: Any) -> None:
 
 
 def build_array(numpy: Any, dtype: Any, shape: Any, data: Any) -> Any:
-    """Return an array. Its size is checked against the data first."""
+    """Create an array from its received fields. Raise `ValueError` if they are invalid."""
     check_shape(shape)
     if type(data) is not bytes or len(data) != math.prod(shape) * _item_bytes(dtype):
         raise ValueError("the data of an array does not fit its shape")
@@ -58,7 +64,7 @@ def build_array(numpy: Any, dtype: Any, shape: Any, data: Any) -> Any:
 
 
 def build_number(numpy: Any, name: Any, value: Any) -> Any:
-    """Return a number of numpy, or Python's own if `numpy` is `None`."""
+    """Create a number of the dtype `name`. If `numpy` is `None`, return Python's own number."""
     _item_bytes(name)
     if type(value) is not _NUMBERS[name[0]]:
         raise ValueError(f"a {type(value).__name__} is no {name}")

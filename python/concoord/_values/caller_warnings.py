@@ -1,8 +1,8 @@
-"""Collects the warnings of a call. The driver adds them to its reply.
+"""Collects the warnings for the caller of the running call. The driver adds them to the reply.
 
-Replicas store replies, so a warning may depend only on the call, the state and the zone data. It
-names classes and attributes, but no values: it also goes to the log, which an erasure does not
-reach.
+Each replica stores the reply, so a warning may depend only on the call, the state and the time zone
+data. A warning may name classes and attributes, but no values. The reason is that the worker also
+writes it to the replica's diagnostic log, from which the erasure of an object removes nothing.
 """
 
 from __future__ import annotations
@@ -14,13 +14,19 @@ from concoord._base import rules
 from concoord._values.warning_signs import signs
 
 WARNINGS_MAX = 8
+"""A call gets at most this many warnings. Further ones are dropped."""
+
 CHARS_MAX = 600
+"""A longer warning is cut off."""
 
 _pending: list[str] = []
 
 
 def add(text: str) -> None:
-    """Warn the caller of the running call. A timer has none, so the log gets each text once."""
+    """Warn the caller of the running call.
+
+    A timer has no caller, so a worker also logs the warning, unless it has logged it recently.
+    """
     line = " ".join(text[:CHARS_MAX].split())
     if rules.current.warns_callers and line not in _pending and len(_pending) < WARNINGS_MAX:
         _pending.append(line)
@@ -30,14 +36,14 @@ def add(text: str) -> None:
 
 
 def take() -> list[str]:
-    """Remove and return the warnings so far."""
+    """Remove and return the warnings that the running call has collected."""
     taken = _pending.copy()
     _pending.clear()
     return taken
 
 
 def clear() -> None:
-    """Begin a call."""
+    """Forget the warnings and the `signs` of the last call, before the next call begins."""
     _pending.clear()
     signs.clear()
 

@@ -1,7 +1,9 @@
-"""Sends the common values that the encoding has no types for, such as a `deque` or a `range`.
+"""Sends *common values*: standard values for which the encoding has no type of its own.
 
-Each is encoded as an instance of the reserved module `MODULE`. `value/common.rs` calls the
-first functions. A receiver builds only the types that are named here.
+Examples are a `deque`, a `range` and an array of numpy. Each is encoded like an instance of a class
+in the reserved module `MODULE`. The encoder, in `value/common.rs` of `concoord-convert`, calls
+`unfrozen`, `least_bytes` and `take_apart`. A receiver calls `build`, which creates only the types
+that it lists.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ FACTORIES = {
         collections.deque, collections.Counter, collections.OrderedDict,
     )
 }  # fmt: skip
-"""What a `defaultdict` may have as its factory. Any other would be code."""
+"""The factories that a sent `defaultdict` may have. Any other factory would be a client's code."""
 
 TYPES = frozenset({
     collections.deque, collections.Counter, collections.OrderedDict, collections.defaultdict,
@@ -38,29 +40,37 @@ TYPES = frozenset({
 })  # fmt: skip
 
 _STANDARD_VIEWS = {*MAPPING_VIEWS, abc.KeysView, abc.ValuesView, abc.ItemsView}
-"""Others travel only as a whole result, whose method can run their code."""
+"""The views that can be sent anywhere within a value.
+
+Reading any other view runs a user's code. So such a view can be sent only if it is the whole result
+of a method: the worker then reads it as a part of that method.
+"""
 
 _MARKS = {it.name: it for it in (Mark.ITSELF, Mark.METHOD, Mark.CALLABLE)}
 
 
 class Parts(NamedTuple):
-    """A common value, as it is sent."""
+    """The name and the fields under which a common value is encoded."""
 
     name: str
     fields: list[tuple[str, Any]]
     is_hashable: bool
     is_number: bool
-    """Built-in objects take it for its `value`."""
+    """Whether this is a number of numpy, which built-in objects treat as equal to its `value`."""
 
 
 class AsJson(NamedTuple):
-    """The data of a common value in plain JSON. It stays marked, so that a server can refuse it."""
+    """Wraps the plain JSON data of a common value, for a client that has asked for plain JSON.
+
+    The wrapper is itself encoded as a common value. So the server still recognizes the result, and
+    can refuse it to a client that may not get common values.
+    """
 
     data: Any
 
 
 def least_bytes(value: Any) -> int | None:
-    """Return a lower bound for the size of a common value, and `None` for any other value."""
+    """Return a lower bound for the encoded size of a common value, and `None` for other values."""
     cls = type(value)
     if not rules.current.sends_common_values:
         return None
@@ -89,9 +99,10 @@ def data_of(value: Any) -> Any:
 
 
 def build(name: str, fields: dict[str, Any], numpy: Any) -> Any:
-    """Create a common value, or raise `ValueError`. `numpy` is that module, if it may be used.
+    """Create a common value from its received fields, or raise `ValueError`.
 
-    Return `NotImplemented` for an array without it.
+    `numpy` is the module numpy, or `None` if the receiver may not use it. Without numpy, the result
+    for an array is `NotImplemented`.
     """
     match name, fields:
         case "deque", {"items": list(items), "maxlen": int() | None as maxlen}:
@@ -122,10 +133,14 @@ def build(name: str, fields: dict[str, Any], numpy: Any) -> Any:
 
 
 def count_unsent_items(value: Any, budget: Budget) -> None:
-    """Count a range or an empty array as the list of its items. Raise `ValueError` at the limit."""
+    """Charge a range or an empty array in an argument to the budget of its call.
+
+    Such a value takes few bytes to send, but a method may turn it into a huge list. So it counts
+    with the size of that list. Raise `ValueError` if the call exceeds the limit for arguments.
+    """
     if type(value) is range:
         item_bytes = 1 + max(value.start.bit_length(), value.stop.bit_length()) // 8
-        # `len` fails for the longest ranges.
+        # The slice is needed, since `len` raises `OverflowError` for a very long range.
         budget.unsent_bytes += len(value[: BYTES_MAX + 1]) * item_bytes
     elif arrays.is_array(value) and value.size == 0:
         budget.unsent_bytes += math.prod(filter(None, value.shape))

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 STEPS_MAX = 1_000_000
 """A step applies one part of a schema to one value, for a member of a union after the first.
 
-So many take one or two seconds. All other work is proportional to the size of the input.
+This many steps take one or two seconds. All other work is proportional to the size of the input.
 """
 
 DIGITS_MAX = 4300

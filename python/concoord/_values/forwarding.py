@@ -1,7 +1,13 @@
-"""Turns what Python does with a proxy into calls of its object.
+"""Turns the use of a proxy, such as `cart.total` or `len(cart)`, into calls of its object.
 
 The proxies of `Session.get`, `LocalObjects.get` and `concoord.get` differ only in how they send a
-call. They have no public names, so all functions here take them as an argument.
+call, and share the rest here. Each public name of such a proxy belongs to its object. So the shared
+code can't be methods: the functions here take the proxy as an argument.
+
+A call of an ordinary method has the name of that method. Any other member, such as an attribute, a
+property or an operator, is called a *facet*. Its call has a name such as `_read:total`. The prefix
+is the *reach* of the call: whether it may only read a stored attribute, also run code that reads,
+or also change the object. A greater reach needs more rights.
 """
 
 from __future__ import annotations
@@ -34,13 +40,13 @@ if TYPE_CHECKING:
 ObjectName = str | int | uuid.UUID
 
 _SPECIAL = {"__bool__", "__str__", "__repr__"}
-"""Python has these for all objects, so each kind of proxy decides what they do."""
+"""Operators that work on every Python object. Each kind of proxy defines them itself."""
 
 _AT_ONCE = {
     "__len__", "__contains__", "__iter__", "__reversed__", "__format__", "__int__", "__float__",
     "__complex__", "__index__",
 }  # fmt: skip
-"""Python itself uses the results of these operators."""
+"""Python needs the results of these operators at once, so a batch can't delay them."""
 
 
 class Forwarding:
@@ -55,38 +61,44 @@ class Forwarding:
         raise NotImplementedError
 
     def _concoord_need_result(self, what: str) -> None:
-        """Raise an error if the next call would return `None` in place of its result."""
+        """Raise an error if a call can't return its result at once, as in a batch.
+
+        `what` names the attribute or the operator for the message.
+        """
 
 
 def name_text(name: Any) -> Any:
-    """Return the text for an integer or a UUID as the name of an object, and all else as it is."""
+    """Convert an integer or a UUID that names an object to text. Leave other values as they are."""
     if isinstance(name, int) and not isinstance(name, bool):
         return str(int(name))
     return str(name) if isinstance(name, uuid.UUID) else name
 
 
 def is_method(cls: type, name: str) -> bool:
-    """Return whether a name needs no call until it is called. Refuse private names."""
+    """Return whether a name is a method of a class. Raise `AttributeError` for a private name."""
     if name.startswith("_"):
         raise AttributeError(f"{cls.__name__} has no public method '{name}'")
     return kind_of(cls, name) in (Kind.ORDINARY, Kind.METHOD)
 
 
 def method_for(cls: type, name: str) -> str:
-    """Return the method of the call for a method or an operator of a class."""
+    """Return the name under which a method or an operator of a class is called."""
     if kind_of(cls, name) is Kind.ORDINARY:
         return name
     return Facet(reach_of(cls, name), name, is_called=True).method
 
 
 def reads_of(cls: type, name: str) -> list[str]:
-    """Return the calls that may read an attribute, those that need the least rights first."""
+    """Return the names of the calls that may read an attribute, in the order of their reach.
+
+    The caller tries them in this order, since a class does not always show what the read needs.
+    """
     kind = kind_of(cls, name)
     least = Reach.STORED
     if kind is Kind.PROPERTY:
         least = reach_of(cls, name)
     elif open_block() is not None:
-        # A transaction can't try again.
+        # A transaction can't repeat a call with a greater reach, so the first must have enough.
         is_dynamic = kind is Kind.NOTHING and has_operator(cls, "__getattr__")
         if is_dynamic or has_operator(cls, "__getattribute__"):
             least = Reach.WRITE
@@ -96,12 +108,16 @@ def reads_of(cls: type, name: str) -> list[str]:
 
 
 def received(proxy: Any, result: Any) -> Any:
-    """Return what the caller gets for the result of a method."""
+    """Return the proxy if a method has returned its own object, and otherwise the result."""
     return proxy if result is Mark.ITSELF or own_copies.take(result) else result
 
 
 def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value: Any) -> Any:
-    """Return the same for an attribute. `call_of` takes the proxy, a method and its arguments."""
+    """Return what the caller gets for the received value of an attribute, usually a frozen copy.
+
+    For a callable attribute, the result is a function that calls the object. It does so through
+    `call_of`, which takes the proxy, the name of the call and the arguments.
+    """
     if value is Mark.METHOD:
         return functools.partial(call_of, proxy, name)
     stored = functools.partial(call_of, proxy, Facet(Reach.WRITE, name, is_called=True).method)
@@ -113,7 +129,7 @@ def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value
 
 
 def converted(result: Any, convert: Callable[[Any], Any]) -> Any:
-    """Convert a result now, or at the end of its transaction."""
+    """Return `convert(result)`. In a transaction, convert the result only once it has arrived."""
     block = open_block() if type(result) is Placeholder else None
     if block is None:
         return convert(result)
@@ -122,7 +138,7 @@ def converted(result: Any, convert: Callable[[Any], Any]) -> Any:
 
 
 def call(proxy: Forwarding, method: str, /, *args: Any, **kwargs: Any) -> Any:
-    """Call the object."""
+    """Call a method of the proxy's object."""
     result = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - of this module
     return converted(result, functools.partial(received, proxy))
 
@@ -144,7 +160,7 @@ def attribute(proxy: Forwarding, name: str) -> Any:
 
 
 def refuse_assignment(proxy: Forwarding, name: str, _: object = None) -> NoReturn:
-    """Stand for `__setattr__` and `__delattr__`."""
+    """Raise `AttributeError`. Proxies use this function as `__setattr__` and `__delattr__`."""
     target = f"'{name}' of {proxy._concoord_class.__name__}"  # noqa: SLF001 - of this module
     raise AttributeError(f"can't set {target}: call a method of it that does so")
 
@@ -157,7 +173,10 @@ def truth(proxy: Forwarding) -> bool:
 
 
 def text(proxy: Forwarding) -> str:
-    """Return `str` of the object. Python's default has an address, so the proxy replaces it."""
+    """Return `str` of the object, or the proxy's `repr` if the class defines no text of its own.
+
+    Python's default text would contain a memory address, which differs between replicas.
+    """
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
     name = next((it for it in ("__str__", "__repr__") if has_operator(cls, it)), None)
     return repr(proxy) if name is None else str(_call_at_once(proxy, name))
@@ -182,7 +201,8 @@ def operator(name: str) -> Callable[..., Any]:
         result = call(proxy, method_for(cls, name), *args, **kwargs)
         if name in ("__iter__", "__reversed__"):
             return iter(result)
-        # A transaction or a batch has no result yet, and the variable must keep the proxy.
+        # In a transaction or a batch, there is no result yet. `cart += items` assigns what this
+        # function returns to `cart`, so it must return the proxy.
         is_open = result is None or type(result) is Placeholder
         return proxy if name in IN_PLACE and is_open else result
 
@@ -191,14 +211,15 @@ def operator(name: str) -> Callable[..., Any]:
 
 
 def operators_of(cls: type) -> list[str]:
-    """Return the operators of a class that its proxies forward as they are."""
+    """Return the operators that a class has, except for `bool`, `str` and `repr`."""
     return [name for name in sorted(OPERATORS - _SPECIAL) if has_operator(cls, name)]
 
 
 @functools.lru_cache(maxsize=1024)
 def with_operators(base: type, cls: type) -> Any:
     """Return a subclass of a proxy class that has exactly the operators of `cls`."""
-    # Where the class has `None`, Python must not fall back to another operator.
+    # A class disables an operator by setting it to `None`. The proxy must do the same, or Python
+    # would fall back to another operator, such as `__getitem__` for a loop.
     absent = {name: None for name in OPERATORS - _SPECIAL if getattr(cls, name, ...) is None}
     present = {name: operator(name) for name in operators_of(cls)}
     own = {"__slots__": (), "__doc__": cls.__doc__, "_concoord_class": cls}

@@ -1,8 +1,8 @@
 """Sends instances of the classes of users.
 
 An instance is encoded as the name of its class and the values of its attributes. The receiver looks
-for the class among the modules that it has imported. A name from the network loads nothing but
-modules that ConCoord itself uses.
+for the class among the modules that it has imported. A received name causes no import, except
+of modules that ConCoord itself uses.
 
 A worker looks only among the modules that its hosted modules have imported. The instance is created
 without `__init__`, `__reduce__` or `__setstate__`. A program that lacks the class gets a stand-in
@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
 _VALIDATING: list[Adapter] = [pydantic_models, attrs_classes, field_types]
-"""These run validators. Release 2.0 lacks them."""
+"""The adapters that run validators when they build an instance. Release 2.0 lacks them."""
 
 _WITH_OWN_KIND: dict[int, Adapter] = {ENUM: enums, VALUE_ENUM: enums, NAMED_TUPLE: named_tuples}
 
@@ -76,20 +76,29 @@ So programs rely on getting a `JSONDecodeError`, for example, although they neve
 """
 
 _modules: Container[str] | None = None
+"""The modules in which a worker looks for classes. `None` allows all imported modules."""
 
 _local_modules: contextvars.ContextVar[Container[str] | None] = contextvars.ContextVar(
     "modules of LocalObjects", default=None
 )
 
 _has_stand_ins = False
-"""It only saves the search for them in most arguments, and so may be true without one."""
+"""Whether the arguments of the running call may contain a stand-in.
+
+The flag only saves the search for stand-ins in most calls, so it does no harm if it is true without
+any.
+"""
 
 _misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")
 
 
 @contextlib.contextmanager
 def misfits() -> Iterator[list[Record | Row]]:
-    """Collect the stand-ins that a block creates although their class is imported."""
+    """Collect the decoded values that don't fit their class, while a `with` block runs.
+
+    Such a *misfit* becomes a stand-in although its class is imported, since that class has another
+    kind or other fields than the sender's.
+    """
     before = _misfits.set([])
     try:
         yield _misfits.get()
@@ -119,7 +128,7 @@ def can_encode(cls: Any) -> bool:
 
 
 def can_encode_subclass(cls: type) -> bool:
-    """Return whether this class has an encoding, or any imported class that counts as one."""
+    """Return whether a value with this annotation may have an encoding, also as a subclass."""
     subclasses: list[type] = type.__subclasses__(cls)
     is_base = any(issubclass(each, cls) for each in _EXACT)
     if any(issubclass(each, cls) for each in common.TYPES) or cls.__module__ == "numpy":
@@ -176,7 +185,7 @@ def deserialize(
     if rules.current.sends_common_values:
         is_own_copy = further.pop(own_copies.ATTRIBUTE, None) is True
     if module == common.MODULE and rules.current.sends_common_values:
-        # Replicas must agree, so a worker needs the import by hosted code.
+        # A worker uses numpy only if the hosted code has imported it, so that all replicas agree.
         numpy = sys.modules["numpy"] if find("numpy", "ndarray") else None
         if (value := common.build(name, named, numpy)) is not NotImplemented:
             if is_argument:
@@ -219,7 +228,7 @@ def _instance_or_stand_in(
 
 
 def take_mark_of_stand_ins() -> bool:
-    """Return whether an argument may have got a stand-in since the last call."""
+    """Return whether an argument was decoded with a stand-in since this function last ran."""
     global _has_stand_ins
     had_stand_ins = _has_stand_ins
     _has_stand_ins = False
@@ -232,7 +241,7 @@ def fit(value: Any, annotation: Any) -> Any:
 
 
 def revived(stand_in: Record | Row) -> Any:
-    """Return an instance for a stored stand-in, if this code has its class and that fits."""
+    """Return an instance for a stored stand-in if its class is here and fits, else the stand-in."""
     origin = stand_in.__concoord_origin__
     cls = find_by_any(origin.module, origin.name, [])
     instance = None if cls is None else _Revival(is_argument=False).revive(stand_in, cls)
@@ -240,19 +249,19 @@ def revived(stand_in: Record | Row) -> Any:
 
 
 class _Revival:
-    """Creates instances for stand-ins."""
+    """Revives stand-ins: creates an instance of a real class with the fields of each."""
 
     def __init__(self, *, is_argument: bool = True) -> None:
         self._is_argument = is_argument
         self.fitter = Fitter(self.revive, _is_known)
 
     def revive(self, stand_in: Record | Row, cls: type) -> Any:
-        """Return `None` if the instance would lose or lack a field, or would be invalid."""
+        """Create an instance. Return `None` if it would lose or lack a field, or be invalid."""
         origin, fields, *rest = stand_in.__reduce__()[1]
         others = dict(*rest)
         may_be_key = origin.hashable and origin.kind in {DATACLASS, ENUM}
         if self._is_argument and may_be_key:
-            # Earlier calls may have stored an equal stand-in, which an instance would not find.
+            # Earlier calls may have stored this stand-in as a key. An instance would not equal it.
             return None
         if not _has_same_fields(cls, fields, others):
             return None
@@ -287,7 +296,7 @@ def _is_known(cls: type) -> bool:
 
 
 def find_by_any(module: str, name: str, sent_names: list[former_names.Name]) -> type | None:
-    """As `find`, also by the former names that this worker knows, or that the sender has listed."""
+    """Find a class by its name, or by a former name that this worker or the sender knows."""
     found = find(module, name) or former_names.present(module, name)
     return found or next(filter(None, (find(*it) for it in sent_names)), None)
 
@@ -315,7 +324,7 @@ def _find_imported(module: str, name: str) -> type | None:
         found = getattr(found, "__dict__", {}).get(part)
         if not issubclass(type(found), type):
             return None
-    # Only under its own name, not the name of another module that imported it.
+    # Accept a class only under the name that defines it, not in a module that has imported it.
     is_original = (module_name(found), found.__qualname__) == (module, name)
     return found if is_original else None
 
@@ -342,7 +351,7 @@ def _build(cls: type, kind: int, fields: Values, others: Values, *, is_argument:
     except Exception as error:
         if is_argument or isinstance(error, (ValueError, TypeError, MemoryError)):
             raise
-        # A validator may raise anything. For a `ValueError`, a client gets an `Unreadable`.
+        # A validator may raise anything. A client turns a `ValueError` into an `Unreadable` value.
         raise ValueError(repr(error)) from error
 
 

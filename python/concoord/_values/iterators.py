@@ -1,4 +1,8 @@
-"""Reads the items of iterators and views, within the size of a call."""
+"""Reads iterators and views into lists or dicts, so that their items can be sent.
+
+A *view* shows the items of another container, as `dict.keys()` does. An iterator may be endless, so
+the reading stops with an error at the size limit of a call.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +18,13 @@ from concoord._values.lazy_dicts import LAZY_DICTS
 from concoord.exception import ResultTooLargeError, TooLargeError
 
 BYTES_MAX = 4 << 20
-"""The limit of a result, and of the arguments of a call."""
+"""The size limit for a result, and for the arguments of a call."""
 
 OTHER_BYTES = 64
-"""What an item without an encoding counts. Other objects can get such items."""
+"""The size that is assumed for an item that can't be encoded.
+
+Such an item is no error here, since calls between hosted objects copy their values with pickle.
+"""
 
 MAPPING_VIEWS = (types.MappingProxyType,)
 BUILT_IN_VIEWS: tuple[type[Any], ...] = (type({}.keys()), type({}.values()), type({}.items()))
@@ -25,7 +32,7 @@ VIEWS: tuple[type[Any], ...] = (*BUILT_IN_VIEWS, collections.abc.MappingView)
 
 
 class Items(list[Any]):
-    """The items of an iterator: a list, from which `next` takes the first one."""
+    """What a caller gets in place of an iterator: a list of the items that also supports `next`."""
 
     __slots__ = ()
 
@@ -37,34 +44,42 @@ class Items(list[Any]):
 
 
 class Substitute:
-    """Takes the place of a result until that is encoded or copied."""
+    """Wraps what is sent in place of a method's result, such as the items of an iterator.
+
+    The caller never sees the wrapper: encoding or copying it gives the wrapped value.
+    """
 
     __slots__ = ("value",)
 
     def __init__(self, value: Any) -> None:
-        """Stand for this value."""
+        """Wrap the value that the caller is to get."""
         self.value = value
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Make a copy the value itself."""
+        """Make pickle load the wrapped value without its wrapper."""
         return _same, (self.value,)
 
 
 def substitute(original: Any, value: Any) -> Substitute:
-    """Return a `Substitute` whose class has the name of the original, for the error of 2.2."""
+    """Wrap `value`, which is sent in place of the result `original`.
+
+    The wrapper's class has the name of the original's class. A client of release 2.2 can't get such
+    a result, and its error must name that class, as it did in that release.
+    """
     return _substitute_class(str(type(original).__module__), type(original).__qualname__)(value)
 
 
 def is_iterator(value: Any) -> bool:
-    """Return whether a value travels as the items that `next` returns. A file does not."""
+    """Return whether a value is an iterator whose items are sent in its place. A file is not."""
     return hasattr(type(value), "__next__") and not issubclass(type(value), (io.IOBase, Items))
 
 
 def is_view(value: Any, owner: Any = None) -> bool:
     """Return whether a value only shows the items of something else.
 
-    Python has no protocol for that. A copy of a container must not count, since it is more than
-    its items. So a view says so in its name, or is an iterable that refers to its `owner`.
+    Python has no protocol for views. Not every iterable may count as one: the copy of a graph, for
+    example, is more than its nodes. So besides the standard views, an iterable counts only if the
+    name of its class ends in `View`, or if it refers to `owner`, the object that has returned it.
     """
     cls = type(value)
     if issubclass(cls, VIEWS + MAPPING_VIEWS):
@@ -77,7 +92,7 @@ def is_view(value: Any, owner: Any = None) -> bool:
     parts = list(vars(value).values()) if has_dict and owner is not None else []
     if issubclass(cls, collections.abc.Mapping):
         return any(owner is (it() if type(it) is weakref.ref else it) for it in parts)
-    # A node of a tree refers to its parent.
+    # An instance of the owner's own class is no view: it may be a node that refers to its parent.
     return cls is not type(owner) and any(it is owner for it in parts)
 
 
@@ -91,11 +106,11 @@ def contents(view: Any) -> Any:
 
 
 def drained(items: Any, error: type[Exception]) -> list[Any]:
-    """Return the items of an iterable. Raise `error` as soon as they exceed the limit."""
+    """Return the items of an iterable. Raise `error` as soon as they exceed `BYTES_MAX`."""
     found = []
     room = BYTES_MAX
     for item in items:
-        # An endless iterator of small items must reach the limit quickly.
+        # Small items are estimated, not encoded, so an endless iterator reaches the limit quickly.
         if item is None or type(item) is bool:
             room -= 1
         elif type(item) is int:

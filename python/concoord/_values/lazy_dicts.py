@@ -1,7 +1,7 @@
-"""The classes whose `__dict__` a read must leave alone."""
+"""The classes whose `__dict__` must not be read by code that only inspects a value."""
 
 import functools
 import io
 
 LAZY_DICTS = (BaseException, functools.partial, io.BytesIO, io.StringIO)
-"""Their instances get a `__dict__` when it is first read, and that changes their pickle."""
+"""Python creates the `__dict__` of such an instance at its first read, which changes the pickle."""

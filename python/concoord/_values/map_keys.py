@@ -1,6 +1,8 @@
-"""Tells a `Map` which fields of a key have their defaults, since it lacks the class.
+"""Lists, in each key for a built-in `Map`, the fields that have their default values.
 
-It then also finds a key that was stored without them: see `key_forms.rs` in the core.
+If the class of a key gains a field with a default, the keys that were stored earlier lack that
+field. Replicas don't have the class, and so don't know its defaults. With the list, a `Map` also
+looks for the key without those fields: see `key_forms.rs` in `concoord-core`.
 """
 
 from __future__ import annotations
@@ -14,7 +16,10 @@ from concoord._values.kinds import fields_of, has_default_value
 from concoord.standin import Origin, Record, Unreadable
 
 DEPTH_MAX = 16
-"""Deeper parts stay as they are. The encoder refuses a key that contains itself."""
+"""More deeply nested parts of a key get no list.
+
+The limit ends the recursion for a key that contains itself, which the encoder then refuses.
+"""
 
 
 class Arguments(NamedTuple):
@@ -27,7 +32,10 @@ class Arguments(NamedTuple):
 def with_listed_defaults(
     method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None
 ) -> Arguments:
-    """Take the arguments of a method. The first one is a key, or a dict of items."""
+    """Return the arguments for a method of a `Map`, with the lists of defaults in its keys.
+
+    The first argument is a key. For `update`, it is a dict of items.
+    """
     convert = _items if method == "update" else _listed
     named = {
         name: convert(it) if name in {"key", "items"} else it for name, it in (kwargs or {}).items()
@@ -43,7 +51,11 @@ def _items(items: Any) -> Any:
 
 
 def _listed(key: Any, depth: int = 0) -> Any:
-    """Return the key, or what has its encoding with those lists."""
+    """Return a key in which each instance lists its fields that have their defaults.
+
+    Each such instance is replaced by a stand-in. That is encoded like the instance, but can have
+    the further attribute `DEFAULTS`.
+    """
     cls: Any = type(key)
     if depth == DEPTH_MAX or cls.__hash__ is None or cls is Unreadable:
         return key
@@ -60,13 +72,17 @@ def _listed(key: Any, depth: int = 0) -> Any:
         further = dict(others) | ({DEFAULTS: defaulted} if defaulted else {})
         stand_in = Record(Origin._make(origin), fields, further)
         hash(stand_in)
-    except TypeError:  # the `Map` refuses a part without a hash
+    except TypeError:  # a part is not hashable, and the `Map` will refuse the key
         return key
     return stand_in
 
 
 def _as_defaulted(key: Any, name: str) -> str | None:
-    """Return how a field is listed. This runs no factory of the user: it may hand out ids."""
+    """Return the entry of a field in the list of defaults, or `None` if it has another value.
+
+    A user's default factory must not run here, since it may have effects, such as handing out ids.
+    So a field with such a factory is always listed, with `()` after its name.
+    """
     cls: Any = type(key)
     names = "__pydantic_fields__", "model_fields", "__dataclass_fields__"
     declared: Any = next((getattr(cls, it) for it in names if hasattr(cls, it)), {})

@@ -1,4 +1,4 @@
-"""Which classes are hosted if a user names a module. All commands follow this rule."""
+"""Chooses the classes to host if a user names a whole module. All commands follow this rule."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def classes_in(given: Iterable[type | ModuleType]) -> list[type]:
-    """Return these classes and those of these modules, each once."""
+    """Return the given classes, and the classes to host from the given modules, each once."""
     classes = []
     for each in given:
         if isinstance(each, ModuleType):
@@ -26,9 +26,10 @@ def classes_in(given: Iterable[type | ModuleType]) -> list[type]:
 
 
 def classes_of(module: ModuleType) -> list[type]:
-    """Return the classes in `__all__`, or else the public ones that the module defines.
+    """Return the classes in a module's `__all__`, or else the public classes that it defines.
 
-    Raise `ValueError` if none of them can be hosted.
+    Classes of values, exceptions, abstract classes and protocols are left out. Raise `ValueError`
+    if no class remains.
     """
     if hasattr(module, "__all__"):
         offered = [getattr(module, name, None) for name in module.__all__]

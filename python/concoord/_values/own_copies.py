@@ -1,6 +1,8 @@
-"""Tells a client that a result is the called object, although it travels as a copy.
+"""Lets a client recognize that a method has returned `self`, although the result is a copy.
 
-The proxies of `Session.get` replace such a copy by themselves. All others keep it.
+If the called object is itself a value, such as a dataclass, the worker sends a copy of it, with the
+further attribute `ATTRIBUTE`. The client notes each such copy when it decodes it. A proxy from
+`Session.get` then returns itself in place of the copy. All other proxies return the copy.
 """
 
 from __future__ import annotations
@@ -13,30 +15,34 @@ from typing import Any
 from concoord._concoord import TRANSACTION_CALLS_MAX
 
 ATTRIBUTE = "__class__"
-"""The uncompared attribute of such a copy. Older clients drop it, since all classes have it."""
+"""Marks the copy of the called object. It is not compared with the fields.
+
+Clients of earlier releases ignore it, because every class already has an attribute of this name.
+"""
 
 _copies: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+"""The marked copies that this process has decoded, by their ids."""
 
 _with_slots: collections.OrderedDict[int, Any] = collections.OrderedDict()
-"""The latest copies that allow no weak reference."""
+"""The marked copies that allow no weak reference. Only the latest ones are kept."""
 
 
 class OwnCopy:
-    """Takes the place of such a result until that is encoded or copied."""
+    """Wraps the called object as a result in a worker, so that the encoder adds `ATTRIBUTE`."""
 
     __slots__ = ("value",)
 
     def __init__(self, value: Any) -> None:
-        """Stand for this object."""
+        """Wrap the called object."""
         self.value = value
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Make a copy the value itself."""
+        """Make pickle load the wrapped object without its wrapper."""
         return operator.getitem, ((self.value,), 0)
 
 
 def note(value: Any) -> None:
-    """Remember a value that has arrived with the attribute."""
+    """Remember that a decoded value had `ATTRIBUTE`."""
     if type(value).__weakrefoffset__:
         _copies[id(value)] = value
         return
@@ -46,6 +52,6 @@ def note(value: Any) -> None:
 
 
 def take(value: Any) -> bool:
-    """Return whether a result has arrived with the attribute, and forget it."""
+    """Return whether a result was decoded with `ATTRIBUTE`, and forget that result."""
     noted = _copies if type(value).__weakrefoffset__ else _with_slots
     return noted.pop(id(value), None) is not None

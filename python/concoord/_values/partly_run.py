@@ -1,7 +1,8 @@
-"""Makes an error a `PartlyRunError`, too.
+"""Marks the error of a call as a `PartlyRunError`: the method has begun, and its changes stay.
 
-It becomes an instance of a subclass with the same name. On the wire, it has its original class and
-the attribute `partly_run`, which clients of earlier releases accept like any other.
+A marked error is an instance of a generated class, which has the name of the original class and is
+derived from both. It is sent with its original class and the attribute `partly_run`. For a client
+of an earlier release, that is just another attribute.
 """
 
 from __future__ import annotations
@@ -23,18 +24,25 @@ _OF_ENCODING = (
     RecursionError,
     pickle.PicklingError,
 )
-"""What ConCoord passes on if a result can't be sent, or an item can't be pickled."""
+"""The standard errors that end a call if its result can't be sent, or an item can't be pickled."""
 
 
 def is_own(error: BaseException) -> bool:
-    """Return whether the class is one of ConCoord's. The classes of users promise nothing."""
+    """Return whether an error has one of ConCoord's own classes.
+
+    Such a class may promise that the call had no effect, so its errors may need the mark. A user's
+    class makes no such promise.
+    """
     cls = type(error)
     is_listed = vars(exception).get(cls.__name__) is cls
     return is_listed and issubclass(cls, ConcoordError) and cls is not exception.RemoteError
 
 
 def marked(error: BaseException) -> BaseException:
-    """Return a copy that is a `PartlyRunError`. A method may have stored the original."""
+    """Return a marked copy of an error whose class is ConCoord's own, or one of `_OF_ENCODING`.
+
+    Return any other error as it is. The original never changes, since a method may have stored it.
+    """
     if isinstance(error, PartlyRunError):
         return error
     if not is_own(error) and type(error) not in _OF_ENCODING:
@@ -49,7 +57,7 @@ def marked(error: BaseException) -> BaseException:
 
 
 def marked_if_own(error: BaseException) -> BaseException:
-    """Mark the exception of a method."""
+    """Mark an exception that a method has raised, but only if its class is ConCoord's own."""
     return marked(error) if is_own(error) else error
 
 

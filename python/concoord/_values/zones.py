@@ -1,7 +1,7 @@
 """Sends the name of a time zone after the offset of a `datetime`, as RFC 9557 writes it.
 
-The offset decides. A receiver that lacks the zone, or whose rules for it give another offset, gets
-the same moment and the same local time with a fixed offset.
+If the name and the offset disagree, the offset counts. So a receiver that lacks the zone, or whose
+rules for the zone give another offset, gets the same moment and local time with a fixed offset.
 """
 
 from __future__ import annotations
@@ -14,32 +14,37 @@ from concoord._base import hooks, program_warnings, rules
 from concoord._values import caller_warnings
 
 _NAME = re.compile(r"[A-Z][\w+-]{0,30}(?:/[A-Z][\w+-]{0,30}){0,2}", re.ASCII)
-"""It rules out paths, and files such as `localtime`, which mean another zone on each host."""
+"""The names of zones that are sent and accepted.
+
+The pattern rules out paths, and files such as `localtime`, which mean another zone on each host.
+"""
 
 
 def suffix(time: datetime.datetime) -> str:
     """Return what follows the offset: `[Europe/Berlin]`, or nothing."""
     if not rules.current.reads_zones:
-        # A method may use a local built-in object, which gets its arguments encoded.
+        # Before cluster version 4, `parse` refuses a name. A worker may have to parse its own text:
+        # the arguments of a built-in object within a hosted object are encoded, too.
         return ""
     name = _name_of(time)
     if name is None:
         return ""
     if time.replace(fold=0).utcoffset() != time.replace(fold=1).utcoffset():
-        # With its zone, it would not equal what release 2.2 has stored for it.
+        # In Python, such a time with its zone equals no time with another zone. So it would not
+        # equal the same time as release 2.2 has stored it, with a fixed offset.
         _warn("a datetime in a repeated or skipped hour")
         return ""
     return f"[{name}]"
 
 
 def warn_of_loss(time: datetime.datetime) -> None:
-    """Warn if a time that is stored without the name of its zone has one that matters."""
+    """Warn that a `datetime` is stored without the name of its zone, unless that is UTC."""
     if _name_of(time) not in {None, "UTC", "Etc/UTC"}:
         _warn("a datetime in a job, an event or concoord.encode")
 
 
 def check_time_of_day(time: datetime.time) -> None:
-    """Warn of a zone that has no offset without a date. Only an offset is sent."""
+    """Warn if a `time` loses its zone. Only an offset is sent, which may depend on the date."""
     if time.tzinfo is not None and time.utcoffset() is None:
         _show("a time without a date loses its time zone: pass the name of the zone beside it")
 
@@ -63,19 +68,19 @@ def _show(text: str) -> None:
     if rules.is_worker:
         caller_warnings.add(text)
     else:
-        # An error would fail a job whose step has had its effect.
+        # Never raise the warning: that could fail a job after its step has had its effect.
         program_warnings.show([text], may_raise=False)
 
 
 def parse(text: str) -> datetime.datetime:
-    """Read a text that ends with such a name."""
+    """Parse a `datetime` whose text ends with the name of a zone, such as `[Europe/Berlin]`."""
     if not rules.current.reads_zones:
-        # That is an error, as in release 2.2.
+        # Before cluster version 4, the name is invalid. This raises the same error as release 2.2.
         return datetime.datetime.fromisoformat(text)
     moment, _, name = text.removesuffix("]").partition("[")
     fixed = datetime.datetime.fromisoformat(re.sub("Z$", "+00:00", moment))
     if (zone := _zone(name)) is not None:
-        # In a repeated or skipped hour, the offset tells which side is meant.
+        # In a repeated or skipped hour, the offset tells which `fold` is meant.
         for fold in 0, 1:
             zoned = fixed.replace(tzinfo=zone, fold=fold)
             if zoned.utcoffset() == fixed.utcoffset():
@@ -88,7 +93,7 @@ def _zone(name: str) -> datetime.tzinfo | None:
     if not _NAME.fullmatch(name):
         return None
     with hooks.unguarded():
-        import zoneinfo  # it takes a while, and most programs need none
+        import zoneinfo  # this import is slow, and most programs need no zone
 
         try:
             return zoneinfo.ZoneInfo(name)
