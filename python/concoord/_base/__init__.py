@@ -1,5 +1,6 @@
 """The lowest layer: what clients, the worker, jobs and tools all share.
 
-These modules describe hosted classes (`interface`, `facets`, `index` and the marks), check
-arguments, and know what differs between releases (`rules`, `compat`, `old_names`).
+These modules describe hosted classes: their methods (`interface`), their attributes and operators
+(`facets`), their indexes (`index`), and the decorators that mark methods. Others check arguments,
+or know what differs between releases (`rules`, `compat`, `old_names`).
 """

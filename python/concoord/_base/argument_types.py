@@ -6,7 +6,10 @@ from typing import Any
 
 
 def check_type(name: str, value: object, kind: Any, expected: str) -> None:
-    """Raise `TypeError` unless the argument is of that kind, which `expected` puts into words."""
+    """Raise `TypeError` unless `value` is an instance of `kind`.
+
+    `name` is the name of the argument, and `expected` describes the valid types in the message.
+    """
     if not isinstance(value, kind):
         raise wrong_type(name, value, expected)
 

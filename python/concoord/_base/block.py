@@ -32,20 +32,24 @@ OTHER_SESSION = (
 _block: contextvars.ContextVar[Block | None] = contextvars.ContextVar("transaction", default=None)
 
 inherited_block = _block.get
-"""Returns the block of this context, which may have ended. The extension calls it."""
+"""Returns the transaction block of the current context, even if that block has ended.
 
-# A forked process would lose the calls that it adds, or send those of its parent again.
+The Rust extension calls this function.
+"""
+
+# A forked child leaves the open transaction. Otherwise it would lose the calls that it adds, or
+# send its parent's calls a second time.
 os.register_at_fork(after_in_child=lambda: _block.set(None))
 
 
 def open_block() -> Block | None:
-    """Return the transaction whose block the caller is in."""
+    """Return the transaction in whose `with` block the caller is, or `None`."""
     block = _block.get()
-    return block if block is not None and block._owner is not None else None  # noqa: SLF001 - defined here
+    return block if block is not None and block._owner is not None else None  # noqa: SLF001 - the class is in this module
 
 
 def refuse_in_block(what: str) -> None:
-    """Raise an error in the block of a transaction."""
+    """Raise `TransactionError` if the caller is inside the `with` block of a transaction."""
     if open_block() is not None:
         message = f"{what} can't be used in the block of a transaction"
         raise TransactionError(message)
@@ -53,7 +57,10 @@ def refuse_in_block(what: str) -> None:
 
 @contextlib.contextmanager
 def outside_of_block() -> Iterator[None]:
-    """Let the calls that clean up run alone. The garbage collector may make them in any block."""
+    """Suspend the open transaction, so that calls in this block are sent at once.
+
+    Clean-up calls need this, because the garbage collector may make them inside any transaction.
+    """
     token = None if open_block() is None else _block.set(None)
     try:
         yield
@@ -63,12 +70,15 @@ def outside_of_block() -> Iterator[None]:
 
 
 class Placeholder:
-    """What a call returns inside a transaction. It raises if it is taken for the result."""
+    """What a call returns inside a transaction, where it has not run yet.
+
+    Any attempt to use it as the real result raises `TransactionError`.
+    """
 
     __slots__ = ("_position",)
 
     def __init__(self, position: int) -> None:
-        """Stand for the result at that position."""
+        """Stand for the result at this position of the transaction's `results`."""
         self._position = position
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -95,7 +105,7 @@ class Placeholder:
     __index__ = __float__ = __len__ = __iter__ = __contains__ = __getitem__ = _refuse
     __add__ = __radd__ = __sub__ = __rsub__ = _refuse
     __str__ = __format__ = __reduce__ = _refuse
-    # `asyncio.gather` puts its arguments into a dict.
+    # A placeholder must be hashable, because `asyncio.gather` uses its arguments as dict keys.
     __hash__ = object.__hash__
 
     def __repr__(self) -> str:
@@ -109,7 +119,7 @@ class Block(abc.ABC):
     def __init__(self) -> None:
         """Start without calls."""
         self._owner: tuple[int, object] | None = None
-        """The thread and the task, while the block is open."""
+        """The thread and the task that opened the block. `None` while the block is not open."""
         self._is_used = False
         self._calls: list[Any] = []
         self._described: list[tuple[int | None, tuple[str, str], str]] = []
@@ -118,7 +128,10 @@ class Block(abc.ABC):
         self._results: list[Any] | None = None
         self._conversions: dict[int, Callable[[Any], Any]] = {}
         self._starting_watches: set[Any] = set()
-        """The tasks that begin watches of its asyncio proxies. These must not miss its changes."""
+        """The asyncio tasks that are still starting a watch on a proxy of this transaction.
+
+        The transaction waits for them before it is sent, so that no watch misses its changes.
+        """
         self.failed: int | None = None
         """The position of the call that has raised, from 0. `None` for a constructor."""
 
@@ -159,7 +172,10 @@ class Block(abc.ABC):
         """Add a call, or raise an error if it can't be part of this transaction."""
 
     def keep_last_result(self) -> Placeholder:
-        """Give the creation that was just added a result, since the program has asked for it."""
+        """Give the last call, which creates an object, a place in `results`.
+
+        Only an explicit `concoord.create` gets one. The implicit creation by a proxy does not.
+        """
         self._described[-1] = self._count, *self._described[-1][1:]
         self._count += 1
         return Placeholder(self._count - 1)
@@ -212,7 +228,7 @@ class Block(abc.ABC):
         target = f"{class_name.rpartition('.')[2] or 'the object'} {name!r:.200}"
         call = f"call {self.failed} ({method})" if method != CREATE else "the constructor"
         note = f"The transaction has no effect: it failed at {call} of {target}."
-        # As `add_note` of Python 3.11, but also for a frozen exception.
+        # This does what `add_note` does since Python 3.11, but also works for a frozen exception.
         vars(error)["__notes__"] = [*vars(error).get("__notes__", ()), note]
         raise error
 
@@ -220,7 +236,7 @@ class Block(abc.ABC):
 def _caller() -> tuple[int, object]:
     """Return the running thread and task."""
     asyncio = sys.modules.get("asyncio")
-    is_in_loop = asyncio is not None and asyncio._get_running_loop() is not None  # noqa: SLF001 - documented
+    is_in_loop = asyncio is not None and asyncio._get_running_loop() is not None  # noqa: SLF001 - Python documents this function
     return threading.get_ident(), asyncio.current_task() if asyncio and is_in_loop else None
 
 

@@ -1,4 +1,4 @@
-"""The choice of `CONCOORD_COMPAT`. `docs/compatibility.md` lists its effects."""
+"""Reads the variable `CONCOORD_COMPAT`. `docs/compatibility.md` lists its effects."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from concoord._concoord import compat_release
 
 
 class Compat(enum.Enum):
-    """The behaviour of a client or a command where releases contradict each other."""
+    """The release whose behaviour a client or a command follows where releases differ."""
 
     V2_0 = "2.0"
     V2_1 = "2.1"

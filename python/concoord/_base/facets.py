@@ -1,8 +1,12 @@
-"""Finds the *facets* of a class: what its objects have besides the methods of its interface.
+"""Classifies the members of a class that a proxy can use, but that its interface does not list.
 
-These are attributes, properties, operators, generators, and methods written in C. Clients and
-workers examine the class in the same way, and run none of its code. `facet.rs` in
-`concoord-protocol` describes how a call names a facet.
+The interface of a class lists only its ordinary methods. A *facet* is any other member: an
+attribute, a property, an operator, a generator, or a method written in C. A call of a facet states
+its *reach*, which is how much the call may do: read a stored attribute, run read-only code, or
+change the object. Replicas check rights by the reach alone.
+
+Clients and workers examine a class with the same functions, which run none of its code. `facet.rs`
+in `concoord-protocol` describes how a call names a facet.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ OPERATORS: frozenset[str] = IN_PLACE | BINARY | {
     "__neg__", "__pos__", "__abs__", "__invert__", "__round__", "__int__", "__float__",
     "__complex__", "__index__",
 }  # fmt: skip
-"""The only facets whose names may begin with an underscore."""
+"""The special methods that a proxy forwards. No other facet may begin with an underscore."""
 
 CONTAINERS = frozenset({
     list, dict, set, collections.deque, collections.OrderedDict, collections.Counter,
@@ -46,13 +50,17 @@ READERS = BINARY | {
     "__pos__", "copy", "count", "index", "get", "keys", "values", "items", "maxlen", "union",
     "intersection", "difference", "symmetric_difference", "issubset", "issuperset", "isdisjoint",
 }  # fmt: skip
-"""The facets of the `CONTAINERS` that only read."""
+"""The methods and operators of the built-in `CONTAINERS` that don't change the container."""
 
 _CALLED_BY_READERS = {
     "__getitem__", "__setitem__", "__missing__", "__getattribute__", "__iter__", "__len__",
     "__contains__", "items", "keys", "most_common",
 }  # fmt: skip
-"""Readers may call these of a subclass, as `OrderedDict.copy` calls the first two."""
+"""The methods that one of the `READERS` may call in turn.
+
+For example, `OrderedDict.copy` calls `__getitem__` and `__setitem__`. If a subclass overrides such
+a method without `@readonly`, its readers no longer count as read-only.
+"""
 
 MISSING: Any = object()
 
@@ -60,7 +68,10 @@ _METHOD_TYPES = (staticmethod, classmethod, functools.partialmethod, functools.s
 
 
 class Reach(enum.IntEnum):
-    """What a call of a facet may do. Each includes the ones before it."""
+    """How much a call may do: read a stored attribute, run read-only code, or change the object.
+
+    Each level also allows all that the lower levels allow.
+    """
 
     STORED = 0
     READ = 1
@@ -68,20 +79,20 @@ class Reach(enum.IntEnum):
 
 
 class Kind(enum.Enum):
-    """What a class has under a name."""
+    """The kind of member that a class defines under some name."""
 
     ORDINARY = enum.auto()
-    """A method that is called by its own name, and so is no facet."""
+    """A method of the interface. Calls use its plain name, so it is not a facet."""
     METHOD = enum.auto()
     PROPERTY = enum.auto()
-    """A descriptor that runs code when it is read."""
+    """A property, or any other descriptor that runs code when it is read."""
     SLOT = enum.auto()
     CONSTANT = enum.auto()
     NOTHING = enum.auto()
 
 
 class Facet(NamedTuple):
-    """What a call asks for."""
+    """A request to read or call one member of an object, with the reach that the call may have."""
 
     reach: Reach
     name: str
@@ -89,27 +100,33 @@ class Facet(NamedTuple):
 
     @classmethod
     def of(cls, method: str) -> Facet:
-        """Parse the method of a call."""
+        """Parse the method name that a call carries, such as `_write:append()`."""
         reach, _, name = method[1:].partition(":")
         return cls(Reach[reach.upper()], name.removesuffix("()"), name.endswith("()"))
 
     @property
     def method(self) -> str:
-        """The method of the call."""
+        """The method name to send for this facet, such as `_stored:total`."""
         return f"_{self.reach.name.lower()}:{self.name}{'()' if self.is_called else ''}"
 
 
 class BeyondReachError(AttributeError):
-    """An attribute needs a greater reach than the call has. Nothing has run."""
+    """The reach of the call is too low to read this attribute.
+
+    No code has run, so the client may repeat the call with a higher reach.
+    """
 
 
 def declared(cls: type, name: str) -> Any:
-    """Return what a class or its bases store under a name, or `MISSING`. `object` has nothing."""
+    """Return the member that a class or one of its bases defines under a name, or `MISSING`.
+
+    The members of `object` itself are ignored.
+    """
     return next((vars(it)[name] for it in cls.__mro__[:-1] if name in vars(it)), MISSING)
 
 
 def kind_of(cls: type, name: str) -> Kind:
-    """Return what a class has under a name."""
+    """Return the kind of member that a class defines under a name."""
     found = declared(cls, name)
     if found is MISSING:
         return Kind.NOTHING
@@ -127,7 +144,7 @@ def kind_of(cls: type, name: str) -> Kind:
 
 
 def reach_of(cls: type, name: str) -> Reach:
-    """Return the reach that the code of a method, an operator or a property needs."""
+    """Return `READ` if a method, operator or property is known to be read-only, or else `WRITE`."""
     if name == "__iter__" and declared(cls, name) is MISSING:
         name = "__getitem__"
     is_read = _is_marked(declared(cls, name)) or _is_listed_reader(cls, name)
@@ -135,7 +152,10 @@ def reach_of(cls: type, name: str) -> Reach:
 
 
 def has_operator(cls: type, name: str) -> bool:
-    """Return whether Python would find an operator. It iterates by `__getitem__` if need be."""
+    """Return whether instances of a class support an operator, such as `__len__`.
+
+    As in Python, a class with `__getitem__` is iterable even if it has no `__iter__`.
+    """
     found = declared(cls, name)
     if found is MISSING:
         return name == "__iter__" and has_operator(cls, "__getitem__")
@@ -143,7 +163,7 @@ def has_operator(cls: type, name: str) -> bool:
 
 
 def _function_of(found: Any) -> Any:
-    """Return the function that a static method, a class method or a property runs."""
+    """Return the function that a static method, a class method or a property wraps."""
     if type(found) in (staticmethod, classmethod):
         return found.__func__
     return found.fget if issubclass(type(found), property) else found

@@ -1,4 +1,4 @@
-"""Tells `concoord.open` whether it is called by the import of a hosted module."""
+"""Lets `concoord.open` detect that it is called while a hosted module is being imported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The declaration of an index."""
+"""`concoord.Index` and `concoord.each`, with which a hosted class declares its indexes."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ AN_INDEX = "an index, such as Order.by_customer"
 
 
 class Each(NamedTuple):
-    """An attribute whose items are indexed."""
+    """The result of `each`: an attribute with a collection, whose items are indexed one by one."""
 
     attribute: str
 
 
 def each(attribute: str, /) -> Each:
-    """Give an object an entry for each distinct item of a list, tuple or set.
+    """Index an object once for each distinct item in one of its lists, tuples or sets.
 
     >>> by_tag = concoord.Index(concoord.each("tags"), "created")
     """
@@ -39,11 +39,12 @@ class Index:
     ...     by_customer = concoord.Index("customer", "data.created", references=Customer)
 
     A call that would give a second object the key of a `unique` index is undone, and raises
-    `DuplicateError`. An object with `None` in one of the attributes is left out, unless `keep_none`
-    is set.
+    `DuplicateError`. An object with `None` in one of the attributes is left out of the index,
+    unless `keep_none` is set.
 
-    With `references`, the first attribute is `None` or names an object of that class. If that
-    object is removed, `on_remove` either refuses this, or removes the objects that name it, too.
+    `references` makes the index a foreign key: its first attribute must be `None` or the name of an
+    object of that class, the parent. `on_remove` says what happens if a parent with children is
+    removed. `"refuse"` refuses the removal, and `"cascade"` removes the children, too.
     """
 
     def __init__(
@@ -56,7 +57,10 @@ class Index:
         references: type | str | None = None,
         on_remove: Literal["refuse", "cascade"] = "refuse",
     ) -> None:
-        """Take the names of stored attributes. Dots lead to nested ones, and to keys of dicts."""
+        """Take the names of the stored attributes to index.
+
+        A dotted name, such as `"data.created"`, refers to a nested attribute or to a dict key.
+        """
         given = attribute, *further
         self.attributes = tuple(it.attribute if isinstance(it, Each) else it for it in given)
         positions = [at for at, it in enumerate(given) if isinstance(it, Each)]
@@ -83,11 +87,14 @@ class Index:
         self.name = ""
 
     def __set_name__(self, owner: type, name: str) -> None:
-        """Note where it is declared."""
+        """Remember the class that declares this index, and the name of the index there."""
         self.owner, self.name = owner, name
 
     def __get__(self, instance: object, owner: type[T]) -> IndexOf[T]:
-        """Return the index of that class. A subclass has objects of its own."""
+        """Return the index, bound to the class through which it was accessed.
+
+        A subclass gets a copy of an inherited index, so that a search finds the subclass's objects.
+        """
         if owner is self.owner:
             return cast("IndexOf[T]", self)
         inherited = copy.copy(self)
@@ -95,7 +102,7 @@ class Index:
         return cast("IndexOf[T]", inherited)
 
     def __repr__(self) -> str:
-        """Return the class and the name."""
+        """Return the names of the class and the index, as in `Order.by_customer`."""
         return f"{self.owner.__name__}.{self.name}"
 
 
@@ -108,7 +115,7 @@ if TYPE_CHECKING:
 
 
 def indexes_of(cls: type) -> dict[str, Index]:
-    """Return the indexes of a class by their names."""
+    """Return the indexes that a class declares or inherits, keyed by name."""
     members = {name: it for base in reversed(cls.__mro__) for name, it in vars(base).items()}
     return {name: it.__get__(None, cls) for name, it in members.items() if type(it) is Index}
 

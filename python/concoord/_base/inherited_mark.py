@@ -1,4 +1,4 @@
-"""Marks that protect a method, and so must not be lost by accident."""
+"""The marks of `@internal` and `@unrecorded`, which protect a method and so must not get lost."""
 
 from __future__ import annotations
 
@@ -7,14 +7,17 @@ from typing import Any
 
 
 class InheritedMark:
-    """A mark that also holds under other decorators, and for methods that override a marked one."""
+    """A mark on a method that survives other decorators, and also covers overriding methods."""
 
     def __init__(self, name: str) -> None:
         """Create the mark of the decorator with this name."""
         self._name = name
         self.attribute = f"__concoord_{name}__"
         self._marked: set[tuple[str, str]] = set()
-        """The module and the qualified name of each method. A decorator may hide the attribute."""
+        """The module and qualified name of each marked method.
+
+        This list is needed because another decorator may hide the attribute that `put_on` sets.
+        """
 
     def put_on(self, target: object) -> None:
         """Mark a method or a class."""

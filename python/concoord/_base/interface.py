@@ -99,7 +99,8 @@ def interface_of(cls: type) -> Interface:
     """Return the interface of a class: its public methods, in order of definition."""
     methods = [_method(cls, INIT, inspect.getattr_static(cls, "__init__"))]
     if is_explicit(cls):
-        # This tells proxies without the class that their own arguments must create no object.
+        # By this extra method, a proxy that lacks the class knows that objects need
+        # `concoord.create`, and that the proxy's own arguments must not create one.
         methods.append(methods[0]._replace(name=CREATE, returns="bool"))
     methods += [_method(cls, name, attribute) for name, attribute in callables_of(cls).items()]
     return Interface(f"{module_name(cls)}.{cls.__qualname__}", _doc(cls), methods)
@@ -126,12 +127,15 @@ def callables_of(cls: type, *, internal: bool = False) -> dict[str, Any]:
 
 
 def is_explicit(cls: type) -> bool:
-    """Return whether a class has only the objects that `concoord.create` has made."""
+    """Return whether a class is *explicit*: only `concoord.create` creates its objects."""
     return is_declared_explicit(cls) if hasattr(cls, EXPLICIT) else _needs_arguments(cls)
 
 
 def is_declared_explicit(cls: type) -> bool:
-    """Return whether a class says so itself. Then the arguments of a proxy create no object."""
+    """Return whether a class sets `__concoord_explicit__`.
+
+    If so, not even a proxy with constructor arguments creates an object.
+    """
     return bool(getattr(cls, EXPLICIT, False))
 
 
@@ -146,7 +150,7 @@ def _needs_arguments(cls: type[Any]) -> bool:
 
 
 def needed_by(classes: Iterable[type]) -> list[type]:
-    """Return the further classes that these need, directly or not, in a fixed order."""
+    """Return the other classes that must be hosted with these classes, in a fixed order."""
     found = list(classes)
     given = len(found)
     for cls in found:
@@ -177,7 +181,7 @@ def signature_of(function: Any) -> inspect.Signature:
 
 
 def wants_command(function: Any) -> bool:
-    """Return whether a method has a parameter for its caller."""
+    """Return whether a method has the parameter `_concoord_command`, which gets its caller."""
     return inspect.isfunction(function) and COMMAND in signature_of(function).parameters
 
 

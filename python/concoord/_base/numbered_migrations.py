@@ -1,4 +1,4 @@
-"""Numbered migrations: the decorator, and how a class lists them."""
+"""The decorator `concoord.migration`, and the function that finds the migrations of a class."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ LISTED = "__concoord_migrations__"
 
 
 def migration(number: int) -> Callable[[F], F]:
-    """Mark a method that an upgrade runs once for each existing object, in the order of numbers.
+    """Mark a method as a migration, which an upgrade runs once for each existing object.
 
-    Clients can't call it. New objects start with the highest number of their class.
+    Migrations run in the order of their numbers. Clients can't call them. A new object needs no
+    migration, so it counts as having run all migrations of its class.
     """
     if type(number) is not int:
         raise TypeError("concoord.migration needs a number, as in @concoord.migration(1)")
@@ -29,7 +30,8 @@ def migration(number: int) -> Callable[[F], F]:
         raise ValueError(f"the number of a migration must be from 1 to {NUMBER_MAX}")
 
     def mark(method: F) -> F:
-        # The class lists it, since a further decorator or a method of the same name may hide it.
+        # Register the method in a dict in the body of its class. A mark on the method would not be
+        # enough, because another decorator or a later method of the same name could hide it.
         body = sys._getframe(1).f_locals  # noqa: SLF001 - the class does not exist yet
         is_lazy = inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method)
         if "__qualname__" not in body or not inspect.isfunction(method) or is_lazy:
@@ -42,7 +44,7 @@ def migration(number: int) -> Callable[[F], F]:
 
 
 def migrations_of(cls: type) -> dict[int, Any]:
-    """Return the functions by their numbers, in order."""
+    """Return the migration methods of a class and its bases, keyed and sorted by number."""
     found: dict[int, Any] = {}
     for base in cls.__mro__:
         for number, method in vars(base).get(LISTED, {}).items():

@@ -43,7 +43,8 @@ MOVED = {
 
 def install() -> None:
     """Make the old names importable."""
-    # First, or Python would load the files of a moved folder a second time under its old name.
+    # This finder must come first. Otherwise Python would load the files of a moved folder a second
+    # time, under its old name.
     sys.meta_path.insert(0, _Finder())
 
 
@@ -58,8 +59,12 @@ def add_old_names(name: str) -> list[str]:
 
 
 def keep_old_name(name: str) -> None:
-    """Give the classes and functions of a moved module its old name. Call it last."""
-    # All get the same `str` object, as they did before the move: pickle writes an object only once.
+    """Set `__module__` of the classes and functions of a moved module to its old name.
+
+    Their pickles then stay the same. Call this at the end of the module.
+    """
+    # All get the very same `str` object, as before the move. Pickle writes a repeated object only
+    # once, so equal copies of the string would change the bytes of a pickle.
     (old,) = add_old_names(name)
     for value in vars(sys.modules[name]).values():
         if isinstance(value, (type, FunctionType)) and value.__module__ == name:

@@ -1,4 +1,4 @@
-"""Gives warnings to the program that uses this package."""
+"""Issues Python warnings that point to the line of the user's program, not to this package."""
 
 from __future__ import annotations
 
@@ -13,18 +13,19 @@ if TYPE_CHECKING:
 
 
 class _Caller(NamedTuple):
-    """The line of the program that has called this package."""
+    """The innermost stack frame outside this package: the place where the user's code called it."""
 
     frame: FrameType
     level: int
-    """Its `stacklevel`, for a function that has called `_caller`."""
+    """The `stacklevel` at which `warnings.warn` finds this frame, in the caller of `_caller`."""
 
 
 def show(texts: list[str], *, may_raise: bool = True) -> None:
-    """Show the warnings that have come with a reply.
+    """Issue a `ConcoordWarning` for each warning in the reply to a call.
 
-    The call has run. So only a filter for `ConcoordWarning` itself makes it raise one, and not the
-    filter for all warnings that many test suites have.
+    The call has already taken effect, so an exception would mislead. A warning is therefore raised
+    only if the program has set the filter "error" for `ConcoordWarning` specifically. If it turns
+    all warnings into errors, as many test suites do, the warning is only printed.
     """
     for text in texts:
         caller = _caller()
@@ -39,13 +40,13 @@ def show(texts: list[str], *, may_raise: bool = True) -> None:
 
 
 def warn(message: str) -> None:
-    """Warn of a mistake that this process has found."""
+    """Warn of a mistake that this process has detected itself, as opposed to a replica."""
     warnings.warn(message, stacklevel=_caller().level)
 
 
 def _caller() -> _Caller:
     level = 1
-    frame = sys._getframe(1)  # noqa: SLF001 - documented
+    frame = sys._getframe(1)  # noqa: SLF001 - Python documents this function
     while frame.f_back and _is_own(frame):
         level += 1
         frame = frame.f_back

@@ -1,4 +1,7 @@
-"""The hosted classes that come with ConCoord, and have proxies for threads and for asyncio."""
+"""The names of the ready-made classes: the hosted classes that come with ConCoord.
+
+Each has a proxy class for threads and a proxy class for asyncio.
+"""
 
 READY_MADE = ("Jobs", "RateLimiter", "Schedule")
 

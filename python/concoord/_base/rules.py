@@ -9,10 +9,10 @@ from __future__ import annotations
 import dataclasses
 
 
-# Each generated method costs each start of a program, and nothing compares or prints rules.
+# Generating `__eq__` and `__repr__` would slow the start of each program, and nothing needs them.
 @dataclasses.dataclass(frozen=True, eq=False, repr=False)
 class Rules:
-    """The defaults are those of the latest version."""
+    """One flag for each behaviour that a cluster version added. The latest version has them all."""
 
     # From version 2 on.
     has_records: bool = True
@@ -22,9 +22,9 @@ class Rules:
     explains_missing_names: bool = True
     """An `AttributeError` says where a ready-made class is, and what a stand-in stands for."""
     isolates_steps: bool = True
-    """A step can't use a proxy, and a module that it imports runs apart from it."""
+    """A method can't use a proxy. A module that it imports can't see its time or randomness."""
     stores_wait_times: bool = True
-    """Holders and waiters have the time since when they are."""
+    """The worker stores when each holder acquired a lock, and when each waiter began to wait."""
 
     # From version 3 on.
     undoes_in_place: bool = True
@@ -38,9 +38,9 @@ class Rules:
     saves_early: bool = True
     """Small data-only objects are also saved between checkpoints."""
     lists_types: bool = True
-    """Each table lists the types in its records."""
+    """The table of each class lists the types that occur in its records."""
     contains_failures: bool = True
-    """Timers take turns with calls, failed ones stay, and a failed allocation ends the worker."""
+    """Timers alternate with calls, failed timers are kept, and `MemoryError` ends the worker."""
     reads_deferred_annotations: bool = True
     """JSON converts to a class of Python 3.14 whose fields have names under `TYPE_CHECKING`."""
     has_all_uuids: bool = True
@@ -56,7 +56,7 @@ class Rules:
     has_indexes: bool = True
     """Classes may use indexes, `SortedDict` and explicit creation."""
     adapts_values: bool = True
-    """Values of a changed class get all defaults, and those of a model also follow its aliases."""
+    """Values of a changed class get all defaults. Pydantic models also follow their aliases."""
     checks_timers: bool = True
     """An upgrade checks the arguments of timers."""
 
@@ -86,19 +86,22 @@ class Rules:
     marks_partly_run: bool = True
     """An error of ConCoord that leaves changes of its call in place is a `PartlyRunError`."""
     puts_items_away: bool = True
-    """An undo copies an open item that no code refers to only once a method fetches it."""
+    """A savepoint copies a loaded, unreferenced `SortedDict` item only if a method fetches it."""
     restores_in_parts: bool = True
     """An operator can restore an object in several calls, and several objects in a transaction."""
     repeats_jobs_of_timers: bool = True
     """A timer that fires again starts its jobs with the same step keys."""
     knows_newer_classes: bool = True
-    """Numbered migrations, new options of indexes, and being explicit because of a constructor."""
+    """Classes may have numbered migrations, new index options, and constructors with arguments."""
     leaves_per_key_to_task: bool = True
     """`start_job` passes `per_key` only if it is given."""
     sends_common_values: bool = True
     """A `deque`, a `range` or an array can be sent, and an iterator or a view as its items."""
     has_facets: bool = True
-    """A result of `concoord.get` has attributes and operators. Its name may be an int or a UUID."""
+    """A result of `concoord.get` has the attributes and operators (*facets*) of its object.
+
+    The name of that object may also be given as an int or a UUID.
+    """
     has_list_searches: bool = True
     """Methods have `any_of`, `where`, `distinct` and the like, and ranges of a `SortedDict`."""
 
@@ -165,6 +168,6 @@ def follow(version: int) -> Rules:
 
 
 def check_list_searches(feature: str) -> None:
-    """Raise what a replica of release 2.2 raises, which lacks that name."""
+    """Before cluster version 4, raise `AttributeError`, as release 2.2 does for this feature."""
     if not current.has_list_searches:
         raise AttributeError(f"{feature} needs cluster version 4")

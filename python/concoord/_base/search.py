@@ -1,4 +1,4 @@
-"""What a search in an index takes and returns."""
+"""The arguments, the result rows and the limits of a search in an index."""
 
 from __future__ import annotations
 
@@ -13,16 +13,19 @@ from concoord.exception import TooLargeError
 
 PAGE_ROWS_MAX = 1000
 COUNTED_MAX = 100_000
-"""One request returns or counts at most so many objects."""
+"""One request counts at most this many objects, and returns at most `PAGE_ROWS_MAX` rows."""
 
 RANGES_MAX = 1000
-"""The values of `any_of` may have so many combinations, in the search and in each condition."""
+"""The limit for the number of combinations of the values in all `any_of` arguments.
+
+It applies to the search itself, and separately to each condition of `where`.
+"""
 
 CONDITIONS_MAX = 8
 OFFSET_MAX = 200_000
 
 _VALUES_MAX = 512
-"""No key has more values."""
+"""No index key consists of more values than this, so a check can ignore any further values."""
 
 _CURSOR_CHARS_MAX = 8192
 
@@ -32,45 +35,51 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     Where = Iterable[Sequence[object]]
-    """Each condition is an index, followed by the values of its first attributes."""
+    """The type of `where=`: a list of conditions, such as `[(Article.by_tag, "tea")]`.
+
+    Each condition is an index, followed by values for the first attributes of that index.
+    """
 
 
 class AnyOf:
-    """Several values for one attribute."""
+    """The result of `any_of`: alternative values, of which an attribute must have one."""
 
     __slots__ = ("values",)
 
     def __init__(self, values: list[object]) -> None:
-        """Take them as they are."""
+        """Store the values, without copying or checking them."""
         self.values = values
 
     def __repr__(self) -> str:
-        """Return the expression for it."""
+        """Return the call of `any_of` that creates this object."""
         return f"any_of({self.values!r})"
 
 
 class Row(NamedTuple):
-    """An object that a search has found."""
+    """One result of a search: an object that was found in the index."""
 
     name: str
     key: tuple[Any, ...]
-    """Its value for each attribute of the index."""
+    """The object's value for each attribute of the index."""
     result: Any
-    """What the method of `call=` has returned."""
+    """The result of the method that `call=` names, for this object. `None` without `call=`."""
     cursor: str
-    """With `after=cursor`, the same search continues after this row."""
+    """Pass this as `after=` to the same search, to continue after this row."""
 
 
-# Objects may store rows.
+# Hosted objects may store rows, so pickles must name the class by its stable, public module.
 Row.__module__ = "concoord"
 
 
 class Search(NamedTuple):
-    """A request for one page. Its fields are the keyword arguments of the operation."""
+    """A request for one page of search results.
+
+    The client sends the fields as the keyword arguments of the operation `__concoordfind__`.
+    """
 
     index_name: str
     values: tuple[Any, ...] = ()
-    """A list stands for any of its items."""
+    """The values for the first attributes of the index. A list among them stands for `any_of`."""
     start: Any = None
     stop: Any = None
     reverse: bool = False
@@ -78,18 +87,24 @@ class Search(NamedTuple):
     after: str | None = None
     call: str | None = None
     counts: bool = False
-    """Whether the page is only the number of its rows."""
+    """Whether to return only the number of matching rows, instead of the rows."""
     has_texts: bool = False
-    """Whether the values and bounds are texts that a person has typed, and `args` is JSON."""
+    """Whether the values and bounds are strings from a URL or a command line.
+
+    If so, the worker converts them to the types of the stored keys, and reads `args` as JSON.
+    """
     is_plain: bool = False
-    """Whether the results become plain JSON."""
+    """Whether the worker converts the results to plain JSON data, as the gateway needs them."""
     where: tuple[tuple[str, tuple[Any, ...]], ...] = ()
-    """The names of further indexes, each with values."""
+    """The conditions of `where=`: for each, the name of another index and the values to match."""
     prefix: str | None = None
     offset: int = 0
     args: Sequence[Any] = ()
     is_distinct: bool = False
-    """Whether the page has the values of the next attribute in place of rows."""
+    """Whether to return distinct values instead of rows, as `Session.distinct` does.
+
+    The values belong to the first attribute of the index for which `values` has no value.
+    """
 
     @classmethod
     def of(
@@ -101,7 +116,11 @@ class Search(NamedTuple):
         advises: bool = True,
         **options: Any,
     ) -> Search:
-        """Take the arguments of `find`, and check them. An error may advise an option of 2.3."""
+        """Create a search from the arguments of `find`, and check them.
+
+        With `advises`, error messages may recommend `any_of` or `keep_none`. Cluster versions
+        before 4 lack both, and their messages must stay the same.
+        """
         check_type("index", index, Index | str, "an index, or a name such as 'shop.User.by_email'")
         conditions = tuple(_condition(index, it) for it in where or ())
         name = index.rpartition(".")[2] if isinstance(index, str) else index.name
@@ -110,7 +129,10 @@ class Search(NamedTuple):
         return search
 
     def arguments(self) -> dict[str, Any]:
-        """Return the fields, without the unused ones that release 2.2 lacks."""
+        """Return the keyword arguments to send.
+
+        Fields that release 2.3 added are omitted if unused, so that 2.2 still accepts the search.
+        """
         fields = self._asdict()
         for name in SINCE_2_3:
             if fields[name] == self._field_defaults[name]:
@@ -118,7 +140,7 @@ class Search(NamedTuple):
         return fields
 
     def check(self) -> None:
-        """Raise an error for an argument that no index would take."""
+        """Raise an error if an argument is invalid for any index, such as a negative offset."""
         check_type("reverse", self.reverse, bool, "a bool")
         check_type("after", self.after, str | None, "the cursor of a row")
         check_type("call", self.call, str | None, "the name of a read-only method")
@@ -173,7 +195,7 @@ def _with_lists(
 
 
 def check_none(index: Index, values: tuple[Any, ...], advises: bool) -> None:
-    """Refuse a search for `None` that could find nothing."""
+    """Raise `TypeError` if a search asks for `None`, but the index omits objects with `None`."""
     items = (item for it in values for item in (it if type(it) is list else (it,)))
     if not index.keep_none and any(it is None for it in items):
         advice = ": give it keep_none=True" if advises else ""
@@ -181,14 +203,17 @@ def check_none(index: Index, values: tuple[Any, ...], advises: bool) -> None:
 
 
 def only_name(index: Index, rows: list[Row]) -> str | None:
-    """Return the name of the object that `one` has found, given the first two rows."""
+    """Return the name of the only object in the rows, or `None` if there are no rows.
+
+    `one` reads up to two rows. If it has found a second one, this raises `LookupError`.
+    """
     if len(rows) > 1:
         raise LookupError(f"several objects have these values in {index}: use find")
     return rows[0].name if rows else None
 
 
 def check_limit(limit: object) -> None:
-    """Raise an error unless this is `None` or a count."""
+    """Raise `ValueError` unless `limit` is `None` or a non-negative int."""
     if limit is not None and (not isinstance(limit, int) or limit < 0):
         message = f"limit must be None or a whole number from 0 on, not {limit!r:.80}"
         raise ValueError(message)

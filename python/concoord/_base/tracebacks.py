@@ -18,7 +18,7 @@ ADDRESS = re.compile(r" at 0x[0-9a-f]{6,}")
 """The default `repr` contains an address, which differs between replicas."""
 
 INPUT = re.compile(r", input_value=.{0,200}?(?=, input_type=)")
-"""Pydantic shortens the input in a message, and may leave a part of an address."""
+"""Matches the input that pydantic quotes in an error. It may contain part of an address."""
 
 
 def text(error: BaseException) -> str:
