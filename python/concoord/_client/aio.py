@@ -110,7 +110,7 @@ class Proxy(BaseProxy):
         """Store the addresses of the replicas. The first call connects to them.
 
         `session` is a `Session`, or another proxy of this module whose session this one borrows.
-        Further arguments are those of the object's class, as in `Semaphore(address, value=2)`. The
+        Further arguments go to the object's constructor, as in `Semaphore(address, value=2)`. The
         first call creates the object with them if it does not exist. If it exists with another
         limit, the call raises `LimitError`.
         """
@@ -118,7 +118,7 @@ class Proxy(BaseProxy):
 
     def _use(self, client: Client) -> None:
         self._client = client
-        # The latest watch, unless it is known to have begun.
+        # The task that starts the latest watch. `None` once that watch is known to have begun.
         self._starting_watch: asyncio.Task[int] | None = None
 
     async def _awaited_result(self, sent: Any) -> Any:
@@ -131,10 +131,11 @@ class Proxy(BaseProxy):
         await asyncio.get_running_loop().run_in_executor(None, self._client.close)
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        # Join at once, so that a call without `await` is not lost.
+        # Inside a transaction, add the call now rather than in a coroutine. Otherwise the call
+        # would be lost if the program does not await it.
         if (block := open_block()) is not None:
             if self._starting_watch is not None:
-                block._starting_watches.add(self._starting_watch)  # noqa: SLF001 - of this package
+                block._starting_watches.add(self._starting_watch)  # noqa: SLF001 - private to users, not to this package
             return block.join(class_identity.hosted(self._client), method, args, kwargs)
         if tracing.is_on():
             send = functools.partial(self._send, method, args, kwargs)
@@ -253,7 +254,7 @@ class Holder(BaseHolder, Proxy):
 
     async def _release_held(self, client: Client) -> None:
         method = self._of_caller(client).release_method()
-        # A guard could name another acquisition.
+        # Release without the proxy's guard, whose token may belong to another acquisition.
         await call(
             client.with_parts(None, client.creation) if client.guard else client, method, (), {}
         )

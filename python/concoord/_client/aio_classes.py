@@ -57,7 +57,7 @@ def proxy_for(cls: type) -> Any:
 def _proxy_class(cls: type, _functions: object) -> Any:
     class_identity.defining_name(cls)
     proxy = awaited_class(interface_of(cls), Proxy)
-    proxy._concoord_class = cls  # noqa: SLF001 - of this package
+    proxy._concoord_class = cls  # noqa: SLF001 - private to users, not to this package
     return proxy
 
 

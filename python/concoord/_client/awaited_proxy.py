@@ -1,7 +1,7 @@
-"""The proxies that the `get` of a session for asyncio returns.
+"""The proxies that `get` of an asyncio session returns.
 
-Python awaits neither an assignment nor `len`, `in`, `bool` or `for`. These raise an error that has
-the form to await, such as `await cart.__len__()`.
+Python can't await an assignment, `len`, `in`, `bool` or `for`. On these proxies, such an operation
+raises an error that shows what to write instead, such as `await cart.__len__()`.
 """
 
 from __future__ import annotations
@@ -45,35 +45,38 @@ T_co = TypeVar("T_co", covariant=True)
 _EXPRESSIONS = BINARY | {
     "__getitem__", "__call__", "__neg__", "__pos__", "__abs__", "__invert__", "__round__",
 }  # fmt: skip
-"""The operators whose result Python passes on, so that it can be awaited."""
+"""The operators whose result Python returns unchanged, so that `await cart["tea"]` works."""
 
 _BY_NAME = OPERATORS - {"__repr__", "__format__"}
 
 
 class Attribute:
-    """A name that is no method of the class. `await` it to read it, or call it."""
+    """A lazy attribute of a proxy. `await` it to read its value, or call it if it is callable."""
 
     __slots__ = ("_name", "_proxy")
 
     def __init__(self, proxy: AwaitedProxy[Any], name: str) -> None:
-        """Make no call yet."""
+        """Store the proxy and the name.
+
+        Nothing is sent until the attribute is awaited or called.
+        """
         self._proxy = proxy
         self._name = name
 
     def __await__(self) -> Generator[Any, None, Any]:
-        """Return a copy of the attribute."""
+        """Fetch the attribute from the object, and return a copy of its value."""
         return self._read().__await__()
 
     async def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Call what the attribute contains."""
+        """Fetch the attribute, and call its value with these arguments."""
         return await (await self._read())(*args, **kwargs)
 
     def __bool__(self) -> NoReturn:
-        """Report the missing `await`."""
+        """Raise `TypeError`, because `if proxy.name:` without `await` would always be true."""
         raise TypeError(f"an attribute is read with `await proxy.{self._name}`")
 
     def __repr__(self) -> str:
-        """Report the missing `await`."""
+        """Return a text which shows that the attribute still has to be awaited."""
         return f"<await {self._proxy!r}.{self._name}>"
 
     async def _read(self) -> Any:
@@ -87,7 +90,7 @@ class Attribute:
 
 
 class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
-    """The proxy of an object for asyncio. `await` its calls and its attributes."""
+    """The proxy of an object, for asyncio. `await` its method calls and its attributes."""
 
     __slots__ = ()
 
@@ -97,7 +100,8 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
 
     def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         args, kwargs = sendable(args, kwargs)
-        # Join at once, so that a call without `await` is not lost.
+        # Inside a transaction, add the call now rather than in a coroutine. Otherwise the call
+        # would be lost if the program does not await it.
         if (block := open_block()) is not None:
             class_identity.settle(self)
             return block.join(self._client, method, args, kwargs)
@@ -122,8 +126,11 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
     else:
 
         def __getattribute__(self, name: str) -> Any:
-            """Return a method or an `Attribute`. An operator that is named is a method, too."""
-            cls = type(self)._concoord_class  # noqa: SLF001 - of this class
+            """Return a method of the object, or an `Attribute` for any other public name.
+
+            An operator that is written out, as in `proxy.__len__`, counts as a method.
+            """
+            cls = type(self)._concoord_class  # noqa: SLF001 - a member of this same class
             is_operator = name in _BY_NAME and has_operator(cls, name)
             if name.startswith("_") and not is_operator:
                 return object.__getattribute__(self, name)
@@ -134,7 +141,7 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
             return Attribute(self, name)
 
     async def __aiter__(self: AwaitedProxy[Iterable[R]]) -> AsyncIterator[R]:
-        """Yield the items of the object, as they were at one moment."""
+        """Yield the items of the object. One call fetches them all, so they are consistent."""
         if not has_operator(self._concoord_class, "__iter__"):
             raise TypeError(f"{self._concoord_class.__name__!r} object is not iterable")
         for item in await _call(self, forwarding.method_for(self._concoord_class, "__iter__")):
@@ -142,7 +149,7 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
 
 
 def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
-    """Return the result of `get` for asyncio."""
+    """Create the proxy that `get` of an asyncio session returns."""
     cls = typing.get_origin(cls) or cls
     if usual := usual_proxy(cls, hooks.asyncio_proxy_class):
         return usual(name=forwarding.name_text(name), session=session, **arguments)
@@ -156,7 +163,7 @@ def call(
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> Coroutine[Any, Any, R]:
-    """Call a method in a form that type checkers can check.
+    """Call a method through a proxy, so that type checkers can check its arguments and result.
 
     >>> await concoord.aio.call(cart, Cart.add, "tea")
     """
@@ -165,12 +172,12 @@ def call(
 
 
 def _call(proxy: AwaitedProxy[Any], method: str, /, *args: Any, **kwargs: Any) -> Any:
-    sent = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - of this module
+    sent = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - the class is in this module
     return _converted(sent, functools.partial(forwarding.received, proxy))
 
 
 def _read(proxy: AwaitedProxy[Any], name: str, method: str) -> Any:
-    sent = proxy._concoord_send(method, (), {})  # noqa: SLF001 - of this module
+    sent = proxy._concoord_send(method, (), {})  # noqa: SLF001 - the class is in this module
     return _converted(sent, functools.partial(forwarding.received_attribute, proxy, name, _call))
 
 
@@ -194,7 +201,7 @@ def _proxy_class(cls: type) -> Any:
 
 def _operator(name: str) -> Callable[..., Any]:
     def forward(proxy: AwaitedProxy[Any], /, *args: Any, **kwargs: Any) -> Any:
-        cls = proxy._concoord_class  # noqa: SLF001 - of this module
+        cls = proxy._concoord_class  # noqa: SLF001 - the class is in this module
         joins = name in ("__setitem__", "__delitem__") and open_block() is not None
         if name in _EXPRESSIONS or joins:
             return _call(proxy, forwarding.method_for(cls, name), *args, **kwargs)

@@ -1,4 +1,4 @@
-"""Calls that give something back, and are repeated until the cluster has run them."""
+"""Calls that return a lock or a piece of work to the cluster, and are repeated until they run."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ def send_in_background(client: Client, method: str, *args: Any) -> Future[Any]:
     Without the repetition, a session that survives an outage would hold its work for ever. Return
     the future of the first attempt.
     """
-    # A token may lack the right for good. One that has expired can't keep its session for long.
+    # Stop repeating a denied call after the timeout, since the token may never get the right. If
+    # the token has expired instead, its session ends soon anyway.
     denied_until = time.monotonic() + client.timeout
 
     def repeat(future: Future[Any]) -> None:

@@ -85,7 +85,11 @@ class BaseHolder(BaseProxy):
     if not TYPE_CHECKING:  # type checkers would accept any attribute
 
         def __getattr__(self, name: str) -> Any:
-            """Return the client of a closed borrower. It is open for callers that must release."""
+            """Return the client after a proxy with a borrowed session was closed.
+
+            A caller that still has to release the lock gets the open client. Others get a closed
+            one.
+            """
             if name == "_call":
                 return self._client.call
             if name != "_client":
@@ -111,7 +115,7 @@ def _lost_callback(holder: weakref.ref[BaseHolder]) -> Callable[[], None]:
 
     def call() -> None:
         proxy = holder()
-        if proxy is not None and proxy._on_lost is not None:  # noqa: SLF001 - of this module
-            proxy._on_lost()  # noqa: SLF001 - as above
+        if proxy is not None and proxy._on_lost is not None:  # noqa: SLF001 - the class is in this module
+            proxy._on_lost()  # noqa: SLF001 - private to users, not to this package
 
     return call

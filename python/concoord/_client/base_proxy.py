@@ -78,7 +78,7 @@ class BaseProxy(Subscriptable):
         self._use(client)
 
     async def _return_session(self) -> None:
-        """Close a borrower. Subclasses also give up what it holds."""
+        """Close a proxy that borrows its session. Subclasses also release what the proxy holds."""
         self._use(closed_client(type(self), self._client))
 
     def _use(self, client: Client) -> None:
@@ -96,7 +96,7 @@ class BaseProxy(Subscriptable):
 
     def _guarded_copy(self, holder: Client, token: int) -> Self:
         guarded = type(self).__new__(type(self))
-        guarded._borrow_session(self._client.guarded(holder, token))  # noqa: SLF001 - of this class
+        guarded._borrow_session(self._client.guarded(holder, token))  # noqa: SLF001 - a member of this same class
         return guarded
 
     async def _remote_text(self) -> Any:

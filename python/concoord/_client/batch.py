@@ -58,13 +58,14 @@ class Batch:
         """Send the calls, and wait for their results. Drop the calls if the block raised."""
         batching = _batching(self._proxy)
         if self._outer is None:
-            # Closing a borrower replaces its `Batching`.
+            # The entry may be gone: closing a proxy with a borrowed session replaces its
+            # `Batching`.
             batching.batches.pop(threading.get_ident(), None)
         else:
             batching.batches[threading.get_ident()] = self._outer
         if kind is not None or not self._calls:
             return
-        with self._proxy._client.send(self._calls) as sent:  # noqa: SLF001 - of this package
+        with self._proxy._client.send(self._calls) as sent:  # noqa: SLF001 - private to users, not to this package
             ended = wait_for(sent)
             self.results = [value for _, value in ended]
         first = next((value for is_raised, value in ended if is_raised), None)
@@ -81,7 +82,7 @@ class Batching:
     """The `_call` of a proxy that has been used in batches."""
 
     def __init__(self, call: Any) -> None:
-        """Pass calls on to `call`, except those of threads in a batch."""
+        """Forward each call to `call`, unless the calling thread is collecting a batch."""
         self._call = call
         self.batches: dict[int, Batch] = {}
 
@@ -95,14 +96,14 @@ class Batching:
 
 def refuse_in_batch(proxy: Batched, what: str) -> None:
     """Raise an error while this thread collects the calls of a proxy."""
-    call = proxy._call  # noqa: SLF001 - of this package
+    call = proxy._call  # noqa: SLF001 - private to users, not to this package
     if isinstance(call, Batching) and threading.get_ident() in call.batches:
         raise TransactionError(f"{what} needs its result at once, and can't be used in a batch")
 
 
 def _batching(proxy: Batched) -> Batching:
     with _lock:
-        if not isinstance(proxy._call, Batching):  # noqa: SLF001 - of this package
-            proxy._call = Batching(proxy._call)  # noqa: SLF001 - as above
-        batching: Batching = proxy._call  # noqa: SLF001 - as above
+        if not isinstance(proxy._call, Batching):  # noqa: SLF001 - private to users, not to this package
+            proxy._call = Batching(proxy._call)  # noqa: SLF001 - private to users, not to this package
+        batching: Batching = proxy._call  # noqa: SLF001 - private to users, not to this package
         return batching

@@ -1,4 +1,4 @@
-"""Lets a proxy for threads run the coroutines that it shares with one for asyncio."""
+"""Lets a blocking proxy run the coroutines that it shares with the asyncio proxy."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Finds the name under which a cluster hosts a class that has several.
+"""Finds the name under which a cluster hosts a class that can be imported by several names.
 
-`sortedcontainers.SortedList` is defined as `sortedcontainers.sortedlist.SortedList`, and a cluster
-stores the name that its operator has typed. Only for such a class, a session asks for the names of
-the hosted classes before its first call.
+For example, `sortedcontainers.SortedList` is defined as `sortedcontainers.sortedlist.SortedList`.
+The *defining name* is the second form, but a cluster stores whichever name its operator typed. So
+before the first call to such a class, a session asks the cluster for the names of its hosted
+classes. Classes with a single name need no such request.
 """
 
 from __future__ import annotations
@@ -22,48 +23,52 @@ INTERFACES = "__concoordinterfaces__"
 KNOWN_MAX = 1000
 
 _exported: dict[str, list[str]] = {}
-"""The other names for each defining name."""
+"""Maps the defining name of a class to the other names under which modules export it."""
 
 _known: dict[tuple[str, int | None, str], str] = {}
-"""The hosted name, by the address, the session and the defining name."""
+"""Caches the cluster's name for a class, keyed by address, session number and defining name."""
 
 
 @functools.lru_cache(maxsize=1024)
 def defining_name(cls: type) -> str:
-    """Return the dotted name of a class, and note those under which it is exported."""
+    """Return the dotted name under which a class is defined, and record its other names."""
     own = f"{module_name(cls)}.{cls.__qualname__}"
     others = []
     for name, module in list(sys.modules.items()):
-        # Not `getattr`, which may import a lazy module.
+        # Read the module's `__dict__` directly, because `getattr` could load a lazy module.
         names = _namespace(module)
         if name != cls.__module__ and names.get(cls.__name__) is cls:
             is_listed = cls.__name__ in names.get("__all__", ())
             if is_listed or cls.__module__.startswith(f"{name}."):
                 others.append(f"{name}.{cls.__name__}")
-    # ConCoord's own classes are hosted under one name.
+    # ConCoord's own classes are always hosted under their defining name.
     if others and not own.startswith("concoord."):
         _exported[own] = others
     return own
 
 
 def is_ambiguous(class_name: str) -> bool:
-    """Return whether a cluster may host this class under another name."""
+    """Return whether a class has other names, so that the cluster may know it by one of them."""
     return class_name in _exported
 
 
 def lazy_client(bootstrap: str, timeout_seconds: float, proxy: Any, name: str) -> Client:
-    """As `Client.lazy`. A replica refuses the connection if that names a class which it lacks."""
-    if is_ambiguous(proxy._class):  # noqa: SLF001 - of this package
+    """Create a client that connects at its first call, as `Client.lazy` does.
+
+    If the class has several names, the client names no class when it connects. A replica would
+    refuse the connection for a class name that it does not know.
+    """
+    if is_ambiguous(proxy._class):  # noqa: SLF001 - private to users, not to this package
         return Client.lazy(bootstrap, timeout_seconds, _NoClass, name).object(proxy, name)
     return Client.lazy(bootstrap, timeout_seconds, proxy, name)
 
 
 def connected_client(bootstrap: str, timeout_seconds: float, proxy: Any, name: str) -> Client:
-    """As `Client`, also if the cluster has another name for the class."""
+    """Create a connected client. If the class is refused, try the other names of the class."""
     try:
         return Client(bootstrap, timeout_seconds, proxy, name)
     except RefusedError:
-        own = proxy._class  # noqa: SLF001 - of this package
+        own = proxy._class  # noqa: SLF001 - private to users, not to this package
         if is_ambiguous(own):
             client = hosted(lazy_client(bootstrap, timeout_seconds, proxy, name))
             if client.class_name != own:
@@ -72,19 +77,22 @@ def connected_client(bootstrap: str, timeout_seconds: float, proxy: Any, name: s
 
 
 def settle(proxy: Any) -> None:
-    """Make a proxy for threads name its class as the cluster does."""
-    client = hosted(proxy._client)  # noqa: SLF001 - of this package
-    if client is not proxy._client:  # noqa: SLF001 - as above
-        proxy._use(client)  # noqa: SLF001 - as above
+    """Switch a blocking proxy to the name by which the cluster knows its class. This may block."""
+    client = hosted(proxy._client)  # noqa: SLF001 - private to users, not to this package
+    if client is not proxy._client:  # noqa: SLF001 - private to users, not to this package
+        proxy._use(client)  # noqa: SLF001 - private to users, not to this package
 
 
 def hosted(client: Client) -> Client:
-    """Return a client that names its class as the cluster does. This may block."""
+    """Return a client that uses the cluster's name for its class.
+
+    This may block while it asks the cluster for that name.
+    """
     return finish(resolved(client, is_awaited=False)) if is_ambiguous(client.class_name) else client
 
 
 async def resolved(client: Client, *, is_awaited: bool) -> Client:
-    """As `hosted`, for threads or asyncio."""
+    """Do the work of `hosted` as a coroutine, which suspends only if `is_awaited` is set."""
     own = client.class_name
     if not is_ambiguous(own):
         return client
@@ -119,7 +127,8 @@ def _key(client: Client) -> tuple[str, int | None, str]:
 async def _interfaces(client: Client, is_awaited: bool) -> Any:
     with outside_of_block():
         if is_awaited:
-            from concoord._client.loop_calls import call  # it imports asyncio
+            # Imported late, because it imports asyncio.
+            from concoord._client.loop_calls import call
 
             return await call(client, INTERFACES, (), {})
         return client.call(INTERFACES)

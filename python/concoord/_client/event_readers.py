@@ -24,14 +24,14 @@ OF_CLASS = {"all": True}
 """The keyword arguments of a poll for all objects of a class."""
 
 POSITION_END = 1 << 53
-"""All positions are less."""
+"""Every position of an event is less than this number."""
 
 Page = tuple[int, list[Any], bool]
 
 
 class _EventFields(NamedTuple):
     position: int
-    """The position is equal on all replicas, and greater than those of earlier events."""
+    """The position is the same on all replicas, and grows with each later event."""
     value: Any
     """What the method has emitted, or the change of a built-in object."""
 
@@ -44,7 +44,7 @@ class Event(_EventFields):
 
 
 class _Reader:
-    """The state of a reader, without its waiting."""
+    """The state that the blocking reader and the asyncio reader share."""
 
     __slots__ = ("_client", "_cursor", "_is_closed", "_keys", "_page", "_position")
 
@@ -75,7 +75,7 @@ class _Reader:
         return self._position, math.ceil(wait * 1000)
 
     def _add(self, poll: tuple[int | None, int], page: Page) -> bool:
-        """Take the answer to a poll. Return whether it has waited for all of its time in vain."""
+        """Store the answer to a poll. Return whether the poll has timed out without events."""
         cursor, items, has_more = page
         # Another thread or task may have read the same page meanwhile.
         if self._page or poll[0] != self._position:
@@ -95,7 +95,8 @@ class _Reader:
             event = Event(position, decode_event(encoded))
             event.name = name
         except Exception:
-            # It would fail again. After a `KeyboardInterrupt`, the event stays.
+            # Skip an event that can't be decoded, since it would fail again. After a
+            # `KeyboardInterrupt`, which is not caught here, the event stays.
             self._skip()
             raise
         self._skip()

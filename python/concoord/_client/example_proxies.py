@@ -1,4 +1,4 @@
-"""What the proxies of the examples in `concoord.object` have beyond those of other classes."""
+"""Extra operators for the proxies of the example classes in `concoord.object`."""
 
 from __future__ import annotations
 

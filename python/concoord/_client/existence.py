@@ -34,7 +34,7 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     """
     refuse_in_block("concoord.exists")
     if isinstance(proxy, InProcess):
-        return proxy._concoord_exists()  # noqa: SLF001 - of this package
+        return proxy._concoord_exists()  # noqa: SLF001 - private to users, not to this package
     from concoord._client import remote_existence
 
     return remote_existence.exists(proxy)
@@ -52,7 +52,7 @@ def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
     """
     block = open_block()
     if isinstance(proxy, InProcess):
-        result = proxy._concoord_create(args, kwargs)  # noqa: SLF001 - of this package
+        result = proxy._concoord_create(args, kwargs)  # noqa: SLF001 - private to users, not to this package
         return result is not False if block is None else block.keep_last_result()
     from concoord._client import remote_existence
 
@@ -75,7 +75,7 @@ def remove(proxy: object, *, erase: bool = False) -> bool | Coroutine[Any, Any, 
     if erase:
         refuse_in_block("concoord.remove(erase=True)")
     if isinstance(proxy, InProcess):
-        return proxy._concoord_erase() if erase else proxy._concoord_remove()  # noqa: SLF001 - of this package
+        return proxy._concoord_erase() if erase else proxy._concoord_remove()  # noqa: SLF001 - private to users, not to this package
     from concoord._client import remote_existence
 
     return cast("bool | Coroutine[Any, Any, bool]", remote_existence.remove(proxy, erase=erase))

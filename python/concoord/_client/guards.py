@@ -1,4 +1,4 @@
-"""Guards the calls of any proxy by a fencing token."""
+"""`concoord.guarded_by`, which makes the calls of any proxy depend on a valid fencing token."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ T = TypeVar("T")
 
 
 def guarded_by(proxy: T, holder: object, token: int | None = None) -> T:
-    """Return a proxy of the same object whose calls run only while `holder` stays held.
+    """Return a proxy of the same object whose calls run only while the lock `holder` is held.
 
-    This is `Proxy.guarded_by` for all proxies, also those of `Session.get`, which have no methods
-    of their own.
+    This does what `Proxy.guarded_by` does, but for all kinds of proxies. The proxies of
+    `Session.get` need this function, because they have no methods besides the object's methods.
     """
     given: Any = proxy
     if isinstance(proxy, InProcess):
-        return cast("T", given._guarded_by(holder, token))  # noqa: SLF001 - of this package
+        return cast("T", given._guarded_by(holder, token))  # noqa: SLF001 - private to users, not to this package
     check_token(token)
     client, _ = proxy_parts(proxy)
     holding, _ = proxy_parts(holder)
@@ -30,4 +30,4 @@ def guarded_by(proxy: T, holder: object, token: int | None = None) -> T:
         token = cast("Any", holder).token
     if isinstance(proxy, BaseObjectProxy):
         return cast("T", type(given)(client.guarded(holding, token)))
-    return cast("T", given._guarded_copy(holding, token))  # noqa: SLF001 - of this package
+    return cast("T", given._guarded_copy(holding, token))  # noqa: SLF001 - private to users, not to this package

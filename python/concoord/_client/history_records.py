@@ -247,7 +247,8 @@ def _milliseconds(name: str, when: object) -> int | None:
     except (TypeError, ValueError) as error:
         message = f"{name} must be a datetime, or an age such as '1h30m', not {when!r:.60}"
         raise type(error)(message) from None
-    # A result of `time.time()` would be an age of decades, and select the wrong records.
+    # Catch a timestamp such as `time.time()`. As an age it would mean decades, and silently select
+    # the wrong records.
     if not isinstance(when, timedelta) and not abs(age) < AGE_SECONDS_MAX:
         message = f"{name}={when!r} is too large for an age: give a point in time as a datetime"
         raise ValueError(message)

@@ -1,7 +1,8 @@
-"""Iterates over the proxies of `proxy_for`, `connect` and `concoord object`.
+"""Implements `for` loops over the proxies of `proxy_for`, `connect` and `concoord object`.
 
-These have `__getitem__`, so Python would ask for the items 0, 1, 2 and so on. That needs neither
-release 2.3 nor the right to attributes, and so stays where the class's own iteration is refused.
+A loop first asks the replicas to run the object's own `__iter__`. That needs release 2.3, and a
+token that may read attributes. If the replicas refuse, the loop falls back on `proxy[0]`,
+`proxy[1]` and so on, as Python does for any class that has only `__getitem__`.
 """
 
 from __future__ import annotations
@@ -19,13 +20,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 EQUAL_ITEMS_MAX = 1000
-"""So many equal items in a row, beyond any length, show that `__getitem__` has a default."""
+"""A loop by index gives up after this many equal items in a row, unless `len` promises more.
+
+Such a run suggests that `__getitem__` returns a default for every key, so the loop would never end.
+"""
 
 
 def iterate(proxy: Any) -> Iterator[Any]:
-    """Stand for `__iter__`."""
+    """Return an iterator over the items of a proxy's object. This is the proxy's `__iter__`."""
     refuse_in_block("a loop over a proxy")
-    cls = proxy._concoord_class  # noqa: SLF001 - of this package
+    cls = proxy._concoord_class  # noqa: SLF001 - private to users, not to this package
     if cls is not None and declared(cls, "__iter__") is None:
         raise TypeError(f"{cls.__name__!r} object is not iterable")
     if cls is not None and issubclass(cls, collections.abc.Sequence):

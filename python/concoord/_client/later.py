@@ -98,7 +98,7 @@ class FutureProxy(Proxy):
         self._unfinished: set[Future[Any]] = set()
 
     async def _return_session(self) -> None:
-        # Keep the futures: those of calls that were not sent must get `ClosedError`.
+        # Keep the futures, because the futures of unsent calls must still get `ClosedError`.
         self._client = closed_client(type(self), self._client)
 
     def _remember(self, future: Future[Any]) -> None:

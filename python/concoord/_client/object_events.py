@@ -48,4 +48,4 @@ def events(
             raise TypeError(message)
         keys = {"prefix": prefix}
     reader = Events if isinstance(proxy, BLOCKING) else AsyncEvents
-    return reader(client, after, keys)._start()  # noqa: SLF001 - of this package
+    return reader(client, after, keys)._start()  # noqa: SLF001 - private to users, not to this package

@@ -110,7 +110,8 @@ class ObjectNames:
         try:
             yield
         except RefusedError as error:
-            # A model may be a hosted class, but that is rarely meant.
+            # The class is a pydantic model. A model can be hosted, but the user more likely meant
+            # the hosted class that stores it.
             if not self._is_model or f"has no class {self._class}" not in str(error):
                 raise
             message = (
@@ -137,7 +138,7 @@ class ObjectNames:
 
 
 def class_client(client: Client, cls: object) -> Client:
-    """Return a client for operations on a class. The cluster refuses them if it lacks the class."""
+    """Return a client for operations on a whole class, which the cluster must host."""
     return client.object(_proxy_class(_dotted_name(cls)), "")
 
 
@@ -155,12 +156,12 @@ def _dotted_name(cls: object) -> str:
 
 @functools.lru_cache
 def _proxy_class(class_name: str) -> type:
-    """Return as much of a proxy class as `Client` needs."""
+    """Return a minimal proxy class. It has only the class name, which `Client` reads."""
     return type(class_name.rpartition(".")[2], (), {"_class": class_name})
 
 
 def _before(text: str) -> str:
-    """Return a text just before this one: only names with U+10FFFF lie between them."""
+    """Return a string that sorts just before `text`. Only names with U+10FFFF lie between."""
     # Surrogates can't be sent.
     previous = 0xD7FF if text[-1] == "\ue000" else ord(text[-1]) - 1
     return text[:-1] if previous < 0 else text[:-1] + chr(previous) + chr(sys.maxunicode)

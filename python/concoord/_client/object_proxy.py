@@ -1,4 +1,7 @@
-"""The proxies that `Session.get` returns. All their public names are those of the object."""
+"""The proxies that `Session.get` returns.
+
+They have no public members of their own, so every public name refers to the hosted object.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ P = TypeVar("P", bound="BaseObjectProxy")
 
 
 class BaseObjectProxy(Forwarding):
-    """What the proxies for threads and for asyncio share. Nothing here makes a call."""
+    """The base class of the blocking proxy and the asyncio proxy. Its methods send no calls."""
 
     __slots__ = ("__weakref__", "_call", "_client")
 
@@ -36,17 +39,17 @@ class BaseObjectProxy(Forwarding):
     _call: Any
 
     def __init_subclass__(cls) -> None:
-        """Name the class for `Client`."""
+        """Store the dotted name of the hosted class in `_class`, where the Rust client reads it."""
         if "_concoord_class" in vars(cls):
             cls._class = class_identity.defining_name(cls._concoord_class)
 
     def __init__(self, client: Client) -> None:
-        """Call the object through this client."""
+        """Create a proxy that sends its calls through this client."""
         self._use(client)
 
     @classmethod
     def _for_class(cls, hosted: type) -> type[Self]:
-        """Return the subclass for the objects of a class."""
+        """Return the proxy class for a hosted class: a subclass that has that class's operators."""
         proxy: type[Self] = forwarding.with_operators(typing.cast("type", cls), hosted)
         return proxy
 
@@ -54,39 +57,39 @@ class BaseObjectProxy(Forwarding):
         object.__setattr__(self, "_client", client)
 
     def __setattr__(self, name: str, value: object) -> None:
-        """Refuse the assignment. A batch replaces `_call`."""
+        """Refuse to assign an attribute. Only `_call` may be set, since a batch replaces it."""
         if name != "_call":
             forwarding.refuse_assignment(self, name)
         object.__setattr__(self, name, value)
 
     def __delattr__(self, name: str) -> None:
-        """Refuse the deletion."""
+        """Refuse to delete an attribute: only the object's own methods may change it."""
         forwarding.refuse_assignment(self, name)
 
     def __dir__(self) -> list[str]:
-        """Return the public names of the class."""
+        """Return the public names of the hosted class."""
         return [it for it in dir(self._concoord_class) if not it.startswith("_")]
 
     def __eq__(self, other: object) -> bool:
-        """Return whether both have the same class and name."""
+        """Return whether both proxies refer to the same class and the same object name."""
         if not isinstance(other, BaseObjectProxy):
             return NotImplemented
         return (self._class, self._client.name) == (other._class, other._client.name)
 
     def __hash__(self) -> int:
-        """Hash the class and the name."""
+        """Hash the names of the class and the object."""
         return hash((self._class, self._client.name))
 
     def __repr__(self) -> str:
-        """Return the class and the name."""
+        """Return the names of the class and the object, without a call."""
         return f"<{self._concoord_class.__qualname__} {self._client.name!r}>"
 
     def __copy__(self) -> Self:
-        """Return the proxy, which has no state."""
+        """Return the proxy itself. It holds none of the object's state, so it needs no copy."""
         return self
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the proxy without its connection. The copy connects for itself."""
+        """Pickle the proxy without its connection. The unpickled proxy opens its own."""
         client = self._client
         address = client.bootstrap, client.timeout, client.name
         base = type(self).__base__
@@ -94,7 +97,7 @@ class BaseObjectProxy(Forwarding):
 
 
 class ObjectProxy(BaseObjectProxy):
-    """The proxy for threads."""
+    """The blocking proxy: each call waits for its reply. `AwaitedProxy` is for asyncio."""
 
     __slots__ = ()
 
@@ -119,7 +122,7 @@ class ObjectProxy(BaseObjectProxy):
 
 
 def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
-    """Return the result of `Session.get`."""
+    """Create the proxy that `Session.get` returns."""
     cls = typing.get_origin(cls) or cls
     if usual := usual_proxy(cls, hooks.proxy_class):
         return usual(name=forwarding.name_text(name), session=session, **arguments)
@@ -130,33 +133,43 @@ def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
 
 
 def usual_proxy(cls: Any, proxy_class: Callable[[str], Any]) -> Any:
-    """Return the proxy class of a built-in or ready-made class, and else `None`."""
+    """Return the dedicated proxy class for `cls`, or `None` if it needs an `ObjectProxy`.
+
+    Built-in and ready-made classes, such as `Lock` and `Jobs`, have dedicated proxy classes.
+    """
     check_type("cls", cls, type, "a class")
     is_own = cls.__module__.startswith(("concoord.object.", "concoord.proxy", "concoord.aio"))
     built_in = (it.rpartition(".")[2] for it in BUILTIN_CLASSES)
     if is_own and cls.__name__ in {*READY_MADE, *built_in}:
         return proxy_class(cls.__name__)
-    # A class that `proxy_for` or `concoord object` has made.
+    # `cls` may be a proxy class already, made by `proxy_for` or `concoord object`.
     return cls if hasattr(cls, "_open_client") else None
 
 
 def new_proxy(proxy: type[P], session: Any, name: Any, arguments: dict[str, Any]) -> P:
-    """Return a proxy in a session. With arguments, its first call creates the object."""
+    """Create a proxy that uses the client of `session`.
+
+    If there are constructor `arguments`, the first call of the proxy creates the object with them.
+    """
     name = forwarding.name_text(name)
     check_type("name", name, str, "a str, an int or a UUID")
-    client: Client = session._client.object(proxy, name)  # noqa: SLF001 - of this package
-    if arguments and is_declared_explicit(proxy._concoord_class):  # noqa: SLF001 - of this module
+    client: Client = session._client.object(proxy, name)  # noqa: SLF001 - private to users, not to this package
+    if arguments and is_declared_explicit(proxy._concoord_class):  # noqa: SLF001 - the class is in this module
         raise TypeError(f"objects of {client.class_name} need concoord.create(proxy, ...)")
     return proxy(client.created_with(arguments) if arguments else client)
 
 
 def sendable(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
-    """Replace the arguments that are iterators by their items."""
+    """Replace each argument that is an iterator by its items, since an iterator can't be sent."""
     return tuple(map(as_argument, args)), {name: as_argument(it) for name, it in kwargs.items()}
 
 
 def explained(error: NoSuchMethodError, cls: type, method: str) -> NoSuchMethodError:
-    """Return the error for a facet that the replicas have refused."""
+    """Return a clearer error if the replicas have refused an attribute or an operator.
+
+    The name of such a call (a *facet*) contains a colon, as in `_stored:total`. Any other error is
+    returned unchanged.
+    """
     if ":" not in method or method not in str(error):
         return error
     return NoSuchMethodError(
@@ -167,6 +180,6 @@ def explained(error: NoSuchMethodError, cls: type, method: str) -> NoSuchMethodE
 
 def _copied(base: Any, cls: type, address: tuple[Any, ...], guard: Any, creation: Any) -> Any:
     bootstrap, timeout, name = address
-    proxy = base._for_class(cls)  # noqa: SLF001 - of this module
+    proxy = base._for_class(cls)  # noqa: SLF001 - the class is in this module
     client = class_identity.lazy_client(bootstrap, timeout, proxy, name)
     return proxy(client.with_parts(guard, creation))

@@ -1,4 +1,4 @@
-"""`concoord.open`: a session with a folder, or with the replicas at some addresses."""
+"""`concoord.open`, which returns a session with a local data folder or with a cluster."""
 
 from __future__ import annotations
 
@@ -37,24 +37,28 @@ def open(  # noqa: A001 - as in `gzip` and `shelve`
 
     >>> db = concoord.open("./data", shop)  # in production: "host1,host2,host3"
 
-    A folder is a `Path`, or text that begins with `.`, `/` or `~`. It is created if necessary, and
-    hosts these classes, those of these modules, and the ready-made ones. Programs that open the
-    same folder share one replica, which ends after the last of them. If no other program has the
-    folder open, changed code is installed, as by `concoord upgrade`.
+    `place` is a folder if it is a `Path`, or a string that begins with `.`, `/` or `~`. The folder
+    is created if necessary. It hosts the given classes, the classes of the given modules, and the
+    ready-made classes. Programs that open the same folder share one replica, which exits after the
+    last program has closed the folder. If no other program has the folder open, changed code is
+    installed, as by `concoord upgrade`.
 
-    With addresses, no code is installed, and the first call connects.
+    If `place` has addresses, no code is installed, and the session connects at its first call.
 
-    `timeout` limits each call. The default is 60 seconds. For a folder, a program at a terminal has
-    no limit, since a call may wait at a breakpoint.
+    `timeout` limits each call. The default is 60 seconds. If a program opens a folder and runs in a
+    terminal, the default is no limit, since a call may wait at a breakpoint.
     """
-    return Session._of(_client(place, classes, timeout))  # noqa: SLF001 - of this package
+    return Session._of(_client(place, classes, timeout))  # noqa: SLF001 - private to users, not to this package
 
 
 def open_for_asyncio(
     place: str | os.PathLike[str], /, *classes: type | ModuleType, timeout: Duration | None = None
 ) -> AsyncSession:
-    """Return a session for asyncio, as `concoord.open` does. It blocks while a folder opens."""
-    return AsyncSession._of(_client(place, classes, timeout))  # noqa: SLF001 - of this package
+    """Do what `concoord.open` does, but return a session for asyncio.
+
+    This is no coroutine: it blocks the event loop until a folder is open.
+    """
+    return AsyncSession._of(_client(place, classes, timeout))  # noqa: SLF001 - private to users, not to this package
 
 
 def _client(
@@ -99,7 +103,10 @@ def _refuse_in_hosted_code(folder: str) -> None:
 
 
 def _hosted_name(cls: type) -> str:
-    """Return the name by which the replica imports a class. A proxy class stands for its object."""
+    """Return the dotted name by which the replica imports a class.
+
+    For a proxy class, return the name of the class that the proxy calls.
+    """
     if issubclass(cls, BaseProxy):
         return cls._class
     if cls.__module__ == "__main__" and not _is_main_a_file():
@@ -114,7 +121,7 @@ def _hosted_name(cls: type) -> str:
 
 def _is_main_a_file() -> bool:
     file = getattr(sys.modules["__main__"], "__file__", None) or ""
-    # From Python 3.13 on, the prompt itself is such a file.
+    # From Python 3.13 on, the interactive prompt has a `__file__`, too: `_pyrepl/__main__.py`.
     return file.endswith(".py") and Path(file).parent.name != "_pyrepl"
 
 

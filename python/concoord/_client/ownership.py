@@ -48,8 +48,12 @@ def held_token(client: Client) -> int:
 
 
 def earlier_token(client: Client) -> int:
-    """Return what `held_token` does, for a new borrower. Closing it releases only later tokens."""
-    # `token` would use up the report of a loss, which is for the proxy that acquired.
+    """Return the token that the caller already holds when a borrowing proxy is created, or 0.
+
+    Closing that proxy releases only the acquisitions with later tokens.
+    """
+    # A lost lock is reported only once, and the proxy that acquired it must get that report. So
+    # don't call `token` after a loss.
     return 0 if client.lost else held_token(client)
 
 

@@ -30,7 +30,7 @@ def pages(proxy: Any, arguments: tuple[str, ...]) -> Iterator[Any]:
     """Yield all items. Read each page when it is needed."""
     after: int | None = 0
     while after is not None:
-        after, page = proxy._call("page", after, *arguments)  # noqa: SLF001 - of this package
+        after, page = proxy._call("page", after, *arguments)  # noqa: SLF001 - private to users, not to this package
         yield from page
 
 
@@ -38,7 +38,7 @@ async def awaited_pages(proxy: Any, arguments: tuple[str, ...]) -> AsyncIterator
     """Yield all items, as `pages` does, for asyncio."""
     after: int | None = 0
     while after is not None:
-        after, page = await proxy._call("page", after, *arguments)  # noqa: SLF001 - of this package
+        after, page = await proxy._call("page", after, *arguments)  # noqa: SLF001 - private to users, not to this package
         for item in page:
             yield item
 
@@ -74,5 +74,5 @@ def _awaited_paged(whole: Any, arguments: tuple[str, ...]) -> Any:
         except ResultTooLargeError:
             return [item async for item in awaited_pages(self, arguments)]
 
-    # In a transaction, the call must not wait for an `await`.
+    # Inside a transaction, add the call at once, since the program need not await it there.
     return functools.wraps(whole)(lambda self: whole(self) if open_block() else read(self))

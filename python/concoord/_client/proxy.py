@@ -78,7 +78,7 @@ class Proxy(BaseProxy):
     __slots__ = ("_call",)
 
     def __init_subclass__(cls, **arguments: Any) -> None:
-        """Keep Python from iterating by indexes where that is wrong."""
+        """Add an `__iter__`, so that loops use the object's own order instead of indexes."""
         super().__init_subclass__(**arguments)
         if hasattr(cls, "__getitem__") and not hasattr(cls, "__iter__"):
             setattr(cls, "__iter__", iteration.iterate)  # noqa: B010 - hidden from type checkers
@@ -105,7 +105,7 @@ class Proxy(BaseProxy):
         borrows the session of another proxy or a `Session`. The locks of both are then lost
         together.
 
-        Further arguments are those of the object's class, as in `Semaphore(bootstrap, name="jobs",
+        Further arguments go to the object's constructor, as in `Semaphore(bootstrap, name="jobs",
         value=2)`. They create the object if it does not exist. If it exists with another limit,
         this raises `LimitError`.
         """
@@ -259,7 +259,7 @@ def lost_by_removal(client: Client, class_name: str, error: ObjectRemovedError) 
     """Return why a watch has ended. An attempt to remove its object ends it, too."""
     with contextlib.suppress(ConcoordError), outside_of_block():
         class_name = class_name or client.default_class()
-        if list(ObjectNames._exact(client, class_name, client.name)):  # noqa: SLF001 - of this package
+        if list(ObjectNames._exact(client, class_name, client.name)):  # noqa: SLF001 - private to users, not to this package
             return WatchEndedError("a removal has ended the watch, but the object exists")
     return error
 
@@ -316,13 +316,13 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
 def _proxy_class(cls: type, module: str, _functions: object) -> Any:
     class_identity.defining_name(cls)
     proxy = class_from(interface_of(cls), Proxy, module)
-    proxy._concoord_class = cls  # noqa: SLF001 - of this package
+    proxy._concoord_class = cls  # noqa: SLF001 - private to users, not to this package
     with_truth(proxy, cls)
     return proxy
 
 
 def functions_of(cls: type) -> tuple[object, ...]:
-    """Return what tells whether a class was changed since its proxy class was created."""
+    """Return the methods of a class, as a cache key that changes whenever one is replaced."""
     items = (item for base in cls.__mro__[:-1] for item in vars(base).items())
     return tuple(item for item in items if type(item[1]) in (FunctionType, staticmethod))
 

@@ -36,7 +36,7 @@ async def _awaited_exists(client: Client, class_name: str) -> bool:
 
 
 def _search(client: Client, class_name: str) -> ObjectNames:
-    return ObjectNames._exact(client, class_name, client.name)  # noqa: SLF001 - of this package
+    return ObjectNames._exact(client, class_name, client.name)  # noqa: SLF001 - private to users, not to this package
 
 
 def create(proxy: object, args: Any, kwargs: Any) -> Any:
@@ -69,7 +69,8 @@ def remove(proxy: object, *, erase: bool) -> Any:
     client, _ = proxy_parts(proxy)
     if isinstance(proxy, BLOCKING):
         return client.call(operation)
-    # Join a transaction at once, so that a removal without `await` is not lost.
+    # Inside a transaction, add the removal now rather than in a coroutine. Otherwise it would be
+    # lost if the program does not await it.
     if (block := open_block()) is not None:
         return block.join(class_identity.hosted(client), REMOVE, (), {})
     return _awaited(client, operation, (), {})
@@ -78,7 +79,7 @@ def remove(proxy: object, *, erase: bool) -> Any:
 def proxy_parts(proxy: object) -> tuple[Client, str]:
     """Return the client of a proxy, and its class. That is empty for the default class."""
     if isinstance(proxy, BLOCKING):
-        client = class_identity.hosted(proxy._client)  # noqa: SLF001 - of this package
+        client = class_identity.hosted(proxy._client)  # noqa: SLF001 - private to users, not to this package
         return client, client.class_name
     if not isinstance(proxy, BaseObjectProxy):
         from concoord._client import aio  # it imports asyncio
@@ -86,4 +87,4 @@ def proxy_parts(proxy: object) -> tuple[Client, str]:
         if not isinstance(proxy, aio.Proxy):
             message = f"expected a proxy, not {type(proxy).__name__}"
             raise TypeError(message)
-    return proxy._client, proxy._class  # noqa: SLF001 - of this package
+    return proxy._client, proxy._class  # noqa: SLF001 - private to users, not to this package

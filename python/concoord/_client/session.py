@@ -50,7 +50,7 @@ POLL_SECONDS = 0.1
 
 
 class _NotGiven(int):
-    """A default that differs from the same number as an argument."""
+    """A default value that can be told apart from the same number passed as an argument."""
 
 
 _NO_TIMEOUT_GIVEN = _NotGiven(DEFAULT_TIMEOUT)
@@ -156,7 +156,8 @@ class Session:
     def one(self, index: IndexOf[T], /, *values: object) -> T | None:
         """Return the proxy of the object with these values in an index, or `None`.
 
-        Raise `LookupError` if there are several. An empty object is false, so test with `is None`.
+        Raise `LookupError` if several objects match. Compare the result with `is None`, because the
+        proxy of an object whose `len` is 0 is false, too.
         """
         check_type("index", index, Index, AN_INDEX)
         name = only_name(index, list(self.find(index, *values, limit=2)))
@@ -205,8 +206,9 @@ class Session:
         ...     print(row.name, row.key)
 
         The values are for the first attributes of the index, and may be `concoord.any_of(...)`.
-        `start <= value < stop` holds for the next one, or it begins with `prefix`.
-        `where=[(index, value)]` keeps the objects that other indexes find, too.
+        `start`, `stop` and `prefix` restrict the next attribute: `start <= value < stop` must hold,
+        or the value must begin with `prefix`. `where=[(index, value)]` keeps only the objects that
+        other indexes find, too.
 
         Rows come in the order of their keys, and then of their names. `after` is the cursor of a
         row. `call` names a read-only method, which runs with `args` on each object. With a `limit`
@@ -230,7 +232,7 @@ class Session:
     ) -> int:
         """Return how many rows `find` has. Beyond 100,000, it counts in several requests."""
         rows = self.find(index, *values, where=where, start=start, stop=stop, prefix=prefix)
-        return finish(rows._count(is_awaited=False))  # noqa: SLF001 - of this package
+        return finish(rows._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def distinct(
         self,
@@ -254,7 +256,7 @@ class Session:
             index, *values, where=where, start=start, stop=stop, prefix=prefix,
             reverse=reverse, offset=offset, limit=limit,
         )  # fmt: skip
-        return finish(rows._distinct(is_awaited=False))  # noqa: SLF001 - of this package
+        return finish(rows._distinct(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def events(self, cls: Callable[..., object] | str, after: int | None = None) -> Events:
         """Start to read the events of all objects of a hosted class, as `concoord.events` does.
@@ -378,7 +380,7 @@ class AsyncSession(Session):
     ) -> int:
         """Return how many rows `find` has."""
         rows = self.find(index, *values, where=where, start=start, stop=stop, prefix=prefix)
-        return await rows._count(is_awaited=True)  # noqa: SLF001 - of this package
+        return await rows._count(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 
     async def distinct(  # type: ignore[override]
         self,
@@ -398,7 +400,7 @@ class AsyncSession(Session):
             index, *values, where=where, start=start, stop=stop, prefix=prefix,
             reverse=reverse, offset=offset, limit=limit,
         )  # fmt: skip
-        return await rows._distinct(is_awaited=True)  # noqa: SLF001 - of this package
+        return await rows._distinct(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 
     async def events(  # type: ignore[override]
         self, cls: Callable[..., object] | str, after: int | None = None
@@ -412,7 +414,8 @@ def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]
     check_type("bootstrap", bootstrap, str, "a str such as '10.0.0.1:14000,10.0.0.2:14000'")
     # Report an invalid value now, and not when it first matters.
     Compat.from_env()
-    # These are the default ports. Four hours are more likely a timeout.
+    # Replicas use ports from 14000 on, so such a timeout is probably a misplaced port. 14400 is the
+    # exception, since it is four hours.
     is_like_port = type(timeout) is int and timeout in range(14000, 15000) and timeout != 14400
     if is_like_port and not re.search(r"(^[^:?]*|\]):\d", bootstrap):
         message = (
@@ -424,7 +427,10 @@ def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]
 
 
 def lending_client(session: object, bootstrap: str, timeout: Duration) -> Client:
-    """Return the client of the argument `session` of a proxy. Warn of those that it overrides."""
+    """Return the client of the `session` argument of a proxy.
+
+    Warn if the proxy was also given a `bootstrap` or a `timeout`, which the session overrides.
+    """
     client = getattr(session, "_client", None)
     if not isinstance(client, Client):
         raise wrong_type("session", session, "a Session, such as proxy.session")

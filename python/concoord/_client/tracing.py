@@ -26,12 +26,15 @@ _tracer: Any = None
 
 
 class Conventions(enum.Enum):
-    """The attributes of calls, by the word that asks for them. The first that is named counts."""
+    """Which of OpenTelemetry's naming conventions the attributes of a span follow.
+
+    Each value is a word in `OTEL_SEMCONV_STABILITY_OPT_IN`. The first member named there is used.
+    """
 
     BOTH = "rpc/dup"
     STABLE = "rpc"
     OLD = None
-    """Those up to version 1.37 of OpenTelemetry's conventions, and `rpc.system.name`."""
+    """The conventions up to version 1.37, plus the attribute `rpc.system.name`."""
 
 
 def is_on() -> bool:
@@ -67,7 +70,10 @@ def context() -> str:
 
 
 def calls_of(client: Client, class_name: str) -> Callable[..., Any]:
-    """Return `client.call`. In a program without OpenTelemetry, no Python code comes before it."""
+    """Return a function that calls `client.call` in a span.
+
+    If the program has not imported OpenTelemetry, return `client.call` itself, which is faster.
+    """
 
     def call(method: str, /, *args: Any, **kwargs: Any) -> Any:
         if not is_on() or open_block() is not None:

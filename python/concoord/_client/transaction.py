@@ -75,8 +75,12 @@ class Transaction(Block):
 
     @contextlib.contextmanager
     def _sending(self) -> Iterator[None]:
-        """Whatever the outcome, a proxy whose object may be gone must create it again."""
-        # Calls may follow at once, and the reply to an earlier creation may still arrive.
+        """Make the proxies whose objects this transaction removes create them again when next used.
+
+        That is needed whatever the outcome, since the transaction may have run without a reply.
+        """
+        # Do it before sending, since other calls may follow at once. Do it again afterwards, since
+        # the reply to an earlier creation may arrive in between.
         self._create_again()
         try:
             yield

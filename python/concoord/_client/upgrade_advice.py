@@ -13,7 +13,8 @@ if TYPE_CHECKING:
 
 def outdated_class(client: Client, class_name: str, problem: object) -> NoSuchMethodError:
     """Return an error that names the command which replaces the class."""
-    # The options of the bootstrap name this program's token, which may not upgrade.
+    # Drop the options of the bootstrap. They name this program's token, which may lack the right to
+    # upgrade.
     replicas = shlex.quote(client.bootstrap.partition("?")[0])
     return NoSuchMethodError(
         f"{problem}: the cluster stores the {class_name.rpartition('.')[2]} of an earlier release. "

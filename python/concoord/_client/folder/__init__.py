@@ -1,13 +1,15 @@
-"""Serves a data folder to the programs that have opened it with `concoord.open`.
+"""Runs one shared replica for all programs that have opened a data folder with `concoord.open`.
 
-Four file locks coordinate them. The system releases each when its holder dies.
+Four file locks coordinate the programs and the replica. The operating system releases a lock when
+its holder dies, so a crash leaves nothing to clean up.
 
-| lock | holder |
-| --- | --- |
-| the data folder itself, called the *gate* | a program while it opens the folder |
-| `programs` | all programs, shared, and their forks. The replica waits for it, and then ends |
-| `replica` | the replica. A program that gets it starts one, and passes the lock on |
-| `console` | the program that shows the replica's output |
+- The *gate* is the lock on the data folder itself. A program holds it while it opens the folder, so
+  programs open a folder one at a time.
+- Every program that has the folder open holds a shared lock on `programs`, as do its forked
+  children. The replica waits for an exclusive lock on that file, and exits once it gets the lock.
+- The replica holds the lock on `replica`. If a program can take this lock, no replica runs. The
+  program then starts a replica, and passes the lock on to it.
+- The program that prints the replica's output holds the lock on `console`.
 
-The last three are in the subfolder `concoord-open`.
+The last three files are in the subfolder `concoord-open`.
 """

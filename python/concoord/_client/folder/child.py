@@ -1,7 +1,8 @@
-"""A script that runs the `concoord` command for a folder, and decides when it ends.
+"""A script that runs the `concoord` command for a data folder, and stops it when it is not needed.
 
-`child.py CURRENT_FOLDER PROGRAMS_FILE replica ...` runs until no program has the folder open. Any
-other command runs until its standard input ends, which is a pipe from the program.
+`child.py CURRENT_FOLDER PROGRAMS_FILE replica ...` runs a replica until no program has the folder
+open any more. Any other command is ended if its standard input closes. That input is a pipe from
+the program that started the command, so the command never outlives the program.
 """
 
 import contextlib
@@ -14,7 +15,8 @@ import threading
 
 
 def _stop_after_last_program(programs: int) -> None:
-    # The lock stays until this process ends, so new programs wait for that.
+    # This blocks until no program holds its shared lock. The replica then keeps the exclusive lock
+    # until it exits, so a new program waits for that exit before it starts another replica.
     fcntl.flock(programs, fcntl.LOCK_EX)
     os.kill(os.getpid(), signal.SIGTERM)
 
@@ -26,16 +28,18 @@ def _end_with_program() -> None:
 
 def _main() -> None:
     current_folder, programs_file, *command = sys.argv[1:]
-    # The program may have inheritable files, such as the listening socket of a web server.
+    # Close the files inherited from the program, such as the listening socket of a web server.
     os.closerange(3, 1 + max(map(int, os.listdir("/dev/fd"))))  # noqa: PTH208 - faster to import
-    # A server such as gunicorn takes each child that ends for one of its workers.
+    # Fork again, so that the command is not a child of the program. A server such as gunicorn would
+    # mistake the exit of any child for the exit of one of its own workers.
     if os.fork():
         os._exit(0)
     os.setsid()
     with contextlib.suppress(OSError):
         os.chdir(current_folder)
     if command[0] == "replica":
-        # The address of the folder stays its own while this descriptor is open.
+        # Keep the data folder open. Its address is derived from its inode number, which the system
+        # can't give to another folder while this descriptor is open.
         os.open(_parent(_parent(programs_file)), os.O_RDONLY)
         programs = os.open(programs_file, os.O_RDONLY)
         threading.Thread(target=_stop_after_last_program, args=[programs], daemon=True).start()

@@ -1,4 +1,4 @@
-"""Lets the `concoord` command take a folder in place of addresses, as in `-b ./data`."""
+"""Lets the `concoord` command take a data folder instead of addresses, as in `-b ./data`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _TIMEOUT_SECONDS = 60
 
 
 def run_with_folder(arguments: list[str]) -> int:
-    """Run a command line. If its `-b` names a data folder, keep that open meanwhile."""
+    """Run a command line. If `-b` names a data folder, keep the folder open during the command."""
     index = _index_of_folder(arguments)
     if index is None:
         return run(arguments, sys.executable)
@@ -35,7 +35,11 @@ def run_with_folder(arguments: list[str]) -> int:
 
 
 def address_for(name: str) -> str:
-    """Return the value of `-b`. If that is a folder, keep it open, and return its address."""
+    """Turn the value of `-b` into addresses.
+
+    If it names a data folder, open the folder, keep it open, and return the address of its replica.
+    Return any other value unchanged.
+    """
     if not _is_folder(name):
         return name
     with opening(Path(name).expanduser().resolve(), (), _TIMEOUT_SECONDS) as opened:
@@ -48,7 +52,8 @@ def _is_folder(name: str) -> bool:
 
 
 def _index_of_folder(arguments: list[str]) -> int | None:
-    # A replica can't join a folder. `worker` becomes another program, which opens it itself.
+    # Two commands keep their `-b`. `replica` can't join the replica of a folder. `worker` executes
+    # another program, which opens the folder itself.
     if arguments[1] in {"replica", "worker"}:
         return None
     for index, word in enumerate(arguments):

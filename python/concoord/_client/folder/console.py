@@ -1,4 +1,8 @@
-"""Shows the warnings of a folder's replica, and what its methods print, in one of the programs."""
+"""Copies the output of a folder's replica to standard error of one program that has it open.
+
+The output consists of the replica's warnings and of what hosted methods print. The replica writes
+it to a log file. The program that holds the lock on the file `console` reads that log.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,10 @@ if TYPE_CHECKING:
     from concoord._client.folder.locks import PrivateFile
 
 CONSOLE = "console"
-"""Its holder shows the log. It contains the path of that program's terminal, for breakpoints."""
+"""The lock file of the program that prints the replica's log.
+
+The file contains the path of that program's terminal, where `breakpoint()` shows its prompt.
+"""
 
 LOG = "log"
 _LOG_BYTES_MAX = 1 << 20
@@ -25,16 +32,16 @@ _LOGGED = re.compile(r"^\S+Z +(WARN|ERROR) [\w:]+: ", re.MULTILINE)
 
 
 class Console:
-    """Follows the log, once no other program does."""
+    """Prints the replica's log in this process, as soon as no other program holds the lock."""
 
     def __init__(self, folder: Folder) -> None:
-        """Begin without the role."""
+        """Start without the console lock. `claim` tries to take it."""
         self._folder = folder
         self._lock: PrivateFile | None = None
         self._shown_bytes = 0
 
     def claim(self) -> bool:
-        """Take the role if it is free. Return whether this process has it."""
+        """Take the console lock if it is free. Return whether this process holds it now."""
         if self._lock is not None and self._lock.is_open:
             return True
         lock = self._folder.file(CONSOLE)
@@ -50,13 +57,13 @@ class Console:
         return True
 
     def show_news(self) -> None:
-        """Write the new lines of the log to standard error, if this process has the role."""
+        """Write the new lines of the log to standard error, if this process holds the lock."""
         if self._lock is None or not self._lock.is_open:
             return
         with self._folder.file(LOG) as log:
             while news := os.pread(log.descriptor, _LOG_BYTES_MAX, self._shown_bytes):
                 self._shown_bytes += len(news)
-                # The program may have closed the stream, or have none.
+                # The program may have closed `sys.stderr`, or it may be `None`.
                 with contextlib.suppress(OSError, ValueError, AttributeError):
                     sys.stderr.write(shown(news))
             if self._shown_bytes > _LOG_BYTES_MAX:
@@ -64,11 +71,11 @@ class Console:
                 self._shown_bytes = 0
 
     def close(self) -> None:
-        """Leave the role to another program."""
+        """Release the console lock, so that another program can print the log."""
         if self._lock is not None:
             self._lock.close()
 
 
 def shown(records: bytes) -> str:
-    """Return records of the log without their times and sources."""
+    """Return lines of the replica's log without their timestamps, levels and module names."""
     return _LOGGED.sub("concoord: ", _PRINTED.sub("", records.decode(errors="replace")))

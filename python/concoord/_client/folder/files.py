@@ -1,4 +1,4 @@
-"""The files of an open folder, and the reasons not to open one."""
+"""Access to the files of a data folder, and the checks for whether `concoord.open` may use it."""
 
 from __future__ import annotations
 
@@ -16,54 +16,70 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 OWN_FOLDER = "concoord-open"
-"""Replicas know this name: `crates/concoord-server/src/storage/data_folder.rs`."""
+"""The subfolder for the files of `concoord.open`.
+
+`crates/concoord-server/src/storage/data_folder.rs` has the same name, and must be kept in step.
+"""
 
 FOLDER_STARTS = (".", "/", "~")
-"""Text that begins so names a folder."""
+"""A string that begins with one of these characters names a folder, not replica addresses."""
 
 _DYING_SECONDS = 1
-"""A killed replica loses its locks one after the other."""
+"""How long to wait for the folder's lock before concluding that another replica uses the folder.
+
+A killed replica releases its locks one after the other, so one lock may be held a little longer.
+"""
 
 _ADDRESS_PREFIX = 0x100 << 112
-"""Clients reach an address in `100::/64` only through a Unix socket."""
+"""The prefix `100::/64` of the made-up IPv6 address that the replica of a folder gets.
+
+Clients never use the network for such an address. They connect through a Unix socket.
+"""
 
 
 class Folder:
-    """A data folder. It stays the same one if its path is renamed or deleted."""
+    """An open data folder. It refers to the same folder even if its path is renamed or deleted."""
 
     def __init__(self, path: Path) -> None:
-        """Open the folder at an absolute path, or create it."""
+        """Open the folder at an absolute path. Create it first if it does not exist."""
         self.path = path
         _create(path, 0o700)
         self.descriptor = os.open(f"{path}/.", os.O_RDONLY)
         self._status = os.fstat(self.descriptor)
-        # No other folder gets these numbers while a program or the replica has this one open.
+        # Derive the replica's address from the folder's device and inode numbers. No other folder
+        # can get these numbers while a program or the replica has this folder open.
         identity = f"{self._status.st_dev} {self._status.st_ino}".encode()
         number = int.from_bytes(hashlib.blake2b(identity, digest_size=8).digest(), "big")
         self.address = f"[{ipaddress.IPv6Address(_ADDRESS_PREFIX | number)}]:1"
 
     @property
     def own_path(self) -> Path:
-        """The subfolder with the locks, the log and the backups."""
+        """The path of the subfolder with the lock files, the replica's log and the backups."""
         return self.path / OWN_FOLDER
 
     def gate(self) -> PrivateFile:
-        """Return the gate, which is not locked yet."""
+        """Open the folder itself as a file, without locking it yet.
+
+        Its lock is the *gate*, which lets only one program at a time open the folder.
+        """
         with no_fork:
             return PrivateFile(os.open(".", os.O_RDONLY, dir_fd=self.descriptor))
 
     def file(self, name: str) -> PrivateFile:
-        """Open or create a file of the subfolder. Writes append."""
+        """Open or create a file in the subfolder, for appending. Forked children close it."""
         with no_fork:
             return PrivateFile(self.open_for_forks(name))
 
     def open_for_forks(self, name: str) -> int:
-        """Do the same, but let forks inherit the descriptor."""
+        """Open or create a file in the subfolder, and return a descriptor that forks inherit."""
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND
         return os.open(f"{OWN_FOLDER}/{name}", flags, 0o600, dir_fd=self.descriptor)
 
     def check_usable(self) -> None:
-        """Refuse a folder that is somebody else's. This changes nothing in it."""
+        """Raise `FolderError` if the folder belongs to another user, or has unrelated files.
+
+        The check changes nothing in the folder.
+        """
         if self._status.st_uid != os.geteuid():
             raise FolderError(
                 f"{self.path} belongs to user {self._status.st_uid}: run the program as that "
@@ -77,7 +93,10 @@ class Folder:
             )
 
     def check_no_other_replica(self) -> None:
-        """Refuse a folder that a replica has locked. Call this while none of `open` can run."""
+        """Raise `FolderError` if a replica that `concoord.open` did not start uses the folder.
+
+        Call this only while no replica of `concoord.open` can run, since that takes the same lock.
+        """
         try:
             with no_fork:
                 lock = PrivateFile(os.open("lock", os.O_RDONLY, dir_fd=self.descriptor))
@@ -95,17 +114,17 @@ class Folder:
                 time.sleep(POLL_SECONDS)
 
     def check_path(self) -> None:
-        """Refuse to go on if the path leads elsewhere by now."""
+        """Raise `FolderError` if the path no longer leads to the folder that was opened."""
         if not self.path.exists() or not os.path.samestat(self.path.stat(), self._status):
             raise FolderError(f"{self.path} was moved or deleted while it was open")
 
     def close(self) -> None:
-        """Close the descriptor."""
+        """Close the descriptor of the folder."""
         os.close(self.descriptor)
 
 
 def _create(path: Path, mode: int) -> None:
-    """Create a folder with its parents, so that they survive a loss of power."""
+    """Create a folder and its missing parents, and sync them so that they survive a power loss."""
     if path.exists():
         return
     _create(path.parent, 0o777)

@@ -1,4 +1,4 @@
-"""Brings the code in a folder to that of the program that opens it."""
+"""Upgrades the code that a data folder stores to the code of the program that opens the folder."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ _PACKAGE_ROOT = Path(__file__).parents[3]
 
 
 def install(opening: Opening, classes: Sequence[str]) -> None:
-    """Upgrade to the local files of these classes, or warn if others use the running code.
+    """Upgrade the folder if the local source files of these classes differ from its stored code.
 
-    Without classes, this only adds the ready-made ones that the folder lacks.
+    If another program has the folder open, keep the stored code, and only warn. If no classes are
+    given, only add the ready-made classes that the folder lacks.
     """
-    # The user's session opens at its own first call.
+    # Use a temporary client, so that the user's session does not begin before its first call.
     with contextlib.closing(Client.patient(opening.folder.address, opening.client.timeout)) as own:
         hosted, sources = own.code()
     differences = [name for name in (*classes, *READY_MADE) if name not in hosted]
@@ -63,7 +64,10 @@ def install(opening: Opening, classes: Sequence[str]) -> None:
 
 
 def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
-    """Return the options for classes that have moved. Each would otherwise lose its objects."""
+    """Return `--rename` options for the classes that have moved to another module.
+
+    Without the option, the upgrade would treat a moved class as a new class that has no objects.
+    """
     options = []
     for new in (it for it in classes if it not in hosted):
         for old in (it for it in hosted if it not in (*classes, *READY_MADE)):
@@ -75,17 +79,20 @@ def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
 
 
 def _imported(name: str) -> object:
-    """Return the class that the replica would get for a name, or `None`."""
+    """Import a class by its dotted name, as the replica would. Return `None` if that fails."""
     module, _, cls = name.rpartition(".")
     try:
         with hosted_import():
             found = importlib.import_module("__main__" if module == main_module() else module)
-    except (Exception, SystemExit):  # the upgrade explains it
+    except (Exception, SystemExit):  # the upgrade reports this error later
         return None
     return getattr(found, cls, None)
 
 
 def _differs(file: str, text: bytes, roots: Sequence[Path]) -> bool:
-    """Compare a stored file with the one that an import would find. It may be another program's."""
+    """Return whether the local file that an import would find differs from the stored `text`.
+
+    A file that is missing here does not count, because another program may have installed it.
+    """
     local = next((root / file for root in roots if (root / file).is_file()), None)
     return local is not None and local.read_bytes() != text

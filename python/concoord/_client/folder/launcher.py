@@ -1,4 +1,4 @@
-"""Starts the replica of a folder, and the commands for it."""
+"""Starts the replica of a data folder, and runs `concoord` commands against that replica."""
 
 from __future__ import annotations
 
@@ -29,11 +29,15 @@ READY_MADE = (
 )
 
 _DEFAULT_CLASS = "concoord.object.counter.Counter"
-"""The default class gets an object that no program has asked for, so it is none of the user's."""
+"""The first class of each folder.
+
+A cluster creates one object of its first class by itself. A built-in class takes this place, so
+that no unwanted object of a user's class appears.
+"""
 
 _STARTS_MAX = 5
 _REASON = re.compile(rb"^concoord: ", re.MULTILINE)
-"""How the command begins the message of its failure."""
+"""Matches the start of the line in which the `concoord` command explains why it failed."""
 
 _REPLICA_ADVICE = "give the replica another --python."
 _FOLDER_ADVICE = (
@@ -43,21 +47,24 @@ _FOLDER_ADVICE = (
 )
 
 _FOR_OTHER_SERVICES = ("CONCOORD_KEY_FILE", "NOTIFY_SOCKET")
-"""These variables concern another cluster, and the service of the program itself."""
+"""The environment variables that child processes must not inherit.
+
+The key file belongs to another cluster, and the systemd socket to the program's own service.
+"""
 
 
 class Output(NamedTuple):
-    """What a command has printed."""
+    """What a command has printed: `result` on standard output, and `notes` on standard error."""
 
     result: str
     notes: str
 
 
 class Launcher:
-    """Starts processes that can import what the program could import when this was created."""
+    """Starts child processes with the module path that the program had when this was created."""
 
     def __init__(self, folder: Folder) -> None:
-        """Note the program's module path, current folder and environment."""
+        """Record the program's module path, current folder and environment for the children."""
         self._folder = folder
         self._current_folder = Path.cwd()
         self.module_path = [Path(each).absolute() for each in sys.path]
@@ -70,9 +77,9 @@ class Launcher:
         }
 
     def start_replica_if_none(self, classes: Sequence[str] = ()) -> None:
-        """If no replica runs or starts, start one, and wait until it serves.
+        """Start the folder's replica and wait until it serves, unless one is running or starting.
 
-        `classes` count only for a new folder.
+        `classes` are the classes that a new folder hosts. An existing folder keeps its stored code.
         """
         for _ in range(_STARTS_MAX):
             with self._folder.file(REPLICA) as lock:
@@ -81,7 +88,8 @@ class Launcher:
                 logged = self._start_replica(lock, classes)
             if logged is None:
                 return
-            # A replica that has ended without its reason was killed.
+            # If the replica has logged a reason for its exit, give up. Otherwise it was killed, so
+            # try again.
             if _REASON.search(logged):
                 break
         reason = shown(_REASON.sub(b"", logged or b"")).strip() or "its replica is killed each time"
@@ -89,8 +97,11 @@ class Launcher:
         raise FolderError(f"{self._folder.path} can't be opened: {reason}")
 
     def run(self, command: Sequence[str]) -> Output:
-        """Run a command for the folder's replica. It ends if this process or this call does."""
-        import tempfile  # most programs start faster without it
+        """Run a `concoord` command against the folder's replica, and return its output.
+
+        The command is ended if this process dies, or if this call is interrupted.
+        """
+        import tempfile  # imported late, so that most programs start faster
 
         with _Pipe() as lifeline, _Pipe() as output, tempfile.TemporaryFile() as notes:
             with no_fork:
@@ -104,7 +115,7 @@ class Launcher:
             return Output(result.decode(), notes.read().decode(errors="replace"))
 
     def _start_replica(self, lock: PrivateFile, classes: Sequence[str]) -> bytes | None:
-        """Return `None` once the replica serves, or its log if it has ended before."""
+        """Start the replica. Return `None` once it serves, or its log if it exits before that."""
         self._folder.check_path()
         self._folder.check_no_other_replica()
         command = ["replica", "--alone", "--data-dir", str(self._folder.path)]
@@ -125,7 +136,7 @@ class Launcher:
     def _spawn(self, command: Sequence[str], *streams: PrivateFile) -> None:
         script = Path(__file__).with_name("child.py")
         programs = self._folder.own_path / PROGRAMS
-        # Unlike `subprocess` under gevent, this runs none of the handlers of a fork.
+        # Use `posix_spawn`, because it runs no fork handlers. Under gevent, `subprocess` would.
         process = os.posix_spawn(
             sys.executable,
             [sys.executable, str(script), str(self._current_folder), str(programs), *command],
@@ -134,13 +145,13 @@ class Launcher:
             setsigmask=(),
             setsigdef=(signal.SIGCHLD, signal.SIGTERM),
         )
-        # The program may reap all its children itself.
+        # The program may already have collected this child's exit status, as in a SIGCHLD handler.
         with contextlib.suppress(ChildProcessError):
             os.waitpid(process, 0)
 
 
 class _Pipe:
-    """A pipe whose ends no fork keeps open."""
+    """A pipe whose two ends are closed in every forked child."""
 
     def __enter__(self) -> _Pipe:  # noqa: PYI034 - it has no subclasses
         with no_fork:
@@ -153,7 +164,8 @@ class _Pipe:
 
 
 def _read(pipe: PrivateFile, until: bytes | None) -> bytes:
-    import selectors  # gevent replaces it, so other greenlets run meanwhile
+    # Imported late, to get gevent's version, which lets other greenlets run during the wait.
+    import selectors
 
     data = b""
     with selectors.DefaultSelector() as selector:

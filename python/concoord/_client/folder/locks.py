@@ -1,4 +1,4 @@
-"""Open files that a forked child does not inherit, and their locks."""
+"""File locks, and open files that are closed in forked children so that those don't keep a lock."""
 
 from __future__ import annotations
 
@@ -14,33 +14,36 @@ if TYPE_CHECKING:
 POLL_SECONDS = 0.005
 
 no_fork = threading.RLock()
-"""While a thread holds this, no other one forks."""
+"""Hold this lock to keep other threads from forking, for example while opening a `PrivateFile`."""
 
 _open_files: set[PrivateFile] = set()
 
 
 class PrivateFile:
-    """An open file. A fork would keep its lock or its pipe after the end of this process."""
+    """An open file that is closed automatically in each forked child.
+
+    Otherwise the child would keep the file's lock, or keep a pipe open, after this process ends.
+    """
 
     def __init__(self, descriptor: int) -> None:
-        """Take over a descriptor that was opened under `no_fork`."""
+        """Take ownership of a descriptor. Hold `no_fork` from opening it until this returns."""
         self.descriptor = descriptor
         _open_files.add(self)
 
     @property
     def is_open(self) -> bool:
-        """False after `close`, and in a forked child."""
+        """Whether the file is open. It is false after `close`, and in a forked child."""
         return self in _open_files
 
     def close(self) -> None:
-        """Close the file. That releases its lock, unless a started process has got it, too."""
+        """Close the file. This releases its lock, unless a spawned process has inherited it."""
         with no_fork:
             if self.is_open:
                 _open_files.remove(self)
                 os.close(self.descriptor)
 
     def __enter__(self) -> Self:
-        """Return the file. The end of the block closes it."""
+        """Return the file. The end of the `with` block closes it."""
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -49,7 +52,10 @@ class PrivateFile:
 
 
 def try_lock(descriptor: int, kind: int = fcntl.LOCK_EX) -> bool:
-    """Return whether the lock was free. After a failure, the descriptor may hold no lock at all."""
+    """Try to lock a file without waiting, and return whether that succeeded.
+
+    A failed attempt to convert a shared lock to an exclusive one may also lose the shared lock.
+    """
     try:
         fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -58,7 +64,10 @@ def try_lock(descriptor: int, kind: int = fcntl.LOCK_EX) -> bool:
 
 
 def wait_for_lock(descriptor: int, kind: int = fcntl.LOCK_EX) -> None:
-    """Take a lock. This polls, since a blocking call would stop all greenlets of gevent."""
+    """Wait until a file can be locked, and lock it.
+
+    This polls, because under gevent a blocking `flock` would stop all greenlets.
+    """
     while not try_lock(descriptor, kind):
         time.sleep(POLL_SECONDS)
 

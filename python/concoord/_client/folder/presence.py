@@ -1,4 +1,8 @@
-"""The folders that this process has open. It keeps their replicas running until it leaves."""
+"""Tracks the data folders that this process has open, and keeps their replicas running.
+
+The process *leaves* a folder when it has closed all its sessions with that folder, or when it
+exits. The docstring of this package explains the file locks.
+"""
 
 from __future__ import annotations
 
@@ -22,37 +26,40 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 _WATCH_SECONDS = 0.1
-"""How often a program looks whether the replica runs, and for its output."""
+"""How often a program checks that the replica is running, and prints the replica's new output."""
 
 _RETRY_SECONDS = 5
-"""The pause after a replica could not start again."""
+"""How long to wait before the next attempt, after a restart of the replica has failed."""
 
 _END_SECONDS_MAX = 10
-"""How long the last program waits for the end of the replica."""
+"""How long the last program to leave a folder waits for the replica to exit."""
 
 _QUIET_SECONDS = 30
-"""After this time, a program says why it waits."""
+"""After waiting this long for another program to finish opening a folder, print a notice."""
 
 _ANSWER_SECONDS_MAX = 300
-"""How long it waits for the replica of another program, whatever the timeout of its calls."""
+"""The longest wait for a replica to answer when a folder is opened, even if calls have no limit."""
 
 _by_address: dict[str, _Presence] = {}
 
 
 class Opening(NamedTuple):
-    """A folder whose replica serves, while no other program can begin to open it."""
+    """A folder that is being opened: its replica serves, and other programs wait to open it."""
 
     client: Client
-    """The folder stays open until this is closed."""
+    """The client for the user's session. The folder stays open until this client is closed."""
     folder: Folder
     launcher: Launcher
     is_shared: bool
-    """Whether another program has it open."""
+    """Whether another program has the folder open, too."""
 
 
 @contextlib.contextmanager
 def opening(path: Path, classes: Sequence[str], timeout: float) -> Iterator[Opening]:
-    """Open a folder. A new one gets these classes. An exception of the block closes it again."""
+    """Open a data folder, and keep other programs from opening it during the `with` block.
+
+    A new folder hosts `classes`. The folder stays open after the block, unless the block raises.
+    """
     try:
         folder = Folder(path)
         with contextlib.closing(folder):
@@ -71,7 +78,7 @@ def opening(path: Path, classes: Sequence[str], timeout: float) -> Iterator[Open
 
 
 def leave_unused_folders() -> None:
-    """Leave the folders whose sessions are all closed."""
+    """Leave each folder for which this process has closed all its sessions."""
     for presence in list(_by_address.values()):
         with no_fork:
             presence.clients = [it for it in presence.clients if it.health()[0] != "closed"]
@@ -81,14 +88,17 @@ def leave_unused_folders() -> None:
 
 
 def leave_all_folders() -> None:
-    """Leave all folders, at the end of the program."""
+    """Leave all folders, whether or not their sessions are closed. Call this before exiting."""
     while _by_address:
         _, presence = _by_address.popitem()
         presence.leave()
 
 
 def _pass_gate(gate: int, path: Path) -> None:
-    """Wait for the lock. Its holder may be migrating the objects, so there is no limit."""
+    """Take the gate: the lock that lets only one program at a time open the folder.
+
+    There is no time limit, because the holder of the lock may be running a long migration.
+    """
     end = time.monotonic() + _QUIET_SECONDS
     while not try_lock(gate):
         if time.monotonic() > end:
@@ -98,7 +108,10 @@ def _pass_gate(gate: int, path: Path) -> None:
 
 
 def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
-    """Join the programs of the folder. The caller has the gate."""
+    """Register this process as a user of the folder, and wait until the replica serves.
+
+    The caller must hold the gate, so that no other program opens the folder at the same time.
+    """
     is_first_time = not folder.own_path.exists()
     if is_first_time:
         folder.check_no_other_replica()
@@ -113,7 +126,8 @@ def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
         _wait_for_replica(launcher, folder, classes, client.timeout)
     except FolderError:
         if is_first_time:
-            # A replica of an earlier release would refuse the folder with these files.
+            # Remove the subfolder that was just created. A replica of an earlier release would
+            # refuse a data folder that contains it.
             _remove_own_files(folder)
         raise
     presence.watch()
@@ -123,7 +137,10 @@ def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
 def _wait_for_replica(
     launcher: Launcher, folder: Folder, classes: Sequence[str], timeout: float
 ) -> None:
-    """Start the replica, or wait for another program's. That one may die at any moment."""
+    """Wait until the folder's replica answers, and start a replica whenever none is running.
+
+    A replica that another program has started may die at any moment, so this checks repeatedly.
+    """
     end = time.monotonic() + min(timeout, _ANSWER_SECONDS_MAX)
     with contextlib.closing(Client.patient(folder.address, 0.5)) as probe:
         while True:
@@ -144,22 +161,28 @@ def _remove_own_files(folder: Folder) -> None:
 
 
 class _Presence:
-    """One folder in this process, for all its sessions."""
+    """The state that this process keeps for one open folder. All its sessions there share it."""
 
     def __init__(self, folder: Folder) -> None:
         self.folder = folder
         self.clients: list[Client] = []
-        # Forks inherit this lock, so the folder stays open for them.
+        # Forked children inherit this descriptor and its lock, so the folder stays open for them.
         self._programs = folder.open_for_forks(PROGRAMS)
         self._console = Console(folder)
         self._launcher = Launcher(folder)
         self._watcher: threading.Thread | None = None
         self._has_left = threading.Event()
         self.has_forked = False
-        """If so, the lock does not tell whether another process has the folder open."""
+        """Whether this process has forked since it opened the folder.
+
+        Parent and child then share one lock on `programs`, so the lock can't reveal the other one.
+        """
 
     def join(self) -> bool:
-        """Wait until no replica is ending. Return whether another program has the folder open."""
+        """Take a shared lock on `programs`. Return whether another program has the folder open.
+
+        If a replica is shutting down, it holds that lock exclusively, so this waits for its exit.
+        """
         wait_for_lock(self._programs, fcntl.LOCK_SH)
         is_alone = try_lock(self._programs)
         wait_for_lock(self._programs, fcntl.LOCK_SH)
@@ -167,24 +190,28 @@ class _Presence:
         return self.has_forked or not is_alone
 
     def watch(self) -> None:
-        """From now on, start the replica again whenever it has ended, and show its output."""
+        """Start the thread that restarts the replica whenever it exits, and prints its output."""
         if self._watcher is None:
             self._watcher = threading.Thread(target=self._run, name="concoord-folder", daemon=True)
             self._watcher.start()
 
     def watch_after_fork(self) -> None:
-        """Replace the thread, which a forked child lacks."""
+        """Start a new watcher thread in a forked child, since threads don't survive a fork."""
         self._watcher = None
         self._has_left = threading.Event()
         self.watch()
 
     def leave(self) -> None:
-        """If this is the last program, wait until the folder can be copied or deleted."""
+        """Release the folder.
+
+        If this was the last program, wait until the replica has exited. The folder can then safely
+        be copied or deleted.
+        """
         self._has_left.set()
         if self._watcher is not None:
             self._watcher.join()
         os.close(self._programs)
-        # Somebody may have deleted the folder.
+        # Ignore errors, because the folder may have been deleted in the meantime.
         with contextlib.suppress(OSError):
             self._wait_for_end()
             if self._watcher is not None:
@@ -205,7 +232,8 @@ class _Presence:
     def _wait_for_end(self) -> None:
         end = time.monotonic() + _END_SECONDS_MAX
         with self.folder.gate() as gate, self.folder.file(REPLICA) as replica:
-            # The program that has the gate keeps the replica, or waits for its end.
+            # If another program is opening the folder, don't wait. That program either keeps the
+            # replica running, or waits for its exit itself.
             if not try_lock(gate.descriptor):
                 return
             while time.monotonic() < end and not try_lock(replica.descriptor):
@@ -215,7 +243,8 @@ class _Presence:
 
     def _has_other_programs(self) -> bool:
         with self.folder.file(PROGRAMS) as programs:
-            # A replica that is ending holds the lock exclusively.
+            # Programs hold shared locks. If even a shared lock fails, the holder is a replica that
+            # is shutting down, not a program.
             is_held = not try_lock(programs.descriptor)
             return is_held and try_lock(programs.descriptor, fcntl.LOCK_SH)
 
