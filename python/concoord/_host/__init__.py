@@ -1,5 +1,5 @@
 """The Python part of a worker. The driver, in `crates/concoord-driver`, runs the calls.
 
-`host.py` is all that the driver needs of these modules. `worker.py` connects both to a replica, and
-`local_objects.py` to a unit test.
+The driver uses these modules only through `host.py`. `worker.py` connects the driver to a replica,
+and `local_objects.py` connects it to a unit test.
 """

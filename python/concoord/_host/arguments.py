@@ -1,4 +1,9 @@
-"""Gives arguments their annotated classes, where the worker lacks those of the sender."""
+"""Converts arguments of unknown classes to the classes that the method's annotations name.
+
+If a client sends an instance of a class that the worker has not imported, the worker decodes it as
+a *stand-in*: a `Record` or a `Row`, which has the fields but no methods. If the parameter is
+annotated with a class that has those fields, the method gets an instance of that class instead.
+"""
 
 from __future__ import annotations
 
@@ -32,30 +37,34 @@ class Arguments(NamedTuple):
 
 
 class _Place(NamedTuple):
-    """A parameter of a method."""
+    """One parameter of a method: its description for warnings, and its annotation."""
 
     title: str
     annotation: Any
 
 
 def fit(hosted: HostedClass, method: str, given: Arguments) -> Arguments:
-    """Replace stand-ins by instances of their annotated classes. Warn of those that remain."""
+    """Replace each stand-in in the arguments by an instance of its parameter's annotated class.
+
+    Warn the caller of each stand-in that can't be converted.
+    """
     return _map(hosted, method, given, _fitted)
 
 
 def fit_local(
     hosted: HostedClass, method: str, given: Arguments, modules: Container[str]
 ) -> Arguments:
-    """Do the same for original arguments, as if a worker had only the classes of these modules.
+    """Convert arguments for `LocalObjects` as a worker would that has imported only `modules`.
 
-    An argument that would remain a stand-in stays as it is.
+    Each argument is encoded and decoded, to see whether a worker would get a stand-in for it. If
+    the stand-in can't be converted, the original argument is kept.
     """
 
     def convert(value: Any, place: _Place) -> Any:
         try:
             encoded = encode_quietly(value)
         except (TypeError, ValueError):
-            return value  # the driver reports that
+            return value  # the driver reports arguments that can't be encoded
         with instances.as_arguments_for(modules):
             decoded = decode(encoded)
             if not instances.take_mark_of_stand_ins():
@@ -73,7 +82,7 @@ def _map(
     if method != INIT and method not in hosted.methods:
         return given
     signature = _Signature.of(hosted, method)
-    # Ready-made classes only store what they get.
+    # Ready-made classes only store their arguments, so a stand-in does no harm there.
     if signature.module.startswith("concoord.object."):
         return given
     return Arguments(
@@ -94,17 +103,18 @@ def _fitted(value: Any, place: _Place) -> Any:
 
 
 def _stand_ins_in(value: Any) -> list[str]:
-    """Return the names of their classes."""
+    """Return the class names of all stand-ins that a value contains, at any depth."""
     names: set[str] = set()
 
-    def visit(part: Any) -> Any:
+    def note_stand_in(part: Any) -> Any:
         if type(part) in {Record, Row}:
             names.add(part.__concoord_class__)
         return NotImplemented
 
-    # Pickle visits each part. An argument that it refuses may still be a valid one.
+    # Pickling is only a way to walk through all parts of the value. Ignore its errors, because an
+    # argument that can't be pickled may still be valid.
     with contextlib.suppress(pickle.PicklingError, TypeError, AttributeError), unguarded():
-        pickling.dumps(value, reducer_override=visit)
+        pickling.dumps(value, reducer_override=note_stand_in)
     return sorted(names)
 
 
@@ -139,7 +149,8 @@ class _Signature:
     @staticmethod
     @functools.lru_cache(maxsize=1024)
     def of(hosted: HostedClass, method: str) -> _Signature:
-        # Replicas get here in different steps, and annotations may run code.
+        # Evaluating annotations may run user code, and replicas fill this cache during different
+        # calls. So hide the running call's time and random numbers from that code.
         with Apart():
             return _Signature(hosted, method)
 

@@ -44,7 +44,7 @@ class Collector:
 
 
 collectors: list[Collector] = []
-"""The last one is that of the current run of pytest."""
+"""The collectors of nested pytest runs. The last collector belongs to the current run."""
 
 
 @contextlib.contextmanager

@@ -1,4 +1,7 @@
-"""All that the driver needs of Python. The driver's `python/host.rs` declares the same methods."""
+"""`Host`, the one Python object through which the worker's Rust driver uses this package.
+
+The driver's `python/host.rs` declares the same methods.
+"""
 
 from __future__ import annotations
 
@@ -65,11 +68,11 @@ if TYPE_CHECKING:
     from concoord.exception import UnblockingReturn
 
 FRAMES_RESERVED = 200
-"""Python's stack keeps this much room to load and pickle objects."""
+"""How many stack frames must stay free, so that the worker can still load and pickle objects."""
 
 
 class Loaded(NamedTuple):
-    """The code that a worker has loaded."""
+    """What a worker reports to its replica about the code that it has loaded."""
 
     interfaces: list[Interface]
     fingerprint: dict[str, str]
@@ -79,7 +82,7 @@ class Loaded(NamedTuple):
 
 
 class JsonArguments(NamedTuple):
-    """Arguments that came as JSON, in their annotated types."""
+    """Arguments that arrived as JSON, after conversion to their annotated types."""
 
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
@@ -88,7 +91,7 @@ class JsonArguments(NamedTuple):
 
 
 class Host:
-    """The hosted classes, and the operations on their values."""
+    """Holds the hosted classes, and does the driver's work that needs Python code."""
 
     set_rewound = staticmethod(determinism.set_rewound)
     begin_entry = staticmethod(determinism.begin)
@@ -128,19 +131,24 @@ class Host:
         failures: deque[BaseException] | None = None,
         renames: Renames | None = None,
     ) -> None:
-        """`failures` gets the exception of each timer or hook, after it was logged."""
+        """Create the host of these classes.
+
+        If `failures` is given, each exception of a timer or hook is appended to it after it is
+        logged. `LocalObjects` uses that to raise the exception in the test.
+        """
         self._renames = renames
         self.hosted = hosted
         self._failures = failures
         self._json_by_rule: dict[bool, JsonMethods] = {}
         self.first: Unstored | None = None
-        """The object that was created with the first class, until it is taken."""
+        """The object that `load` created of the first class, until the driver takes it over."""
         self.default_class: str | None = None
-        """The name of that class, if this is the default object."""
+        """The name of the first class, if `first` is the cluster's default object."""
 
     def load(self, names: list[str], sources: dict[str, bytes] | None, default: str) -> Loaded:
-        """Load the classes as `Classes.load` does."""
-        # First, since the importer of the classes would add a local `tzdata` to the code.
+        """Import the hosted classes with `Classes.load`, and describe the loaded code."""
+        # Examine the platform before the importer of the classes is installed. That importer would
+        # add a local `tzdata` package to the cluster's code.
         platform = platform_parts()
         separate = scope.Separate()
         with separate:
@@ -148,12 +156,13 @@ class Host:
         self.first = Unstored(Contents(first, separate.waits), created) if names else None
         has_default = names[:1] == [default] and not self.hosted[default].is_explicit
         self.default_class = default if has_default else None
-        # Stored code got its warnings when it was deployed.
+        # Warn only about new local code. The cluster's stored code got its warnings when it was
+        # installed.
         warnings = self.hosted.warnings() if sources is None else []
         return Loaded(*code, warnings=warnings, platform=platform)
 
     def take_objects(self) -> list[Adopted]:
-        """Return the default object, if it is here."""
+        """Hand the default object over to the driver. The list is empty if there is none."""
         first = self.first
         self.first = None
         return [Adopted(self.default_class, "", first)] if first and self.default_class else []
@@ -163,23 +172,30 @@ class Host:
         return list(self.hosted.values())
 
     def unrecorded(self) -> dict[str, set[str] | None]:
-        """Return the `unrecorded_methods` of each class that has any."""
+        """Return the names of the `@unrecorded` methods of each class that has any.
+
+        `None` means that the whole class is unrecorded.
+        """
         found = {name: unrecorded_methods(hosted.cls) for name, hosted in self.hosted.items()}
-        # Stored fingerprints have the first class a second time, without its name.
+        # List the first class again under the empty name, since stored fingerprints have it so.
         found |= {"": next(iter(found.values()), set())}
         return {name: methods for name, methods in found.items() if methods != set()}
 
     def activate(self, running: Running) -> None:
-        """Make the functions of `concoord` use this driver."""
+        """Make this driver the one that `concoord.get`, `concoord.emit` and the like call."""
         scope.current = scope.running = running
 
     def follow_rules(self, secret: bytes) -> None:
-        """Adapt the process to new rules. `secret` is empty if they have none."""
+        """Adapt the process after the cluster version has changed.
+
+        `secret` keys the random numbers of methods. It is empty before cluster version 4.
+        """
         determinism.follow_rules(secret)
         blas.follow_rules()
         functions.follow_rules()
 
-    # Random numbers are derived from the `repr` of a seed, so its form never changes.
+    # A method's random numbers are derived from the `repr` of `draws.step`. So the form of the
+    # tuples below must never change, or logged calls would get other results.
 
     def seed_step(
         self,
@@ -190,8 +206,11 @@ class Host:
         class_name: str | None,
         name: str | None,
     ) -> None:
-        """Begin the random numbers and the budget of a step. Only a call has a class and a name."""
-        # As `_forget_last_call` does. Calling that would slow each step.
+        """Prepare for a step: seed its random numbers, and reset its budget and its warnings.
+
+        `class_name` and `name` are `None` unless the step is a call of an object.
+        """
+        # This is `_forget_last_call`, inlined because a function call would slow every step.
         call_budget.steps = call_budget.unsent_bytes = 0
         if signs:
             _forget_warnings()
@@ -200,52 +219,61 @@ class Host:
         origins.timer = None
 
     def seed_timer(self, class_name: str, name: str, number: int) -> None:
-        """Begin the random numbers and the budget of a timer."""
+        """Prepare for a timer: seed its random numbers, and reset its budget and its warnings."""
         _forget_last_call()
         draws.step = "timer", (class_name, name), number
         origins.timer = origins.Timer(class_name, name, number)
 
     def seed_lost_hook(self, class_name: str, name: str, session: int) -> None:
-        """Begin the random numbers and the budget of `__concoord_lost__`."""
+        """Prepare for `__concoord_lost__`: seed its random numbers, and reset its budget."""
         _forget_last_call()
         draws.step = "lost", (class_name, name), session
         origins.timer = None
 
     def seed_removal(self, class_name: str, name: str) -> None:
-        """Begin the random numbers and the budget of the hook of a child in a cascade."""
+        """Prepare for the removal hook of a child in a cascade: seed it, and reset its budget."""
         call_budget.steps = call_budget.unsent_bytes = 0
         draws.step = "removal", (class_name, name)
         origins.timer = None
 
     def reset_budget(self) -> None:
-        """Begin the budget of a read. It continues the random numbers of its request."""
+        """Prepare for a read-only call: reset its budget and its warnings.
+
+        It gets no seed of its own. All reads of one request share a sequence of random numbers.
+        """
         _forget_last_call()
 
     def command(self, session: int, thread: int, sequence: int, method: str) -> Command:
-        """Return the value of the parameter `_concoord_command`."""
+        """Return the `Command` that a method receives in its parameter `_concoord_command`."""
         return Command(Client(session, thread), sequence, method)
 
     def take_woken(self, waits: ObjectWaits) -> list[EndedCall]:
-        """Return the parked calls that have ended."""
+        """Remove and return the waiting calls of an object that were woken, with their results."""
         return [
             EndedCall.of(command, plain_outcome(value) if type(command) is PlainCommand else value)
             for command, value in waits.take_woken()
         ]
 
     def unblock(self, signal: UnblockingReturn) -> Any:
-        """Wake the calls that a method has named, and return its result."""
+        """Handle an `UnblockingReturn`: wake the calls that it names, and return its result."""
         for command, value in dict(signal.unblockeddict).items():
             timers.wake(command, value)
         return signal.returnvalue
 
     def check_stack(self) -> None:
-        """Keep the reserved frames free. Only a worker that has evicted an object needs them."""
-        # A shallow stack needs no slow test, even if each frame counts several times.
+        """Raise `RecursionError` unless `FRAMES_RESERVED` more frames fit on the stack.
+
+        A worker that has evicted an object needs those frames to load it. All workers check, so
+        that the call fails on every replica alike.
+        """
+        # Skip the slow test below if the stack is shallow. A fifth of the limit is safe even if
+        # each frame counts several times towards the limit.
         try:
-            sys._getframe(sys.getrecursionlimit() // 5)  # noqa: SLF001 - documented
+            sys._getframe(sys.getrecursionlimit() // 5)  # noqa: SLF001 - Python documents this function
         except ValueError:
             return
-        # Calls through C may count towards the limit, too. So try it.
+        # Calls through C code may also count towards the limit, so counting Python frames is not
+        # enough. Recurse for real instead.
         try:
             _recurse(FRAMES_RESERVED)
         except RecursionError:
@@ -260,14 +288,18 @@ class Host:
             self._failures.append(error)
 
     def warn_of_removal(self, class_name: str, error: BaseException) -> None:
-        """Tell the caller of a removal that the hook has failed."""
+        """Warn the caller of a removal that the object's `__concoord_removing__` has failed."""
         caller_warnings.add(
             f"the object of {class_name} is removed, but __concoord_removing__ has not done its "
             f"work ({type(error).__name__}). See the log of the replica"
         )
 
     def warn_of_late_erasure(self, class_names: list[str]) -> None:
-        """Tell the caller of an erasure that descendants of these classes may be gone already."""
+        """Warn the caller of an erasure that it may have missed descendants of these classes.
+
+        Objects of these classes were removed earlier without an erasure, so their events and
+        history remain, and nothing links them to the erased object any more.
+        """
         caller_warnings.add(
             f"objects of {', '.join(class_names):.300} may have been removed earlier without an "
             "erasure. If any were descendants of this object, they keep their events and history: "
@@ -275,14 +307,20 @@ class Host:
         )
 
     def warn_of_distant_erasure(self, class_name: str) -> None:
-        """Tell the caller of a removal that the search for an erased ancestor has given up."""
+        """Warn the caller that a removed object may not have been erased with its ancestor.
+
+        The worker stops searching for an erased ancestor after 100 ancestors.
+        """
         caller_warnings.add(
             f"an object of {class_name} with over 100 ancestors was removed during an erasure. If "
             "it is a descendant of the erased object, erase it and its children by their names"
         )
 
     def warning_signs(self) -> set[str]:
-        """Return a set that is empty whenever `take_warnings` would return nothing."""
+        """Return a live set that is non-empty whenever there may be warnings for the caller.
+
+        The driver checks the set after each call, which is cheaper than calling `take_warnings`.
+        """
         return signs
 
     def take_warnings(self) -> list[str]:
@@ -290,23 +328,31 @@ class Host:
         return caller_warnings.take()
 
     def warn(self, text: str) -> None:
-        """Write to the log of the replica."""
+        """Write a warning to the log of the replica."""
         sys.stderr.write(f"WARNING: {text}\n")
 
     @staticmethod
     def layout(value: Any) -> layouts.Layout:
-        """Return the layout of a value. Replicas first need it in different steps."""
+        """Return the layout of a value, which tells the driver how to take the value apart.
+
+        Replicas compute a layout during different calls, so this hides the running call from any
+        user code that it runs.
+        """
         with Apart():
             return layouts.layout_of(value)
 
     @staticmethod
     def layout_of_instances(cls: type) -> layouts.Layout:
-        """Do the same for a class whose instance is about to be loaded."""
+        """Return the layout of the instances of a class, before an instance is loaded."""
         with Apart():
             return layouts.layout_of_instances(cls)
 
     def fail_undo(self, error: BaseException) -> None:
-        """End the worker. The cluster then skips the step, which undoes it, too."""
+        """Exit the worker, because a failed atomic method can't be undone.
+
+        The cluster treats the exit as a crash and skips the call, which also discards its changes.
+        Outside of a worker, raise `RuntimeError` instead.
+        """
         message = f"an atomic method can't be undone: {describe(error)}"
         if not rules.is_worker:
             raise RuntimeError(message) from error
@@ -314,12 +360,12 @@ class Host:
         os._exit(1)
 
     def collect_garbage(self) -> None:
-        """Free the dropped objects that have cycles."""
+        """Run the garbage collector, to free dropped objects that contain reference cycles."""
         with Apart(), scope.Separate():
             gc.collect()
 
     def search(self, class_name: str, kwargs: dict[str, Any] | None) -> Any:
-        """Return a page for the operation `Find`."""
+        """Run a client's search in an index (the operation `Find`), and return one page."""
         hosted = self.hosted[class_name]
         search = Search(**kwargs or {})
         search.check()
@@ -340,7 +386,11 @@ class Host:
     def fit_arguments(
         self, class_name: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None
     ) -> Arguments:
-        """Replace the stand-ins in arguments that were just decoded, as `arguments.fit` does."""
+        """Convert arguments of unknown classes to their annotated classes, with `arguments.fit`.
+
+        Call this right after decoding the arguments, since the decoder notes whether it has created
+        any stand-ins.
+        """
         given = Arguments(args, kwargs or {})
         if not instances.take_mark_of_stand_ins():
             return given
@@ -349,29 +399,31 @@ class Host:
     def json_arguments(
         self, class_name: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> JsonArguments:
-        """Convert marked arguments, as `JsonMethod.convert` does."""
+        """Convert arguments that arrived as JSON to the types in the method's annotations."""
         converter = self._json.get(class_name, INIT if method == CREATE else method)
         (args, kwargs), wants_json = converter.convert(args, kwargs)
         return JsonArguments(args, kwargs, wants_json)
 
     def json_schemas(self) -> str:
-        """Return the schemas of all methods, for the gateway."""
+        """Return the JSON schemas of all methods, from which the gateway builds its OpenAPI."""
         return self._json.schemas
 
     @property
     def _json(self) -> JsonMethods:
         rule = rules.current.reads_deferred_annotations
         if rule not in self._json_by_rule:
-            # Replicas get here at different steps, and annotations may run code.
+            # Evaluating annotations may run user code, and replicas get here during different
+            # calls. So hide the running call's time and random numbers from that code.
             with Apart():
                 classes = {name: hosted.cls for name, hosted in self.hosted.items()}
                 self._json_by_rule[rule] = JsonMethods(classes)
         return self._json_by_rule[rule]
 
-    # Only an upgrade calls these four methods, so other workers start without `migration`.
+    # Only an upgrade calls the next four methods. They import `migration` late, so that other
+    # workers start faster.
 
     def export_page(self, page: StoredPage, renamed: dict[str, str], direction: int) -> bytes:
-        """Pickle records for a worker with other code."""
+        """In the old worker of an upgrade: pickle a page of records for the new worker."""
         from concoord._host.migration import pages, rollback
 
         return pages.export_page(self.hosted, page, renamed, rollback.Direction(direction))
@@ -379,7 +431,7 @@ class Host:
     def describe_types(
         self, name: str, listed: bytes, renamed: dict[str, str], direction: int
     ) -> bytes:
-        """Describe the types in the table of a class, for a worker with other code."""
+        """In the old worker of an upgrade: describe the types that a class's records contain."""
         from concoord._host.migration import rollback, stored_types
 
         return stored_types.describe(
@@ -387,13 +439,16 @@ class Host:
         )
 
     def compare_types(self, pipe: int) -> None:
-        """Read such a description. Raise the reason if the table needs a migration."""
+        """In the new worker: read the result of `describe_types` from a pipe, and compare it.
+
+        Raise `MigrationError` with the reason if the records of the class need a migration.
+        """
         from concoord._host.migration import stored_types
 
         stored_types.compare(self.hosted, pipe)
 
     def migrate_page(self, pipe: int, upgrade: Upgrade) -> MigratedPage:
-        """Read such a page, and adapt its objects to this code."""
+        """In the new worker: read the result of `export_page` from a pipe, and migrate it."""
         from concoord._host.migration import pages
 
         return pages.migrate_page(self.hosted, pipe, upgrade)

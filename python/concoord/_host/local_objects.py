@@ -98,7 +98,10 @@ class Call(NamedTuple):
 
 
 class LocalStep:
-    """Has the values of a step in place of their encodings. `local_driver.rs` uses it."""
+    """One step for the driver, with Python values where a replica would pass encoded bytes.
+
+    The driver's `local_driver.rs` calls its methods.
+    """
 
     def __init__(self, number: int, clock_ms: int, caller: Caller, calls: list[Call]) -> None:
         """Describe a step that has not run."""
@@ -120,7 +123,7 @@ class LocalStep:
         return self._calls[len(self.results)]
 
     def arguments(self) -> Arguments:
-        """Return those of the running call."""
+        """Return the arguments of the running call."""
         return self._call.arguments
 
     def returned(self, value: Any) -> None:
@@ -128,26 +131,26 @@ class LocalStep:
         self.results.append(copy(value))
 
     def raised(self, error: BaseException) -> None:
-        """End it with an exception."""
+        """End the running call with an exception."""
         if isinstance(error, BlockingReturn):
             method = f"{self._call.key.class_name}.{self._call.method}"
             error = RuntimeError(f"{method} would wait: test that with concoord.testing.Cluster")
         self.error, self.copied_error = error, detached(error)
 
     def fenced(self) -> None:
-        """End it because of its guard."""
+        """End the running call with `FenceError`, because its fencing token is no longer valid."""
         (class_name, name), token = cast("Guard", self._call.guard)
         self.raised(
             FenceError(f"{class_name} {name!r} is no longer held with fencing token {token}")
         )
 
     def warn(self, reason: BaseException) -> None:
-        """Note that a cluster could not send its arguments or its result."""
+        """Note that a cluster could not send the arguments or the result of the running call."""
         method = f"{self._call.key.class_name}.{self._call.method}"
         self.warnings[method] = f"a call of {method} would fail in a cluster: {reason}"
 
     def warn_caller(self, warnings: list[str]) -> None:
-        """Note the warnings that its reply would have."""
+        """Note the warnings that a cluster's reply to the running call would contain."""
         self.caller_warnings += warnings
 
     def erased(self, class_name: str, name: str) -> None:
@@ -167,14 +170,14 @@ class LocalObjects:
     >>> objects.advance(days=1)
 
     Atomic methods, `concoord.get`, timers, `concoord.log_time` and `guarded_by` work as on a
-    replica. Random numbers are those of the test, and no call can wait.
+    replica. Methods use the test's random numbers, and no call can wait.
     """
 
     caller = Caller()
     """The client that makes the next calls. Set it to act as another one."""
 
     def __init__(self, *classes: type | ModuleType, now: datetime.datetime | None = None) -> None:
-        """Host these classes or those of these modules, and the classes that they need.
+        """Host these classes, the classes of these modules, and the classes that they need.
 
         With `now`, methods see a clock that begins there and that only `advance` moves. That needs
         the extra `concoord-rs[clock]`. Otherwise they see the clock of the test.
@@ -322,9 +325,10 @@ class LocalObjects:
         return _Transaction(self)
 
     def advance(self, seconds: Duration = 0, **units: float) -> None:
-        """Let time pass, and fire each timer when it is due. `units` are those of `timedelta`.
+        """Let time pass, and fire each timer when it is due.
 
-        Then raise the first exception of a timer or hook, if there was one. A replica only logs it.
+        `units` are keyword arguments of `timedelta`, such as `days`. At the end, raise the first
+        exception of a timer or hook, if there was one. A replica would only log it.
         """
         passed = with_units(seconds, units)
         if passed < datetime.timedelta():
@@ -406,15 +410,15 @@ class LocalObjects:
         """Check and convert arguments as a worker does."""
         classes: set[type] = set()
 
-        def visit(part: Any) -> Any:
+        def check_part(part: Any) -> Any:
             check_argument(part)
             classes.add(type(part))
             return NotImplemented
 
         with _one_step:
             try:
-                # Pickle visits each part.
-                pickling.dumps(tuple(given), reducer_override=visit)
+                # Pickling is only a way to walk through all parts of the arguments.
+                pickling.dumps(tuple(given), reducer_override=check_part)
                 if any(self._is_unknown(cls) for cls in classes):
                     given = fit_local(self._hosted[key.class_name], method, given, self._modules)
             finally:
@@ -450,7 +454,7 @@ class _Clock:
             self._travel = importlib.import_module("time_machine").travel
         except ImportError:
             raise ImportError("now= needs a package: pip install 'concoord-rs[clock]'") from None
-        # A worker has the time zone UTC, and `travel` sets that of its argument.
+        # A worker's time zone is UTC. `time_machine` takes the zone of its argument, so convert.
         utc = datetime.timezone.utc
         self._start = start.astimezone(utc) if start.tzinfo else start.replace(tzinfo=utc)
 
@@ -481,7 +485,7 @@ class _Transaction(Block):
         )
 
     def _run(self, calls: list[Any]) -> Any:
-        return self._objects._run_together(calls)  # noqa: SLF001 - of this module
+        return self._objects._run_together(calls)  # noqa: SLF001 - the class is in this module
 
 
 def _hosted(cls: type) -> type:
@@ -500,7 +504,7 @@ class _Proxy(InProcess):
     def __init__(self, objects: LocalObjects, key: Key, guard: Guard | None = None) -> None:
         self._objects = objects
         self._key = key
-        self._call = functools.partial(objects._call, key, guard)  # noqa: SLF001 - of this module
+        self._call = functools.partial(objects._call, key, guard)  # noqa: SLF001 - the class is in this module
 
     def _guarded_by(self, holder: _Proxy, token: int | None = None) -> _Proxy:
         if not isinstance(token, int):
@@ -519,7 +523,7 @@ class _Proxy(InProcess):
 
     def _concoord_erase(self) -> bool:
         existed = cast("bool", self._call(ERASE))
-        self._objects._published.pop(self._key, None)  # noqa: SLF001 - of this module
+        self._objects._published.pop(self._key, None)  # noqa: SLF001 - the class is in this module
         return existed
 
     def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

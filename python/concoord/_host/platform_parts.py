@@ -1,4 +1,8 @@
-"""Lists what this host adds to results. Replicas compare that, and warn of a difference."""
+"""Describes the parts of this host that can affect the results of methods.
+
+These are its time zone data and its math library. Replicas compare the descriptions, and warn if
+they differ.
+"""
 
 from __future__ import annotations
 
@@ -12,18 +16,18 @@ import sysconfig
 from pathlib import Path
 
 SAMPLES = 4096
-"""Two implementations of `exp` differ for about one of 2,000 inputs."""
+"""How many inputs to try per function. Two versions of `exp` differ for about 1 input in 2,000."""
 
 FUNCTIONS = "exp", "log", "sin", "cos", "tan", "atan", "tanh", "erf"
 
 
 def platform_parts() -> dict[str, str]:
-    """Return the version of the time zone data, and a digest of some results of `math`."""
+    """Return the version of the time zone data, and a digest of sample results of `math`."""
     return {"time zone data": _zone_data(), "results of math": _math_digest()}
 
 
 def _math_digest() -> str:
-    # A division has the same result everywhere.
+    # The inputs come from a division, because that gives exactly the same result on all hosts.
     inputs = [number / 409.7 for number in range(1, SAMPLES + 1)]
     results = [it for name in FUNCTIONS for it in map(getattr(math, name), inputs)]
     results += map(pow, itertools.repeat(1.05), (it * 10 for it in inputs))
@@ -31,7 +35,7 @@ def _math_digest() -> str:
 
 
 def _zone_data() -> str:
-    """Describe the first data that `zoneinfo` would find, without importing that module."""
+    """Return the version of the time zone data that `zoneinfo` would use, without importing it."""
     search_path = os.environ.get("PYTHONTZPATH", sysconfig.get_config_var("TZPATH") or "")
     folders = [Path(it) for it in search_path.split(os.pathsep) if it]
     try:
@@ -44,7 +48,8 @@ def _zone_data() -> str:
 
 
 def _version_in(folder: Path) -> str:
-    # Systems encode one version in different ways, so a digest of the files is the last choice.
+    # Prefer the version number. Systems encode the same version in different files, so a digest of
+    # the files may differ needlessly, and is only the last resort.
     for name in "tzdata.zi", "+VERSION":
         if (folder / name).is_file():
             with (folder / name).open(errors="replace") as file:

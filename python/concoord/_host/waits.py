@@ -187,13 +187,13 @@ class ObjectWaits:
         self.restore(state)
 
     def restore(self, state: State | None) -> None:
-        """Replace the contents by those of a state, which stays as it is."""
+        """Replace these waits by a copy of `state`. The state itself is not changed."""
         parked, timers, owned, lost, last_number, *failed = state or ({}, [], {}, {}, 0)
         self._failed: list[tuple[Timer, str]] = failed
-        """Each with its error. `due` is when it has failed, in milliseconds since 1970."""
+        """The failed timers, each with its error. `due` is the time of the failure since 1970."""
         self.parked: dict[tuple[int, int], Parked] = parked.copy()
         self.pending: list[Timer] = timers.copy()
-        """The timers of `call_later` and then those of `call_at`, each in order."""
+        """The pending timers in order: first the `call_later` timers, then the `call_at` timers."""
         self.owned: dict[int, tuple[Any, Owned]] = owned.copy()
         self._lost: dict[int, Timer] = lost.copy()
         """The calls of `call_when_lost`, by their numbers. Each has its session as `due`."""
@@ -232,7 +232,8 @@ class ObjectWaits:
     def forget_object(self, error: BaseException, last_number: int | None = None) -> None:
         """Drop the timers and locks of the object. Its parked calls raise `error`.
 
-        Those with a number above `last_number` stay: they belong to the object that replaces it.
+        Timers and locks with a number above `last_number` stay, because they belong to the object
+        that replaces this one.
         """
         key, last_number = self.key, self.last_number if last_number is None else last_number
         ids = [each for each, parked in self.parked.items() if parked.key == key]
@@ -272,7 +273,7 @@ class ObjectWaits:
         return *self.pending, *self._lost.values()
 
     def add_timer(self, timer: Timer, *, is_lost_call: bool = False) -> None:
-        """Add such a call."""
+        """Add a timer, or a call of `call_when_lost`."""
         self.last_number = max(self.last_number, timer.number)
         if is_lost_call:
             self._lost[timer.number] = timer
@@ -281,7 +282,10 @@ class ObjectWaits:
             self._due[timer.number] = timer.due
 
     def stop_timer(self, number: int) -> bool:
-        """Stop such a call, or delete it if it has failed. Return False if none is pending."""
+        """Stop a timer or a `call_when_lost`, or delete a failed timer.
+
+        Return False if no call with this number was pending.
+        """
         due = self._due.pop(number, None)
         if due is None:
             self._failed = [each for each in self._failed if each[0].number != number]
@@ -290,7 +294,7 @@ class ObjectWaits:
         return True
 
     def stop_timers_after(self, number: int) -> None:
-        """Stop those with a greater number: the constructor that set them has failed."""
+        """Stop the timers with a higher number, because the constructor that set them failed."""
         self._stop(lambda timer: timer.number > number)
 
     def _stop(self, is_stopped: Callable[[Timer], bool]) -> None:
@@ -334,11 +338,14 @@ class ObjectWaits:
             report_dropped(timer.method, f"its object has {FAILED_MAX} failed timers")
 
     def failed_timers(self) -> list[tuple[int, str, int, str]]:
-        """Return the number, the method, the time and the error of each."""
+        """Return the number, the method, the time and the error of each failed timer."""
         return [(timer.number, timer.method, timer.due, error) for timer, error in self._failed]
 
     def end_failed(self, numbers: tuple[Any, ...], retry_at: int | None) -> int:
-        """Delete those with these numbers, or make them due at a time. Return their count."""
+        """Delete the failed timers with these numbers, or retry them at `retry_at`.
+
+        Return how many there were.
+        """
         ended = [timer for timer, _ in self._failed if timer.number in numbers]
         self._failed = [each for each in self._failed if each[0].number not in numbers]
         if retry_at is not None:

@@ -52,7 +52,10 @@ CHECK_READONLY = "CONCOORD_CHECK_READONLY"
 """Set by `concoord.testing`: check that read-only methods change nothing, which slows each call."""
 
 FACETS_MAX = 256
-"""How many facets of a class are remembered. Clients may ask for any name."""
+"""How many lookups of attributes and operators (*facets*) are cached for each class.
+
+The cache needs a limit, because clients may ask for any name.
+"""
 
 LOST_HOOK, CANCELLED_HOOK = "__concoord_lost__", "__concoord_cancelled__"
 """Methods of a class that the worker calls when a session ends or a parked call is cancelled."""
@@ -94,7 +97,7 @@ class Method(NamedTuple):
 
     name: str
     attribute: Any
-    """As the class stores it."""
+    """The method as its class stores it, such as a function or a `staticmethod`."""
     bind: Callable[[Any, type], Any]
     """Takes an instance and the class, and returns what to call."""
     is_read_only: bool
@@ -103,7 +106,7 @@ class Method(NamedTuple):
     """Only other objects may call it."""
     wants_command: bool
     refusal: str | None
-    """Why it is refused, if it is a generator or a coroutine."""
+    """The error message for a call, if the method is a generator or a coroutine."""
 
 
 class HostedClass:
@@ -148,9 +151,10 @@ class HostedClass:
         self.format = RecordFormat(self.serializer)
 
     def _facet(self, method: str) -> Method | None:
-        """Return what the driver calls for a facet, if the call may use it."""
+        """Return the `Method` for a call of an attribute or operator, or `None` to refuse it."""
         facet = Facet.of(method)
-        # Replicas first need it in different steps, and a signature may run code.
+        # Reading a signature may run user code, and replicas fill this cache during different
+        # calls. So hide the running call's time and random numbers from that code.
         with determinism.Apart():
             found = self._facets.find(facet)
             if found is None:
@@ -208,7 +212,7 @@ class HostedClass:
 
     def digest(self, instance: Any) -> bytes:
         """Return a digest of the state of an object."""
-        # A deep state is pickled by a thread.
+        # Allow threads, because pickling a deeply nested state starts one.
         with determinism.unguarded():
             return hashlib.sha256(pickling.dumps(self.serializer.to_value(instance))).digest()
 
@@ -268,7 +272,7 @@ class Classes(dict[str, HostedClass]):
         with determinism.loading(Code.NEW if sources is None else Code.STORED):
             objects = [self._add(it, load_class(it, is_local=sources is None)) for it in names]
             for cls in needed_by(hosted.cls for hosted in self.values()):
-                # Later workers get this name, so it must be one that they can import.
+                # Later workers import the class by this name, so check that they will be able to.
                 name = f"{module_name(cls)}.{cls.__qualname__}"
                 importer.check_needed(name)
                 self._add(name, load_class(name, is_local=False))
@@ -337,7 +341,7 @@ class Classes(dict[str, HostedClass]):
 
 
 def _newer_feature(hosted: HostedClass) -> str | None:
-    """Name what a class declares, and version 3 lacks."""
+    """Name a feature that a class uses and that cluster version 3 lacks, or return `None`."""
     if hosted.migrations:
         return "numbered migrations"
     if hosted.is_explicit and not hasattr(hosted.cls, EXPLICIT):

@@ -1,4 +1,10 @@
-"""Runs the facets of hosted objects. `concoord._base.facets` says what these are."""
+"""Runs the calls of attributes, properties, operators and generators of hosted objects.
+
+A *facet* is such a member: a member that the interface of the class does not list. A call of a
+facet states its *reach*: whether it may only read a stored attribute, run read-only code, or change
+the object. This module refuses a call that would do more. `concoord._base.facets` defines both
+types.
+"""
 
 from __future__ import annotations
 
@@ -35,30 +41,34 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 INDEXES_MAX = 100_000
-"""A loop by indexes ends after so many items, unless the object has a greater length."""
+"""A loop by index fails after this many items, unless `len` of the object promises more."""
 
 
 class Runnable(NamedTuple):
-    """How the driver calls a facet."""
+    """What the driver needs to call an attribute, property or operator of an object."""
 
     attribute: Any
-    """What the class stores for a method, and otherwise `None`."""
+    """The method as its class stores it, or `None` if the call runs no method."""
     bind: Callable[[Any, type], Any]
     is_internal: bool
 
 
 class Facets:
-    """The facets of a hosted class."""
+    """Decides which attributes and operators of a hosted class a call may use, and binds them."""
 
     def __init__(self, cls: type) -> None:
-        """Examine the class."""
+        """Find the methods of the class that are marked `@internal` or `@unrecorded`."""
         self._cls = cls
         self._internal = MarkedCode(INTERNAL, cls)
         self._unrecorded = MarkedCode(UNRECORDED, cls)
         self._atomic_generators: dict[str, Any] = {}
 
     def find(self, facet: Facet) -> Runnable | None:
-        """Return `None` if a call may not use the facet, or not with its reach."""
+        """Return how to run a call of an attribute or operator, or `None` to refuse the call.
+
+        A call is refused if the member is not public, or would do more than the call's reach
+        allows.
+        """
         name = facet.name
         if name.startswith("_"):
             is_operator = name in OPERATORS and has_operator(self._cls, name)
@@ -74,7 +84,8 @@ class Facets:
         if not facet.is_called:
             return Runnable(None, lambda it, _: lambda: self._read(it, facet), is_internal)
         kind = kind_of(self._cls, name)
-        # An ordinary method has one name, for rights, blocks and the history.
+        # An ordinary method may be called only by its plain name. A second name would bypass the
+        # rights, blocks and history settings that refer to the plain name.
         if kind is Kind.ORDINARY or facet.reach < reach_of(self._cls, name):
             return None
         if kind is Kind.METHOD:
@@ -87,22 +98,32 @@ class Facets:
         return Runnable(None, lambda it, _: self._attribute(it, facet), is_internal)
 
     def _entry(self, facet: Facet) -> str:
-        """Return the name of the member whose code a facet runs first."""
+        """Return the name of the class member whose code runs first for this call."""
         if facet.name == "__iter__" and declared(self._cls, "__iter__") is MISSING:
             return "__getitem__"
         return facet.name
 
     def _is_exposed(self, code: Any, name: str) -> bool:
-        """Return whether the history would show an unrecorded method that runs under a name."""
+        """Return whether calling `code` as `name` would put an `@unrecorded` call in the history.
+
+        That happens if `name` is an unmarked alias of a marked method.
+        """
         is_hidden = name in self._unrecorded.names or hasattr(self._cls, UNRECORDED.attribute)
         return not is_hidden and self._unrecorded.is_behind(code)
 
     def _may_run(self, code: Any, name: str) -> bool:
-        """Return whether code may run for an attribute. Only the object knows what that is."""
+        """Return whether code that was found through an attribute may run for a client.
+
+        It may not if it leads to an `@internal` method, or would expose an `@unrecorded` method.
+        This is checked during the call, because the value of the attribute depends on the object.
+        """
         return not self._internal.is_behind(code) and not self._is_exposed(code, name)
 
     def _is_foreign_class_method(self, name: str) -> bool:
-        """Return whether a library adds this class method. Pydantic's `parse_raw` can unpickle."""
+        """Return whether this is a class method that is inherited from another package.
+
+        Clients must not call such methods. For example, pydantic's `parse_raw` can unpickle data.
+        """
         if type(declared(self._cls, name)) is not classmethod:
             return False
         owner = next(it for it in self._cls.__mro__ if name in vars(it))
@@ -110,7 +131,10 @@ class Facets:
         return owner not in CONTAINERS and len(packages) > 1
 
     def _method(self, name: str) -> Any:
-        """Return what the class stores. An atomic generator must end within its savepoint."""
+        """Return a method as its class stores it, but wrap an `@atomic` generator.
+
+        The wrapper reads all items at once, so that the whole generator runs inside its savepoint.
+        """
         found = declared(self._cls, name)
         if not inspect.isfunction(found) or not hasattr(found, ATOMIC):
             return found
@@ -128,7 +152,8 @@ class Facets:
         cls = self._cls
         name = facet.name
         if self._may_run(declared(cls, "__getattribute__"), name):
-            # `getattr` also calls `__getattr__` for a property that raises `AttributeError`.
+            # Use `getattr` only if `__getattr__` may run. `getattr` falls back on that method even
+            # for a property that raises `AttributeError`.
             is_dynamic = self._is_dynamic(name) and facet.reach >= reach_of(cls, "__getattr__")
             read: Any = getattr if is_dynamic else type(instance).__getattribute__
             value = read(instance, name)
@@ -138,7 +163,7 @@ class Facets:
         raise AttributeError(f"{cls.__name__} has no public method '{name}'")
 
     def _is_dynamic(self, name: str) -> bool:
-        """Return whether `__getattr__` may run for a name."""
+        """Return whether the class has a `__getattr__` that may run for this name."""
         found = declared(self._cls, "__getattr__")
         return has_operator(self._cls, "__getattr__") and self._may_run(found, name)
 
@@ -166,7 +191,7 @@ class Facets:
             return Reach.WRITE if _is_lazy(stored, instance) else Reach.STORED
         if kind in (Kind.NOTHING, Kind.SLOT):
             return reach_of(cls, "__getattr__") if self._is_dynamic(name) else Reach.STORED
-        # The state does not show what belongs to the class.
+        # A class attribute is not part of the object's stored state, so `STORED` is not enough.
         return Reach.WRITE if _is_lazy(declared(cls, name), instance) else Reach.READ
 
     def _stored(self, instance: Any, name: str, kind: Kind) -> Any:
@@ -179,7 +204,10 @@ class Facets:
 
 
 def _by_index(instance: Any) -> Iterator[Any]:
-    """Iterate over an object without `__iter__`, whose `__getitem__` may take any key."""
+    """Yield `instance[0]`, `instance[1]` and so on, for an object without `__iter__`.
+
+    The number of items is limited, because a `__getitem__` that accepts any key would never stop.
+    """
     for count, item in enumerate(instance):
         if count == INDEXES_MAX and not (isinstance(instance, Sized) and count < len(instance)):
             name = type(instance).__name__
@@ -188,7 +216,7 @@ def _by_index(instance: Any) -> Iterator[Any]:
 
 
 def _is_lazy(value: Any, instance: Any) -> bool:
-    """Return whether the items of a value are read by running code."""
+    """Return whether a value is an iterator or a view, so that reading its items runs code."""
     if instances.can_encode(type(value)):
         return False
     return iterators.is_iterator(value) or iterators.is_view(value, instance)

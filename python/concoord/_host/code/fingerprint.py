@@ -49,7 +49,7 @@ def imported_since(before: Container[str]) -> dict[str, ModuleType]:
 
 
 def with_own_imports(modules: Iterable[ModuleType]) -> Iterable[ModuleType]:
-    """Return these modules, and those that they refer to, as far as a cluster would store them."""
+    """Return these modules, and all modules that they refer to and that a cluster would store."""
     packages = Packages()
 
     def is_own(name: str, module: ModuleType) -> bool:
@@ -59,9 +59,10 @@ def with_own_imports(modules: Iterable[ModuleType]) -> Iterable[ModuleType]:
 
 
 class KnownModules:
-    """The modules in which a worker for these hosted ones would probably look for classes.
+    """Estimates which modules a worker for these hosted modules would have imported.
 
-    Installed packages count as known: only a new process could tell which of them get imported.
+    A worker decodes only the classes of imported modules. All installed packages count as imported,
+    because only a new process could tell which of them really are.
     """
 
     def __init__(self, hosted: Iterable[ModuleType]) -> None:
@@ -72,12 +73,12 @@ class KnownModules:
         self._packages = Packages()
 
     def __contains__(self, name: object) -> bool:
-        """Return whether a module has that name."""
+        """Return whether a worker would probably have imported the module with this name."""
         name = str(name)
         if name not in self._known:
             module = sys.modules.get(name)
             if module is None:
-                # The running program has another name there.
+                # This may be the name under which a worker imports the running program.
                 return "__main__" in self._known
             is_own = is_compared(name, module) and not self._packages.owner(module.__file__ or "")
             self._known[name] = not is_own

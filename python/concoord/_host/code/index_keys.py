@@ -33,18 +33,18 @@ NAME_CHARS_MAX = 100
 _annotations = functools.partial(annotations_of, at_any_version=True)
 
 ITEMS_MAX = 1000
-"""An attribute with `each` may have so many items."""
+"""An attribute that is indexed with `each` may have at most this many items."""
 
 
 class Reference(NamedTuple):
-    """What the first attribute of an index names."""
+    """The foreign key of an index: its first attribute names an object of `parent_class`."""
 
     parent_class: str
     cascades: bool
 
 
 class KeyReader:
-    """An index of a hosted class."""
+    """Reads the keys of one index from the objects of a hosted class."""
 
     def __init__(self, name: str, index: Index) -> None:
         """Raise `LoadError` if the source of the class shows that it lacks an attribute."""
@@ -52,7 +52,7 @@ class KeyReader:
         self.is_unique = index.unique
         self.index = index
         self.reference: Reference | None = None
-        """It is set once all classes are known."""
+        """The foreign key of the index, if any. `references.resolve` sets it."""
         self._paths = [it.split(".") for it in index.attributes]
         self.attribute_count = len(self._paths)
         with self._checking():
@@ -87,7 +87,7 @@ class KeyReader:
         return [(*values[:at], it, *values[at + 1 :]) for it in self._values(instance, at)]
 
     def _values(self, instance: Any, position: int) -> list[Any]:
-        """Return what the entries have for one attribute."""
+        """Return the values that an object's entries have for the attribute at `position`."""
         value = _follow(instance, self._paths[position])
         has_items = position == self.index.each_position and value is not None
         values = _items(value) if has_items else [value]
@@ -112,7 +112,7 @@ class KeyReader:
         return keys
 
     def refusal(self, error: BaseException) -> BaseException:
-        """Return the exception of a call that has left an invalid key."""
+        """Return the exception for a call that has left its object with an invalid key."""
         for cls in (AttributeError, TypeError, ValueError):
             if isinstance(error, cls):
                 return cls(f"the index {self} can't take the object: {error}")
@@ -144,7 +144,11 @@ class KeyReader:
 
 
 class LeftOutChildren(KeyReader):
-    """Lists the parents of the objects that an index leaves out. Their references count, too."""
+    """A hidden index that lists the parents of the objects that a declared index leaves out.
+
+    An object with `None` in a later attribute has no entry in the declared index. Its reference to
+    its parent must still be enforced.
+    """
 
     def __init__(self, name: str, index: Index) -> None:
         """Take a name that no search can use."""
@@ -160,7 +164,7 @@ class LeftOutChildren(KeyReader):
 
 
 def readers_of(name: str, index: Index) -> list[KeyReader]:
-    """Return what the driver keeps for a declared index."""
+    """Return the readers for a declared index: its own, and a hidden one if it needs that."""
     if index.references is None or len(index.attributes) == 1:
         return [KeyReader(name, index)]
     return [KeyReader(name, index), LeftOutChildren(name, index)]
@@ -189,7 +193,7 @@ def _follow(value: Any, path: list[str]) -> Any:
         try:
             value = object.__getattribute__(value, name)
         except AttributeError:
-            # A later call may set it.
+            # Treat a known but unset attribute as `None`, since a later call may set it.
             _check_known(cls, name)
             return None
     return value
@@ -197,7 +201,10 @@ def _follow(value: Any, path: list[str]) -> Any:
 
 @functools.cache
 def _is_dict_key(cls: Any, name: str) -> bool:
-    """Return False if the name is that of an attribute. Raise an error if that is not stored."""
+    """Return whether `name` is a dict key in instances of `cls`, rather than an attribute.
+
+    Raise `TypeError` for a computed attribute, such as a property.
+    """
     if cls in {dict, collections.OrderedDict, collections.defaultdict}:
         return True
     member = next((vars(it)[name] for it in cls.__mro__ if name in vars(it)), None)
@@ -225,7 +232,7 @@ def _check_known(cls: Any, name: str) -> None:
     known: set[str] = set()
     for base in cls.__mro__:
         known.update(vars(base), _annotations(base))
-    # The methods are slow to disassemble, so stop at the first one that assigns the name.
+    # Disassembling methods is slow, so stop as soon as a method assigns the name.
     members = [it for base in cls.__mro__ for it in vars(base).values()]
     while members and name not in known:
         known |= assigned_in(members.pop(0))

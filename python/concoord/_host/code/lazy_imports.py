@@ -20,7 +20,7 @@ MARK = "concoord/lazy_imports.py"
 
 
 class LazyImports:
-    """The lazy imports since its creation."""
+    """Records the lazy imports that are declared after this object was created."""
 
     def __init__(self) -> None:
         """Start to note them."""
@@ -29,7 +29,7 @@ class LazyImports:
             sys.set_lazy_imports_filter(self._note)
 
     def load(self, sources: dict[str, bytes], hosted: Container[str], *, is_new: bool) -> None:
-        """Load those of the sources and of the hosted modules."""
+        """Perform the lazy imports that the cluster's source files and hosted modules declare."""
         # The list grows during the loop.
         for importer, module, names in self._noted if is_new or MARK in sources else ():
             loader = getattr(sys.modules.get(importer), "__loader__", None)

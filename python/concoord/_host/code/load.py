@@ -96,7 +96,7 @@ def _is_module(name: str) -> bool:
         spec = importlib.util.find_spec(name)
     except (ImportError, ValueError):
         return False
-    # Any folder passes for a package.
+    # Ignore namespace packages, since Python takes any folder for one.
     return spec is not None and spec.origin is not None
 
 

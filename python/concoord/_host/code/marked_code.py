@@ -1,4 +1,7 @@
-"""Finds the marked methods behind other names, such as a `partial` or a stored alias."""
+"""Detects `@internal` and `@unrecorded` methods that are reachable under another name.
+
+A `functools.partial`, a property or a stored bound method must not let a client bypass the mark.
+"""
 
 from __future__ import annotations
 
@@ -22,21 +25,24 @@ _WRAPPERS: dict[type, str] = {
     functools.cached_property: "func",
     type(functools.cache(len)): "__wrapped__",
 }
-"""The classes that only pass a call on, each with the attribute that gets it."""
+"""The types of wrappers that just forward a call, each with the attribute that holds its target."""
 
 
 class MarkedCode:
-    """The methods of a hosted class that have a mark."""
+    """The methods of a hosted class that have one mark, such as `@internal`."""
 
     def __init__(self, mark: InheritedMark, cls: type) -> None:
-        """Examine the class."""
+        """Collect the methods of the class and its bases that have the mark."""
         self._mark = mark
         self.names = mark.methods_of(cls)
         members = (item for base in cls.__mro__ for item in vars(base).items())
         self._methods = [it for name, it in members if name in self.names]
 
     def is_behind(self, value: Any) -> bool:
-        """Return whether a value passes its calls to a marked method. This runs no code of it."""
+        """Return whether a value is a marked method, or a wrapper around a marked method.
+
+        The check never calls the value.
+        """
         return any(self._is_marked(it) for it in _layers(value))
 
     def _is_marked(self, layer: Any) -> bool:
@@ -48,7 +54,7 @@ class MarkedCode:
 
 
 def _layers(value: Any) -> Iterator[Any]:
-    """Yield a value, what it wraps, and so on."""
+    """Yield a value, then the callable that it wraps, and so on down to the innermost callable."""
     yield value
     for cls, attribute in _WRAPPERS.items():
         if issubclass(type(value), cls):

@@ -1,4 +1,4 @@
-"""Finds the hosted classes that indexes refer to, and checks that their cascades can end."""
+"""Resolves the `references=` of indexes, and checks that each cascading removal can complete."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ if TYPE_CHECKING:
 
 
 def resolve(classes: Mapping[str, type], readers: Mapping[str, list[KeyReader]]) -> None:
-    """Give each index its `reference`. Both mappings have the hosted classes by their names."""
+    """Find the parent class of each index with `references=`, and store it in the index's reader.
+
+    Both mappings are keyed by the name of a hosted class. Raise `LoadError` if a parent class is
+    not hosted, or if one index could refuse a removal that another index cascades to.
+    """
     refusing: dict[str, KeyReader] = {}
     cascading: dict[str, KeyReader] = {}
     for name, of_class in readers.items():

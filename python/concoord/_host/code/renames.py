@@ -1,7 +1,9 @@
-"""Keeps the former names of classes of values and exceptions in a file of the cluster's code.
+"""Records the former names of renamed value classes and exception classes.
 
-So they change with an upgrade or a rollback, and backups have them. `concoord upgrade` passes them
-as arguments to the worker that collects the local files: see `former_names.rs` there.
+The names are kept in a generated file among the cluster's source files. So they change together
+with the code at an upgrade or a rollback, and backups contain them. `concoord upgrade` passes the
+names as command-line arguments to the worker that collects the local files. See `former_names.rs`
+in `concoord-cli`.
 """
 
 from __future__ import annotations
@@ -20,14 +22,17 @@ FILE = "concoord/former_names.py"
 
 
 class Renames(NamedTuple):
-    """What the command asks for. Each dict has the new name for an old one."""
+    """The renames that `concoord upgrade` asks for. Both dicts map an old name to a new name.
+
+    `kept` has the renames of earlier upgrades, and `added` has the `--rename` options of this one.
+    """
 
     kept: dict[str, str]
     added: dict[str, str]
 
     @classmethod
     def parse(cls, arguments: list[str]) -> Renames:
-        """Read arguments such as `--rename=old.Name=new.Name`."""
+        """Parse the worker's arguments, such as `--rename=old.Name=new.Name`."""
         renames = cls({}, {})
         for argument in arguments:
             option, old, new = argument.split("=", 2)
@@ -35,12 +40,12 @@ class Renames(NamedTuple):
         return renames
 
     def write(self, sources: dict[str, bytes], hosted: Container[type]) -> None:
-        """Add the file to the code that was imported. Raise `LoadError` for a wrong name."""
+        """Add the file of former names to `sources`. Raise `LoadError` for an invalid rename."""
         added: dict[str, str] = {}
         for old, new in self.added.items():
             added |= _expanded(old, new, hosted)
         names = {old: added.get(new, new) for old, new in self.kept.items()} | added
-        # A class may get one of its former names back.
+        # Drop a rename if the class has returned to that former name.
         names = {old: new for old, new in sorted(names.items()) if old != new}
         for old, new in names.items():
             if _class_named(old) is not None:
@@ -53,14 +58,20 @@ class Renames(NamedTuple):
 
 
 def install(sources: dict[str, bytes]) -> None:
-    """Use the names in the code that was imported. A renamed class may have gone since."""
+    """Register the former names that the file in `sources` lists.
+
+    A name is skipped if the code no longer has the class to which it was renamed.
+    """
     lines = sources.get(FILE, b"").decode().splitlines()
     names = dict(line.removeprefix("# ").split("=", 1) for line in lines)
     former_names.install({old: cls for old, new in names.items() if (cls := _class_named(new))})
 
 
 def _expanded(old: str, new: str, hosted: Container[type]) -> dict[str, str]:
-    """Return the classes that one `--rename` stands for."""
+    """Return the old and new name of each class that one `--rename` covers.
+
+    `old.*=new.*` covers all classes of a module, except the hosted classes.
+    """
     old_module, _, old_name = old.rpartition(".")
     module, _, name = new.rpartition(".")
     if old_name == name == "*":

@@ -1,6 +1,7 @@
-"""Translates annotations into shapes. An annotation that it does not understand allows any value.
+"""Translates type annotations into shapes. An annotation that is not understood allows any value.
 
-Texts that are evaluated here come from the source of hosted classes, never from a client.
+A *shape* converts a JSON value to an annotated type, and has the JSON schemas of that type. The
+strings that this module evaluates come from the source of hosted classes, never from a client.
 """
 
 from __future__ import annotations
@@ -234,7 +235,7 @@ class Shapes:
     def _define(
         self, key: object, name: str, native: tuple[type, ...], build: Callable[[], Shape]
     ) -> Shape:
-        """Return a shape that refers to the one that `build` returns, which may contain it."""
+        """Return a shape that refers to the result of `build` by name, so that it may recurse."""
         argument, result = self.definitions.reserve(name), self.definitions.reserve(name)
         inner = ANY
 

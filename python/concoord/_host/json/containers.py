@@ -1,4 +1,7 @@
-"""The shapes that consist of others: collections, unions, and types with constraints."""
+"""The shapes that are built from other shapes: collections, unions, and constrained types.
+
+A *shape* converts a JSON value to an annotated type, and has the JSON schemas of that type.
+"""
 
 from __future__ import annotations
 
@@ -124,7 +127,7 @@ def mapping(annotation: type, key: Shape, item: Shape, definitions: Definitions)
 
 
 def union(members: list[Shape], definitions: Definitions) -> Shape:
-    """Return the shape of a union. A value that agrees with a member as it is stays so."""
+    """Return the shape of a union. A value that already has a member's type is not converted."""
     if ANY in members:
         return ANY
 
@@ -146,7 +149,7 @@ def union(members: list[Shape], definitions: Definitions) -> Shape:
                 errors.append(error)
         if not errors:
             raise MismatchError(expected(names_of(definitions.types(argument)), value))
-        # The member that has read most of the value is probably the one that was meant.
+        # Report the error of the member that got furthest, since the client probably meant it.
         raise max(errors, key=lambda error: (len(error.flaws[0][0]), -len(error.flaws)))
 
     argument = {"anyOf": [it.argument for it in members]}

@@ -26,7 +26,7 @@ class MismatchError(Exception):
         self.flaws = [((), it) if isinstance(it, str) else it for it in flaws[:ERRORS_MAX]]
 
     def within(self, key: object) -> MismatchError:
-        """Return the error of the value that has this one under a key."""
+        """Return this error as seen from the container that holds the value under `key`."""
         return MismatchError(*(((key, *path), message) for path, message in self.flaws))
 
 

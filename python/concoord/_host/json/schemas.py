@@ -1,4 +1,4 @@
-"""JSON schemas: what they allow, and the names of those that describe classes."""
+"""JSON schemas: which values they allow, and how the schemas of classes are named."""
 
 from __future__ import annotations
 

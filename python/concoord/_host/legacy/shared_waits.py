@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Waits(ObjectWaits):
-    """Its `key` is that of the running object."""
+    """The waits of all objects. `key` names the object whose method is running."""
 
     # Pickle writes the same `str` object only once, and release 2.0 had only one.
     __module__ = timer_functions.Command.__module__
@@ -30,7 +30,7 @@ class Waits(ObjectWaits):
         return self.parked, self.pending, self.owned, self.last_number, self.index, self.skips
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
-        """Restore that."""
+        """Restore the result of `__getstate__`."""
         parked, timers, owned, last_number, self.index, self.skips = state
         self.restore((parked, timers, owned, {}, last_number))
 

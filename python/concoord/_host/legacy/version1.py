@@ -220,7 +220,7 @@ class Version1Host:
         # Hide all existing objects from `gc.get_objects`.
         gc.disable()
         gc.freeze()
-        restored = self._from_value(pickle.loads(pickled))  # noqa: S301 - pickled here
+        restored = self._from_value(pickle.loads(pickled))  # noqa: S301 - this process has just written the pickle
         del pickled
         has_sets = any(isinstance(each, (set, frozenset)) for each in gc.get_objects())
         return Snapshot(pickling.dumps(self._value(restored)), has_sets)
@@ -234,13 +234,13 @@ class Version1Host:
         # It must fail for a deep state if it fails in release 2.0.
         shallow = functools.partial(pickle.dumps, protocol=pickling.PROTOCOL)
         pickled = (pickling.dumps if rules.current.has_records else shallow)(self._value())
-        self._set_state(self._from_value(pickle.loads(pickled)))  # noqa: S301 - pickled here
+        self._set_state(self._from_value(pickle.loads(pickled)))  # noqa: S301 - this process has just written the pickle
         return pickled
 
     def restore(self, pipe: int) -> None:
         """Restore a state that `snapshot` wrote on a replica of this cluster."""
         with open_pipe(pipe) as file:
-            self._set_state(self._from_value(pickle.load(file)))  # noqa: S301 - from a replica
+            self._set_state(self._from_value(pickle.load(file)))  # noqa: S301 - a replica wrote this pickle, not a client
 
     def migrate(self, pipe: int, upgrade: Upgrade) -> None:
         """Restore a state that other code wrote, and adapt its objects to this code."""

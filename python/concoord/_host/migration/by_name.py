@@ -116,7 +116,7 @@ def check(state: Callable[[], Any]) -> None:
             )
             raise MigrationError(message)
 
-    def visit(value: Any) -> Any:
+    def check_value(value: Any) -> Any:
         if type(value) in {Record, Row} and value.__concoord_class__ in findings.stand_ins:
             raise MigrationError(findings.stand_ins[value.__concoord_class__])
         if type(value) in findings.changes:
@@ -131,10 +131,10 @@ def check(state: Callable[[], Any]) -> None:
     if findings.lists_all and not needs_search:
         with contextlib.suppress(MigrationError):
             for instance in findings.changed:
-                visit(instance)
+                check_value(instance)
             return
-    # Pickle visits exactly the objects that are stored.
-    pickling.dumps(state(), reducer_override=visit)
+    # Pickling walks through exactly those objects that will be stored.
+    pickling.dumps(state(), reducer_override=check_value)
 
 
 def load_definition(class_name: str, path: list[str]) -> Any:
@@ -250,7 +250,7 @@ def load_tuple(cls: Any, values: Values) -> Any:
 
 
 def load_object(cls: Any, names: Names) -> Any:
-    """Return an empty object for one that had these fields, or an empty stand-in."""
+    """Create an empty instance for a stored object that had these fields, or an empty stand-in."""
     if _keeps_dict(cls, names):
         return cls.__new__(cls)
     removed = _change(cls, names).removed
@@ -259,7 +259,7 @@ def load_object(cls: Any, names: Names) -> Any:
             f"stored objects of {cls.__qualname__} are of another kind: keep the kind of class"
         )
     elif removed and _is_immutable(cls) and not has_own_setstate(cls):
-        # A hook expects the stand-in.
+        # If the class has a migration hook, the hook expects to get a stand-in.
         if _can_adapt(cls) and not _findings.has_hook:
             return cls.__new__(cls)
         problem = _removed(cls, removed[0])
@@ -310,7 +310,7 @@ def _keeps_dict(cls: Any, names: Names) -> bool:
 
 
 def _unknown_to(cls: type, names: Iterable[str]) -> Names:
-    """Return the public names, except those of the cached properties of the class."""
+    """Return the public names among `names`, without the cached properties of the class."""
     return tuple(
         name
         for name in names

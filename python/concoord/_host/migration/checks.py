@@ -69,7 +69,7 @@ def lacked_attributes(instance: Any) -> set[str]:
 
 
 def check_assigned(old: Any, lacked_before: set[Any]) -> None:
-    """As `check_attributes`, for a class whose constructor needs arguments."""
+    """Do what `check_attributes` does, for a class whose constructor needs arguments."""
     _refuse_missing(old, sorted(lacked_attributes(old) - lacked_before))
 
 
@@ -99,8 +99,12 @@ def accepts(cls: Any, method: str, count: int, *names: str) -> bool:
     return True
 
 
-def misfit_timers(instance: Any, waits: ObjectWaits) -> set[str | int]:
-    """Return the missing methods of timers, and the numbers of timers with wrong arguments."""
+def uncallable_timers(instance: Any, waits: ObjectWaits) -> set[str | int]:
+    """Return the timers of an object that its class can't run.
+
+    A timer whose method is missing is listed by that method's name. A timer whose arguments the
+    method refuses is listed by its number.
+    """
     lacked = {it.method for it in waits.timers if not hasattr(instance, it.method)}
     return {*lacked, *(it.number for it in waits.timers if not _binds(instance, it))}
 
@@ -128,7 +132,8 @@ def check_waits(
 ) -> None:
     """Raise an error if a timer or a parked call would be lost, or if the migration woke a call.
 
-    `objects` has names and instances. `lacked` has the `misfit_timers` of the old class.
+    `objects` has the name and the instance of each object. `lacked` has the timers that the old
+    class could not run either, as `uncallable_timers` lists them.
     """
     for timer in waits.timers:
         name, instance = objects[timer.key]
@@ -139,8 +144,8 @@ def check_waits(
                 f"in {MIGRATE}. The same holds for calls of call_when_lost"
             )
             raise MigrationError(message)
-        had_misfit = timer.method in lacked or timer.number in lacked
-        if rules.current.checks_timers and not had_misfit and not _binds(instance, timer):
+        was_uncallable = timer.method in lacked or timer.number in lacked
+        if rules.current.checks_timers and not was_uncallable and not _binds(instance, timer):
             arguments = ", ".join(["..."] * len(timer.args) + [f"{it}=..." for it in timer.kwargs])
             message = (
                 f"a timer will call {timer.method}({arguments}) of the {type(instance).__name__} "

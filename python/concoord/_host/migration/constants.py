@@ -1,7 +1,8 @@
-"""Finds the attributes that a constructor sets to a constant or to an empty container.
+"""Finds the attributes that a constructor always sets to a constant or to an empty container.
 
-It reads the source, since a constructor may need arguments, and since a sample would not show
-whether a value is the same for all objects.
+If new code adds such an attribute, an upgrade gives it to the existing objects. This module reads
+the constructor's source instead of running it. The constructor may need arguments, and one sample
+object would not show whether all objects get the same value.
 """
 
 from __future__ import annotations
@@ -32,24 +33,25 @@ CONTAINERS = (
     *(collections.deque, collections.Counter, collections.OrderedDict, collections.defaultdict),
 )
 BY_ANY_NAME = {"__dict__", "setattr", "__setattr__", "vars"}
-"""With these, a method may change any attribute."""
+"""A method that uses one of these names may change any attribute of the object."""
 
 
 class Constant(NamedTuple):
-    """An expression of a constructor."""
+    """A constant expression that a constructor assigns to an attribute, such as `0` or `[]`."""
 
     text: str
     code: CodeType
     namespace: dict[str, Any]
 
     def create(self) -> Any:
-        """Return a value that no other object has."""
-        return eval(self.code, self.namespace)  # noqa: S307 - of the hosted class
+        """Evaluate the expression again, so that no two objects share a mutable value."""
+        # The code is an expression from the hosted class's own constructor.
+        return eval(self.code, self.namespace)  # noqa: S307
 
 
 @functools.cache
 def constants_of(cls: type) -> dict[str, Constant]:
-    """Return those of the constructors of a class and its bases, by their attributes."""
+    """Return the constants that the constructors of a class and its bases assign, by attribute."""
     found = {}
     mentions: collections.Counter[str] = collections.Counter()
     for base in cls.__mro__:
@@ -74,14 +76,15 @@ def constants_of(cls: type) -> dict[str, Constant]:
                 found[name] = Constant(ast.unparse(value), code, constructor.__globals__)
         if "__init__" not in constructor.__code__.co_names:
             break
-    # Any other use may change the value.
+    # Keep an attribute only if its assignment is its only use. Another use may change its value.
     return {name: it for name, it in found.items() if mentions[name] == 1}
 
 
 def _definition_of(function: Any) -> ast.FunctionDef | None:
     if type(function) is not FunctionType:
         return None
-    # Not `inspect.getsource`, which prefers a file of this host to the cluster's.
+    # Ask the loader for the source. `inspect.getsource` would prefer a file on this host to the
+    # cluster's stored version.
     name = function.__globals__.get("__name__", "")
     loader = getattr(sys.modules.get(name), "__loader__", None)
     try:
@@ -89,7 +92,7 @@ def _definition_of(function: Any) -> ast.FunctionDef | None:
     except (AttributeError, ImportError):
         return None
     code = function.__code__
-    if code.co_filename.startswith("<"):  # generated, as that of a dataclass is
+    if code.co_filename.startswith("<"):  # generated code has no source, as in a dataclass
         return None
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.FunctionDef) and node.name == code.co_name:
@@ -109,7 +112,10 @@ def _is_attribute_of(method: ast.FunctionDef, node: ast.AST) -> bool:
 
 
 def _passes_itself_on(method: ast.FunctionDef) -> bool:
-    """Return whether a function other than a constructor gets the object, and may change it."""
+    """Return whether a constructor passes `self` to a function that might change the object.
+
+    A call of another `__init__` does not count, because `constants_of` examines that separately.
+    """
     for node in ast.walk(method):
         match node:
             case ast.Call(ast.Attribute(_, "__init__") | ast.Name("super" | "type" | "isinstance")):
@@ -128,7 +134,7 @@ def _mangled(cls: type, name: str) -> str:
 
 
 def _used_by_methods(cls: type, names: list[str]) -> set[str]:
-    """Return all names in the methods that have these names, and in those that they call."""
+    """Return every name that the methods called `names` use, directly or through other methods."""
     used: set[str] = set()
     left: list[Any] = [inspect.getattr_static(cls, it, None) for it in names]
     while left:
@@ -145,7 +151,7 @@ def _used_by_methods(cls: type, names: list[str]) -> set[str]:
 
 
 def _assignments(method: ast.FunctionDef) -> Iterator[tuple[Any, ast.expr]]:
-    """Yield the targets and values of those that run in each call."""
+    """Yield the target and value of each assignment that a method runs unconditionally."""
     for statement in method.body:
         if any(isinstance(it, ast.Return) for it in ast.walk(statement)):
             return
@@ -187,7 +193,10 @@ def _is_known(cls: object) -> bool:
 
 
 def _named(node: ast.expr, constructor: FunctionType) -> object:
-    """Return what a dotted name outside of the constructor means, or else the node."""
+    """Return the global or built-in value to which a dotted name in a constructor refers.
+
+    Return the node itself if the name is local, or can't be resolved.
+    """
     code = constructor.__code__
     match node:
         case ast.Name(name) if name not in (

@@ -1,4 +1,8 @@
-"""What an edit of a hosted class means for its objects: numbered migrations, and new attributes."""
+"""Compares the old and the new version of a hosted class, and updates objects accordingly.
+
+Objects run the numbered migrations that they have not run yet, and get the attributes that the new
+constructor sets to a constant.
+"""
 
 from __future__ import annotations
 
@@ -26,18 +30,18 @@ SHOWN_CHARS_MAX = 40
 
 
 class Earlier(NamedTuple):
-    """What the old worker tells of its class."""
+    """A description of the class before the upgrade, which the old worker sends to the new one."""
 
     numbers: set[int]
     attributes: set[str]
-    """Those that its constructor may set."""
+    """The attributes that the constructor of the class may set."""
     all_attributes: set[str]
-    """Those that any method may set."""
+    """The attributes that any method of the class may set, except its migrations."""
     hook: str | None
 
     @classmethod
     def of(cls, hosted: HostedClass) -> Earlier:
-        """Describe a class."""
+        """Describe a hosted class of this worker."""
         return cls(
             numbers=set(hosted.migrations),
             attributes=assigned_by_class(hosted.cls),
@@ -47,10 +51,10 @@ class Earlier(NamedTuple):
 
 
 class Edit:
-    """The difference between an earlier class and that of this worker."""
+    """The difference between a class before the upgrade and the class that this worker has."""
 
     def __init__(self, earlier: Earlier, hosted: HostedClass, direction: Direction) -> None:
-        """Compare them. A rollback runs no migration, and adds no attribute."""
+        """Compare the two classes. A rollback runs no migration, and adds no attribute."""
         self._earlier = earlier
         self._hosted = hosted
         self._direction = direction
@@ -67,7 +71,10 @@ class Edit:
 
     @property
     def irreversible(self) -> str | None:
-        """The migration of the newer code because of which a rollback needs `--force`."""
+        """In a rollback: the name of a migration that can't be undone, or `None`.
+
+        If the code that is being rolled back has such a migration, the rollback needs `--force`.
+        """
         if self._direction is not Direction.ROLLBACK:
             return None
         if self._earlier.hook:
@@ -76,7 +83,7 @@ class Edit:
         return f"the migration {min(later)}" if later else None
 
     def reasons(self) -> list[str]:
-        """Return why the objects must be migrated."""
+        """Return the reasons why the objects must be migrated. The list is empty if none exist."""
         reasons = []
         if self.irreversible:
             reasons.append(f"it has {self.irreversible}")
@@ -92,7 +99,7 @@ class Edit:
         return reasons
 
     def check_numbers(self) -> None:
-        """Raise `MigrationError` if objects would skip or repeat a migration."""
+        """Raise `MigrationError` if the new numbers would make objects skip or repeat one."""
         installed = max(self._earlier.numbers, default=0)
         if self._new_numbers and self._new_numbers[0] < installed:
             raise MigrationError(
@@ -106,22 +113,26 @@ class Edit:
             )
 
     def is_due(self, number: int) -> bool:
-        """Return whether an object with this number lacks a migration."""
+        """Return whether an object whose last migration was `number` has to run a further one."""
         return number < self.number_after(number)
 
     def number_after(self, number: int) -> int:
-        """Return the number that such an object gets."""
+        """Return the last migration of an object after the upgrade, given its last one before."""
         return max(number, *self._migrations, 0)
 
     def run_migrations(self, instance: Any, name: str, number: int) -> None:
-        """Run those that an object with this number lacks."""
+        """Run the migrations with a higher number than `number`, the object's last migration."""
         for each, method in self._migrations.items():
             if each > number:
                 with migrating(instance, name):
                     method(instance)
 
     def add_attributes(self, instance: Any, name: str) -> None:
-        """Give an object the new constants that it lacks, unless one may be a renamed attribute."""
+        """Give an object the attributes that the new constructor sets to a constant.
+
+        Raise `MigrationError` instead if the object also has an attribute that the class no longer
+        sets. The new attribute may then be a renamed one, whose value must not be lost.
+        """
         missing = [it for it in self._added if not hasattr(instance, it)]
         left = [it for it in self._gone if it in getattr(instance, "__dict__", ())]
         if missing and left:
@@ -137,7 +148,10 @@ class Edit:
 
 @functools.cache
 def _assigned_anywhere(cls: type) -> set[str]:
-    """Leave out the migrations, which keep the names of their time."""
+    """Return the attributes that any method of a class may set, except its migrations.
+
+    Migrations don't count, because they still use the attribute names of older versions.
+    """
     migrations = [getattr(cls, MIGRATE, None), *migrations_of(cls).values()]
     members = (it for base in cls.__mro__ for it in vars(base).values())
     methods = (it for it in members if all(it is not other for other in migrations))

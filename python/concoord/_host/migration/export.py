@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 PLAIN_KEYS = frozenset({str, int, float, bytes, bool, type(None)})
-"""No edit changes how these compare."""
+"""The types of keys whose equality no change of the user's code can affect."""
 
 
 class Export:
@@ -78,13 +78,14 @@ class Export:
 
     def _reduce(self, value: Any) -> Any:
         if value is self:
-            # The rest fills while the state is pickled.
+            # The last three arguments are still empty. They fill up while the state is pickled.
             return load_export, (self._state, self._fields, self._keys, self._unordered)
         if isinstance(value, (type, FunctionType)):
             return self._reduce_definition(value)
         cls: Any = type(value)
         if names := sentinels.names_of(value):
-            # The new code may lack some, such as that of an unused import.
+            # Pass all names of the sentinel. The new code may lack one, as after an unused import
+            # was deleted.
             return sentinels.sentinel, (cls, *names)
         if cls in {Record, Row} and rules.current.revives_stand_ins:
             return load_stand_in, value.__reduce__()

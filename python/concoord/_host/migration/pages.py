@@ -1,4 +1,9 @@
-"""Exports a page of records in the old worker, and migrates it in the new one."""
+"""Moves the records of a class to new code during an upgrade, one page of records at a time.
+
+The worker with the old code loads a page and exports it (`export_page`). The worker with the new
+code loads that export and migrates it (`migrate_page`). An *item* is one entry of a `SortedDict`,
+which has a record of its own.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ from concoord._host.migration.checks import (
     check_assigned,
     lacked_attributes,
     migrate,
-    misfit_timers,
+    uncallable_timers,
 )
 from concoord._host.migration.edits import Earlier, Edit
 from concoord._host.migration.export import Export
@@ -39,24 +44,27 @@ if TYPE_CHECKING:
 
 
 class StoredRecord(TypedDict):
-    """A record of the old table."""
+    """The version and the pickle of one record, as the old code stored it."""
 
     version: int
     value: bytes
 
 
 class StoredObject(TypedDict):
-    """An object of the old table. It has no record if it was removed."""
+    """An object as the old code stored it. `record` is `None` if the object was removed."""
 
     name: str
     record: StoredRecord | None
 
 
 class StoredItem(TypedDict):
-    """An item of the old table. It lacks its record or its attribute if it was deleted."""
+    """An item of a `SortedDict`, as the old code stored it.
+
+    `record` or `attribute` is `None` if the item was deleted.
+    """
 
     name: str
-    """The name of its object."""
+    """The name of the object that owns the `SortedDict`."""
     head: bytes
     sort_key: bytes
     attribute: bytes | None
@@ -64,18 +72,18 @@ class StoredItem(TypedDict):
 
 
 class StoredPage(TypedDict):
-    """Some records of one class."""
+    """A page of the objects and items of one class, as the old code stored them."""
 
     class_name: str
     header: bytes | None
     objects: list[StoredObject]
     items: list[StoredItem]
     is_last: bool
-    """Whether the upgrade ends with this page."""
+    """Whether this is the last page of the whole upgrade."""
 
 
 class MigratedObject(NamedTuple):
-    """An object for the new table, or its removal."""
+    """A migrated object. If `unstored` is `None`, the object is to be removed instead."""
 
     name: str
     version: int = 0
@@ -83,17 +91,17 @@ class MigratedObject(NamedTuple):
 
 
 class MigratedItem(NamedTuple):
-    """An item for the new table, or its deletion."""
+    """A migrated item of a `SortedDict`. If `pair` is `None`, the item is to be deleted instead."""
 
     name: str
-    """The name of its object."""
+    """The name of the object that owns the `SortedDict`."""
     record_key: bytes
     version: int = 0
     pair: Any = None
 
 
 class MigratedPage(NamedTuple):
-    """A `StoredPage`, adapted to the new code."""
+    """The result of migrating a `StoredPage` to the new code."""
 
     class_name: str
     header: bytes | None
@@ -103,41 +111,44 @@ class MigratedPage(NamedTuple):
 
 
 class Upgrade(TypedDict):
-    """The upgrade that a migration is for."""
+    """The id and the times of an upgrade. Migrations see the same values on all replicas."""
 
     id: int
     time_ms: int
-    """The time of day."""
+    """The wall-clock time that migrations see, in milliseconds since 1970."""
     clock_ms: int
-    """The log time."""
+    """The log time that migrations see: the cluster's clock for timers, in milliseconds."""
 
 
 class _Exported(NamedTuple):
-    """An object on its way to the new worker."""
+    """An object as the old worker sends it to the new worker."""
 
     version: int
     pickled: bytes
     lacked: set[Any]
-    """The attributes and the timers that did not fit the old class either."""
+    """The attributes that the object lacked, and its uncallable timers, under the old code.
+
+    The upgrade did not cause these problems, so they don't make it fail.
+    """
     number: int
-    """That of its last migration."""
+    """The number of the last migration that the object has run."""
 
 
 def export_page(
     classes: Classes, page: StoredPage, renamed: dict[str, str], direction: Direction
 ) -> bytes:
-    """Pickle records for a worker with other code."""
+    """Load a page of records with the old code, and pickle it for the worker with the new code."""
     class_name = page["class_name"]
     hosted = classes[class_name]
     export = Export({classes[old].cls: new for old, new in renamed.items()}, direction)
 
     def exported(name: str, record: StoredRecord) -> _Exported:
         with determinism.Apart(), Separate(name):
-            contents = hosted.format.from_value(name, pickle.loads(record["value"]))  # noqa: S301 - from a replica
+            contents = hosted.format.from_value(name, pickle.loads(record["value"]))  # noqa: S301 - a replica wrote this pickle, not a client
             pickled = export.dumps_record(hosted.format.to_value(contents))
             lacked: set[Any] = lacked_attributes(contents.instance)
             if contents.waits:
-                lacked = lacked | misfit_timers(contents.instance, contents.waits)
+                lacked = lacked | uncallable_timers(contents.instance, contents.waits)
             number = (contents.extra_records or {}).get("migration", 0)
             return _Exported(record["version"], pickled, lacked, number)
 
@@ -145,7 +156,7 @@ def export_page(
         if item["record"] is None or item["attribute"] is None:
             return None
         with determinism.Apart(), Separate(item["name"]):
-            pair = pickle.loads(item["record"]["value"])  # noqa: S301 - from a replica
+            pair = pickle.loads(item["record"]["value"])  # noqa: S301 - a replica wrote this pickle, not a client
             return item["record"]["version"], item["attribute"].decode(), export.dumps_record(pair)
 
     objects = [
@@ -157,9 +168,9 @@ def export_page(
 
 
 def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:
-    """Read what `export_page` has returned, and adapt its objects to this code."""
+    """Read the result of `export_page` from a pipe, and migrate its objects and items."""
     with open_pipe(pipe) as file:
-        page, definitions, direction, earlier = pickle.load(file)  # noqa: S301 - from this replica
+        page, definitions, direction, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
     class_name, header, objects, items, is_last = page
     classes.check_version()
     edit = Edit(earlier, classes[class_name], direction)
@@ -171,7 +182,7 @@ def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:
         )
     rollback.check_losses(is_last=is_last)
     migration = _Migration(classes, class_name, upgrade, direction, definitions, edit)
-    # Each result replaces its pickle in the list, to save memory.
+    # Replace each exported entry of the list by its result right away, which frees its pickle.
     for at, (name, exported) in enumerate(objects):
         if exported is None:
             objects[at] = MigratedObject(name)
@@ -192,7 +203,10 @@ def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:
 
 
 class _Migration:
-    """Migrates the records of one page. A rollback runs no hook: each has run before."""
+    """Migrates the records of one page.
+
+    A rollback runs no migration hooks, because the objects already ran them at the earlier upgrade.
+    """
 
     def __init__(
         self,
@@ -224,7 +238,7 @@ class _Migration:
             extra["migration"] = self._edit.number_after(number)
             key = self._hosted.name, name
             if waits and not self._is_forward:
-                new = misfit_timers(instance, waits) - lacked
+                new = uncallable_timers(instance, waits) - lacked
                 rollback.lose_timers(
                     it.method for it in waits.timers if {it.method, it.number} & new
                 )
@@ -250,7 +264,8 @@ class _Migration:
         scope.waits.key = OWN
         if self._hosted.is_explicit:
             check_assigned(instance, lacked)
-        # The driver asks nothing about an object without waits.
+        # Pass `None` for an object without timers, waiting calls or locks. The driver can then skip
+        # its calls into Python about them.
         waits = None if scope.waits.is_unused() else scope.waits
         return Unstored(Contents(instance, waits, loaded.sessions_seen, extra), created)
 
@@ -270,7 +285,8 @@ class _Migration:
                 by_name.set_defaults()
                 determinism.end()
                 by_name.check(lambda: (key, value))
-                # The record keeps its zone: replicas may have different data for that.
+                # Compare with the UTC offset that the stored key had. Replicas may have different
+                # time zone data, so they must not compute the offset again.
                 if sort_key(zoned_keys.as_stored(key, stored_key)) != stored_key:
                     raise MigrationError(
                         f"the new code would sort its key {key!r:.200} elsewhere: first let a "
@@ -282,7 +298,7 @@ class _Migration:
         determinism.begin(self._upgrade["id"], self._upgrade["time_ms"])
 
     def _load(self, name: str, pickled: bytes, number: int) -> Contents:
-        # The defaults of new fields may use the time and random numbers.
+        # Seed the time and the random numbers, since the defaults of new fields may use them.
         self._begin()
         determinism.end()
         determinism.draws.step = ("loading", (self._hosted.name, name))
@@ -296,7 +312,10 @@ class _Migration:
             raise restore_error(error, self._described(name)) from None
 
     def _run_hooks(self, created: list[Any], number: int, instance: Any, name: str) -> None:
-        """Run the migrations of an object, and the hook for the items of its converted dicts."""
+        """Run all migrations of an object, and add its new attributes.
+
+        If a migration has converted a dict to a `SortedDict`, also run the item hook on its items.
+        """
         if self._has_hook:
             migrate(instance, name)
         self._edit.run_migrations(instance, name, number)
@@ -318,7 +337,7 @@ class _Migration:
 
 
 class _RenamingUnpickler(pickle.Unpickler):
-    """Takes the former name of a class of values for the present one."""
+    """An unpickler that resolves the former name of a renamed value class to the present class."""
 
     def find_class(self, module: str, name: str, /) -> Any:
         return former_names.present(module, name) or super().find_class(module, name)
@@ -354,7 +373,10 @@ def _naming(item: str) -> Iterator[None]:
 
 
 def _random_timer_number(upgrade: Upgrade, key: tuple[str, str]) -> int:
-    """Replicas migrate objects in different orders, so they can't count their new timers."""
+    """Return a pseudo-random start for the numbers of the timers that a migration sets.
+
+    A counter would not work, because replicas migrate their objects in different orders.
+    """
     seed = (upgrade["id"], upgrade["time_ms"], upgrade["clock_ms"]), key
     digest = hashlib.blake2b(repr(seed).encode(), digest_size=8).digest()
     return FIRST_TIMER_NUMBER // 8 + int.from_bytes(digest, "big") % (FIRST_TIMER_NUMBER * 3 // 4)

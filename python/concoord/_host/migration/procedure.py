@@ -55,10 +55,11 @@ def migrate_all(
     can_wake: bool,
     hook: Callable[[Any, str], None] = migrate,
 ) -> None:
-    """Migrate the objects that were just loaded and that share the current scope. Check them.
+    """Migrate and check the objects that were just loaded and that share the current scope.
 
-    Each has its key, its key in the waits, and a new object of its class. `state` returns all
-    that will be stored. `lacked` has the `misfit_timers` of the old class.
+    Each element of `objects` has the object's key, its key in the waits, the instance, and a fresh
+    instance of its class. `state` returns everything that will be stored. `lacked` has the timers
+    that the old class could not run either, as `uncallable_timers` lists them.
     """
     waits, draws = scope.waits, determinism.draws
     for key, key_in_waits, instance, _ in objects:

@@ -27,16 +27,16 @@ if TYPE_CHECKING:
 FORCE = "Save a backup and add --force, or upgrade to a corrected version"
 
 COUNTED_MAX = 100_000
-"""With losses in this many records, a rollback fails before its end."""
+"""Once more than this many records would lose values, a rollback fails without counting on."""
 
 _lost: list[str] = []
-"""The field of each value that the present record has lost, except defaults."""
+"""What the record that is being migrated has lost: a description for each non-default value."""
 _lost_in: dict[object, list[str]] = {}
-"""The same for the last migration of each record."""
+"""What each migrated record has lost, by the key of the record."""
 
 
 class Direction(enum.Enum):
-    """As in `concoord_protocol::code`."""
+    """Whether an upgrade goes to newer code or back. It mirrors `concoord_protocol::code`."""
 
     FORWARD = 0
     ROLLBACK = 1
@@ -45,7 +45,7 @@ class Direction(enum.Enum):
 
 @functools.cache
 def missing_class(name: str) -> type:
-    """Return a class in place of one that this code lacks. Only dropped fields may contain it."""
+    """Return a placeholder for a class that this code lacks. Only dropped fields may hold it."""
 
     def refuse(*_: object) -> NoReturn:
         raise MigrationError(f"a stored value has the class {name}, which the earlier code lacks")
@@ -118,7 +118,7 @@ def lose_timers(methods: Iterable[str]) -> None:
 
 
 def end_record(key: object, direction: Direction) -> None:
-    """Replace the losses of a record by those since the last call."""
+    """Store the losses since the last call as the losses of this record."""
     _lost_in.pop(key, None)
     if _lost and direction is Direction.ROLLBACK:
         _lost_in[key] = _lost.copy()

@@ -60,7 +60,7 @@ def describe(
 def compare(classes: Classes, pipe: int) -> None:
     """Read what `describe` has returned. Raise `MigrationError` with a reason to migrate."""
     with open_pipe(pipe) as file:
-        name, lines, direction, reason, old, earlier = pickle.load(file)  # noqa: S301 - from this replica
+        name, lines, direction, reason, old, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
     if reasons := Edit(earlier, classes[name], direction).reasons():
         raise MigrationError(", and ".join(reasons))
     if lost := old - _facts(classes, name, lines):

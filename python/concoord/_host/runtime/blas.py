@@ -1,8 +1,11 @@
-"""Makes BLAS, which multiplies the matrices of numpy and scipy, compute in one thread.
+"""Limits BLAS, the library that multiplies matrices for numpy and scipy, to one thread.
 
-The order of its additions depends on the number of its threads, and that on the processors of the
-host. A library reads its variable only when it is loaded, and the cluster version is unknown then.
-So the worker calls the functions of the libraries that extension modules have loaded.
+BLAS rounds differently with different numbers of threads, and by default it starts one thread per
+processor. So replicas on different hosts could get different results.
+
+An environment variable would not work here. BLAS reads it only when the library is loaded, and the
+worker does not know the cluster version yet at that time. So the worker calls the function that
+sets the number of threads, in each BLAS library that an extension module has loaded.
 """
 
 from __future__ import annotations
@@ -18,16 +21,16 @@ from concoord._host.code.fingerprint import is_compared
 
 
 class Kind(NamedTuple):
-    """An implementation of BLAS."""
+    """An implementation of BLAS, with the names of its functions that set and get the threads."""
 
     setter: str
     getter: str
     variables: tuple[str, ...]
-    """With any of these, the operator has chosen a number."""
+    """The environment variables for the number of threads. If one is set, the worker obeys it."""
 
 
 class Library(NamedTuple):
-    """A loaded library that the worker has limited."""
+    """A loaded BLAS library that the worker has limited to one thread."""
 
     set_threads: Any
     threads_before: int
@@ -52,11 +55,11 @@ KINDS = [
 ]
 
 _limited: dict[int | None, Library] = {}
-"""By the addresses of their setters."""
+"""The libraries that are limited to one thread, keyed by the address of `set_threads`."""
 
 
 def follow_rules() -> None:
-    """Limit all loaded libraries, or give them their own numbers back."""
+    """Limit all loaded libraries if the cluster version asks for it. Otherwise undo the limits."""
     if rules.current.limits_blas:
         for module in list(sys.modules.values()):
             limit_for(module)
@@ -67,13 +70,13 @@ def follow_rules() -> None:
 
 
 def limit_for(module: Any) -> None:
-    """Limit the libraries that a module is linked with, if the rules say so."""
+    """Limit the BLAS libraries that a module is linked with, if the cluster version asks for it."""
     if not rules.current.limits_blas or not _is_extension_of_a_package(module):
         return
     try:
         import ctypes
 
-        # A look-up in this handle also searches the libraries that the module needs.
+        # Looking up a symbol in this handle also searches the libraries that the module links to.
         handle = ctypes.CDLL(module.__spec__.origin, os.RTLD_NOLOAD)
     except (ImportError, OSError):
         return
@@ -88,7 +91,7 @@ def limit_for(module: Any) -> None:
 
 
 def _is_extension_of_a_package(module: Any) -> bool:
-    # A lazy module has another class, and would be loaded if it were asked.
+    # Examine only plain modules. Reading an attribute of a lazy module would load it.
     spec = vars(module).get("__spec__") if type(module) is ModuleType else None
     if spec is None or not isinstance(spec.loader, ExtensionFileLoader):
         return False

@@ -1,7 +1,9 @@
-"""Lets `breakpoint()` in a method give a prompt, in the only worker of a folder.
+"""Makes `breakpoint()` in a hosted method open a debugger, if the program uses a data folder.
 
-The variable `CONCOORD_CONSOLE` names a file with the path of a terminal. While the prompt waits,
-the worker locks the file `breakpoint` beside it. The replica does not count that time.
+The worker has no terminal of its own. The variable `CONCOORD_CONSOLE` names a file that contains
+the path of the program's terminal, and the debugger uses that terminal. While the debugger waits
+for input, the worker locks the file `breakpoint` in the same folder. The replica sees the lock, and
+does not count that time towards the method's time limit.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ _GLANCE_SECONDS = 0.1
 
 
 def install() -> None:
-    """Replace what `breakpoint()` calls, if this worker has a console."""
+    """Set the hook for `breakpoint()`, if this worker belongs to a folder of `concoord.open`."""
     if CONSOLE_VARIABLE in os.environ and os.environ.get("PYTHONBREAKPOINT") != "0":
         sys.breakpointhook = _stop
 
@@ -35,7 +37,7 @@ def _stop(*_args: object, **_kwargs: object) -> None:
     if debugger is None:
         sys.stderr.write("WARNING: breakpoint() is ignored, since the program has no terminal\n")
         return
-    caller: FrameType = sys._getframe(1)  # noqa: SLF001 - documented
+    caller: FrameType = sys._getframe(1)  # noqa: SLF001 - Python documents this function
     debugger.set_trace(caller)
 
 
@@ -44,14 +46,17 @@ def _debugger(console: Path) -> Any:
 
     class Debugger(pdb.Pdb):
         use_rawinput = False
-        """`input` would not read the terminal."""
+        """Makes pdb read `self.stdin`, the terminal. `input` would read the worker's own input."""
 
         def interaction(self, *args: Any, **kwargs: Any) -> None:
             with determinism.unguarded(), _at_prompt(console, self):
                 super().interaction(*args, **kwargs)
 
         def do_quit(self, arg: str) -> bool:
-            """Continue without the debugger. A replay of the log must get the same result."""
+            """Make `quit` continue the method without the debugger, instead of aborting it.
+
+            Aborting would give the call another result than it gets when the log is replayed.
+            """
             self.clear_all_breaks()
             self.set_continue()
             return True
@@ -66,7 +71,7 @@ def _debugger(console: Path) -> Any:
 
 
 class _Keyboard:
-    """Reads the terminal until another program takes the console over."""
+    """The debugger's input: reads the terminal, until another program takes the console lock."""
 
     def __init__(self, console: Path) -> None:
         self._console = console
@@ -96,7 +101,7 @@ def _at_prompt(console: Path, debugger: Any) -> Iterator[None]:
         try:
             yield
         finally:
-            # It may print while it steps.
+            # The terminal is about to be closed, but pdb may still print while it steps.
             debugger.stdout = sys.stdout
 
 

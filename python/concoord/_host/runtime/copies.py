@@ -43,7 +43,7 @@ def copy(value: T) -> T:
         pickled = _dumps(value)
     if pickled_mappings != before:
         raise TypeError(NOT_SENT)
-    copied: T = pickle.loads(pickled)  # noqa: S301 - pickled here
+    copied: T = pickle.loads(pickled)  # noqa: S301 - this process has just written the pickle
     return copied
 
 
@@ -111,7 +111,7 @@ def _parts_of(error: BaseException) -> tuple[Any, ...]:
 
 
 def _with_nested(error: BaseException) -> list[BaseException]:
-    """Return an exception and those in it, such as its cause or the members of a group."""
+    """Return an exception and all exceptions in it, such as its cause or a group's members."""
     found, seen = [error], {id(error)}
     for part in (part for each in found for part in _parts_of(each)):
         for member in part if type(part) is tuple else (part,):
@@ -144,9 +144,9 @@ def _pickle_of(value: Any) -> bytes | None:
 
 
 def _copy_exception(error: BaseException, copies: dict[int, BaseException | None]) -> BaseException:
-    """Pickle would call `__init__`, which often takes other arguments than the exception has.
+    """Copy an exception without `__init__`, which often takes other arguments than `args`.
 
-    `copies` contains those made so far, by the ids of their originals, since parts may form cycles.
+    `copies` has the copies made so far, by the ids of their originals, since parts may form cycles.
     """
     cls: Any = type(error)
     if errors.is_validation_error(error):

@@ -1,6 +1,6 @@
 """Makes Python deterministic for replicated objects.
 
-- Time is that of the current log entry, and does not advance during a call.
+- All clocks show the time of the current log entry, and do not advance during a call.
 - Random numbers and UUIDs are derived from the entry, the step, and a secret of the cluster.
 - Files to write, sockets, processes, threads and proxies raise `NonDeterministicError`.
 - A module that a step imports has random numbers of its own, and sees the time 0: after a restart,
@@ -61,7 +61,7 @@ class Draws:
     def __init__(self) -> None:
         """Start before any entry."""
         self.taken = 0
-        """How many draws there have been."""
+        """How often random bytes have been requested."""
         self.secret = b""
         self.reset(b"")
 
@@ -142,7 +142,7 @@ _rewound_ns = 0
 """By how much operators have set the time back. The monotonic clocks are ahead by this."""
 _guarded = False
 _in_step = False
-"""Like `_guarded`, but also true during `unguarded`."""
+"""Whether a step is running. Unlike `_guarded`, it stays true inside `unguarded`."""
 _is_reading = False
 
 
@@ -210,7 +210,7 @@ def _name_today() -> None:
 
 
 class Replacement(NamedTuple):
-    """A function that has taken the place of one of the standard library."""
+    """A deterministic function that has replaced a function of the standard library."""
 
     module: str
     name: str
@@ -218,7 +218,7 @@ class Replacement(NamedTuple):
 
 
 replacements: dict[int, Replacement] = {}
-"""By the addresses of their functions."""
+"""The replaced functions of the standard library, keyed by the `id` of each replacement."""
 
 
 def set_rewound(rewound_ms: int) -> None:
@@ -269,7 +269,7 @@ def end() -> None:
 
 @contextlib.contextmanager
 def unguarded() -> Iterator[None]:
-    """Allow all operations but those of proxies for a while, also during a step."""
+    """Allow I/O, threads and processes in a block, even during a step. Proxies stay refused."""
     global _guarded
     before, _guarded = _guarded, False
     try:
@@ -279,10 +279,10 @@ def unguarded() -> Iterator[None]:
 
 
 class Apart:
-    """A `with` block that no step can notice: it has its own time and random numbers.
+    """A `with` block that is isolated from the running step, with its own time and randomness.
 
-    Objects are loaded and saved in one, since that runs code of their classes at moments that
-    differ between replicas.
+    Objects are loaded and saved in such a block, because that runs code of their classes at moments
+    that differ between replicas.
     """
 
     def __enter__(self) -> None:
@@ -563,7 +563,7 @@ def _uuid6(node: int | None = None, clock_seq: int | None = None) -> uuid_module
 
 
 def _uuid7() -> uuid_module.UUID:
-    # A counter of 22 bits, on both sides of the variant, keeps those of one step in order.
+    # A counter of 22 bits, split around the variant field, keeps the UUIDs of one step in order.
     high, low = divmod(draws.count() % (1 << 22), 1 << 10)
     tail = int.from_bytes(draws.take(7), "big") >> 4
     return uuid_module.UUID(int=time_ms() << 80 | high << 64 | low << 52 | tail, version=7)

@@ -34,7 +34,11 @@ _FURTHER_OPERATORS = OPERATORS - {
     "__len__", "__contains__", "__getitem__", "__bool__", "__str__", "__repr__", "__format__",
     "__call__", "__next__", "__index__",
 }  # fmt: skip
-"""With the last three, a reference would be sent or used as a function, an iterator or a number."""
+"""The operators that a reference gets only if its hosted class has them.
+
+`Reference` defines some of the excluded ones itself. With the last three, a reference would be
+mistaken for a function, an iterator or a number.
+"""
 
 _NO_ITERATORS = copies.IMMUTABLE | {list, tuple, dict}
 _ITSELF = Mark.ITSELF
@@ -100,7 +104,7 @@ def get(cls: type[T], name: ObjectName = "", **arguments: Any) -> T:
     if arguments and is_declared_explicit(cls):
         raise TypeError(f"objects of {cls.__name__} need concoord.create(proxy, ...)")
     if arguments:
-        reference._concoord_create((), arguments)  # noqa: SLF001 - hidden from users
+        reference._concoord_create((), arguments)  # noqa: SLF001 - private only to hide it from users
     return cast("T", reference)
 
 
@@ -199,7 +203,7 @@ class Reference(InProcess):
         return functools.partial(_call, self, method)
 
     def _concoord_check(self, attribute: str) -> None:
-        """Let `hasattr` be false where other objects are out of reach."""
+        """Raise `AttributeError`, for `hasattr`, if this method may not use other objects."""
         try:
             running_for("concoord.get").check_get(self._concoord_class, self._concoord_name)
         except RuntimeError as error:
@@ -257,7 +261,7 @@ def follow_rules() -> None:
     """Give the references in memory the classes that they would get if they were loaded now."""
     for each in gc.get_objects():
         if type.__subclasscheck__(Reference, type(each)):
-            each.__class__ = _reference_class(each._concoord_class)  # noqa: SLF001 - of this module
+            each.__class__ = _reference_class(each._concoord_class)  # noqa: SLF001 - the class is in this module
 
 
 def _reference_class(cls: type) -> type[Reference]:
@@ -266,7 +270,10 @@ def _reference_class(cls: type) -> type[Reference]:
 
 @functools.lru_cache(maxsize=1024)
 def _with_operators(cls: type) -> type[Reference]:
-    """Return a subclass with the operators of `cls`. Lists of stored types need the same name."""
+    """Return a subclass of `Reference` with the operators of `cls`.
+
+    It keeps the name `Reference`, because the stored lists of types contain that name.
+    """
     members: dict[str, Any] = {"__slots__": (), "__module__": Reference.__module__}
     members["_concoord_pickled_as"] = Reference
     for name in sorted(_FURTHER_OPERATORS):
@@ -288,7 +295,7 @@ def _method(name: str) -> property:
 def _call_method(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
     if kwargs or not _NO_ITERATORS.issuperset(map(type, args)):
         return forwarding.call(reference, method, *args, **kwargs)
-    cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
+    cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - private only to hide it from users
     running = scope.running or running_for("concoord.get")
     result = running.call(cls, name, method, args, kwargs)
     return reference if result is _ITSELF else result
@@ -311,10 +318,13 @@ _LOOPS: dict[str, Callable[[Any], Any]] = {"__iter__": iter, "__reversed__": rev
 
 
 def _loop(name: str) -> Callable[[Reference], Any]:
-    """Return one of `_LOOPS`. It uses the indexes where a read-only method can't call it."""
+    """Return `__iter__` or `__reversed__` for a reference.
+
+    If a read-only method may not call the object's own operator, the loop goes by index instead.
+    """
 
     def loop(reference: Reference) -> Any:
-        cls = reference._concoord_class  # noqa: SLF001 - hidden from users
+        cls = reference._concoord_class  # noqa: SLF001 - private only to hide it from users
         is_sequence = issubclass(cls, collections.abc.Sequence)
         if is_sequence and name == "__reversed__":
             return reversed(_Indexed(reference))
@@ -341,7 +351,7 @@ def _as_argument(value: Any) -> Any:
 
 
 def _operate(reference: Reference, name: str, *args: Any) -> Any:
-    cls = reference._concoord_class  # noqa: SLF001 - hidden from users
+    cls = reference._concoord_class  # noqa: SLF001 - private only to hide it from users
     if rules.current.has_facets and has_operator(cls, name):
         return forwarding.call(reference, forwarding.method_for(cls, name), *args)
     if rules.current.has_facets and name == "__contains__" and has_operator(cls, "__iter__"):
@@ -357,7 +367,7 @@ class _NoLengthError(TypeError, AttributeError):
 
 
 def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
-    cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - hidden from users
+    cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - private only to hide it from users
     return running_for("concoord.get").call(cls, name, method, args, kwargs)
 
 

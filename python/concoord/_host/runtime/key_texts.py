@@ -1,10 +1,13 @@
-"""Finds the keys of an index that texts from a URL or a command line stand for.
+"""Converts search values that arrive as strings, from a URL or a command line, to index keys.
 
-Attributes need no annotations, so the entries themselves tell the types. Their sort keys begin with
-the kind of value, so one read finds an example of each kind. The same holds for each part of a
-tuple, after the parts before it. `text_forms.py` reads a text as one kind.
+The string `42` may mean a number or a `str`. Attributes need no type annotations, so this module
+takes the types from the stored entries. Each entry has a *sort key*, a byte string whose first byte
+gives the *kind* of the value, such as number, text or date. So one read per kind finds an example
+of each kind that is stored. The same works for each later attribute and each element of a tuple,
+among the entries that share the values before it. `text_forms.py` then parses the string as each of
+those kinds.
 
-A text may stand for several stored keys, such as `42` for a number and a `str`. It finds them all.
+If a string matches stored keys of several kinds, the search finds the objects for all of them.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ TEXT_CHARS_MAX = 16_384
 MEANINGS_MAX = 64
 MEMBERS_MAX = 1000
 PARTS_MAX = 512
-"""No key has more parts."""
+"""No key has more elements than this, so a longer tuple can't match."""
 
 _NULL = "null"
 _TUPLE = bytes([Kind.TUPLE])
@@ -39,7 +42,7 @@ _TUPLE_END = b"\0"
 
 
 class Range(NamedTuple):
-    """The entries that begin with a prefix, and continue between two bounds."""
+    """A range of index entries: the sort keys from `prefix + start` up to `prefix + stop`."""
 
     prefix: bytes
     start: bytes
@@ -47,16 +50,19 @@ class Range(NamedTuple):
 
 
 class _Place(NamedTuple):
-    """A value in the keys of some entries."""
+    """A position inside the keys of an index, among the entries that share all earlier values."""
 
     prefix: bytes
-    """All that precedes it in their sort keys."""
+    """The bytes that precede this position in the sort keys of those entries."""
     path: tuple[int, ...]
-    """The number of its attribute, and its position in each tuple around it."""
+    """The number of the attribute, followed by the position in each nested tuple."""
 
 
 def ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
-    """Return the ranges of a search in order. Raise `ValueError` for a text that fits no key."""
+    """Return the sorted ranges of entries for a search whose values are strings.
+
+    Raise `ValueError` for a string that can't be parsed as any kind of stored key.
+    """
     reader = _Reader(index, entries)
     prefixes = [b""]
     limit = MEANINGS_MAX
@@ -81,17 +87,17 @@ def ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
 
 
 class _Reader:
-    """Reads texts for one search."""
+    """Converts the strings of one search to sort keys, by looking at the stored entries."""
 
     def __init__(self, index: Index, entries: RecordRange) -> None:
         self._index = index
         self._entries = entries
-        # Each text of `any_of` needs them.
+        # Cache these reads, because each string of an `any_of` needs the same examples.
         self._examples = functools.cache(self._read_examples)
         self._members = functools.cache(lambda place: list(self._read_members(place)))
 
     def values(self, text: str, places: list[_Place]) -> list[bytes]:
-        """Return the prefix of each place, followed by each meaning of the text there."""
+        """Return the sort keys that `text` may mean, each appended to the prefix of its place."""
         found = [it.prefix + key for it in places for key in self._meanings(text, it)]
         if text == _NULL and self._index.keep_none:
             found += (it.prefix + index_key((None,)) for it in places)
@@ -100,7 +106,7 @@ class _Reader:
         return found
 
     def bound(self, text: str, place: _Place) -> bytes:
-        """Return the sort key of a `start` or a `stop`."""
+        """Return the sort key for a `start` or `stop` string. Refuse an ambiguous string."""
         found = self._meanings(text, place) or self._midnight(text, place)
         if not found or text == text_forms.INFINITE:
             raise self._refusal(text, place)
@@ -112,18 +118,22 @@ class _Reader:
                 f"{self._name(place)} has several types, so the bound {text!r:.80} is ambiguous: "
                 'write it as JSON with its type, such as {"$int": "7"}, or search in Python'
             )
-        # A `float` and a `Decimal` with these digits are then on the same side of the bound.
+        # For numbers, take the smallest reading. A `float` and a `Decimal` that are written with
+        # these digits then both count as at or above the bound.
         return min(found) if found[0][0] == Kind.NUMBER else [*stored, *found][0]
 
     def narrowed(self, prefixes: list[bytes], limit: int = MEANINGS_MAX) -> list[bytes]:
-        """Return those that entries have. If there is none, any one finds nothing as well."""
+        """Return the prefixes with which some stored entry begins.
+
+        If no entry matches, keep the first prefix, so that the search runs and finds nothing.
+        """
         stored = [it for it in dict.fromkeys(prefixes) if self._has(it)]
         if len(stored) > limit:
             raise ValueError("the texts stand for too many keys: search in Python")
         return stored or prefixes[:1]
 
     def _meanings(self, text: str, place: _Place) -> list[bytes]:
-        """Return the sort keys that a text may stand for, among the kinds at a place."""
+        """Return the sort keys that a string may mean, for each kind stored at this place."""
         if len(text) > TEXT_CHARS_MAX:
             return []
         found = []
@@ -133,13 +143,15 @@ class _Reader:
             else:
                 found += text_forms.sort_keys(text, example)
             if sort_key(example)[0] == Kind.MEMBER:
-                # They may be of several classes.
+                # The stored members may belong to several enum classes, so check them one by one.
                 members = self._members(place)
                 found += (sort_key(it) for it in members if text_forms.is_member(text, it))
-        # Other kinds accept the quotes of JSON, so try the `str` without them, too.
+        # A quoted string such as `"42"` is also parsed as other kinds, without its quotes. In that
+        # case, try it as a `str` without the quotes, too.
         if any(it[0] != Kind.TEXT for it in found):
             found += (it for it in text_forms.in_quotes(text) if self._has(place.prefix + it))
-        # A text that names its type is a `str` only if such a one is stored.
+        # JSON that names its type, such as `{"$int": "7"}`, means that type. Keep any other reading
+        # of it only if such a key is stored.
         if typed := text_forms.typed(text):
             found = [*typed, *(it for it in found if self._has(place.prefix + it))]
         return list(dict.fromkeys(found))
@@ -155,7 +167,7 @@ class _Reader:
         return [it.removeprefix(place.prefix) + _TUPLE_END for it in prefixes]
 
     def _midnight(self, text: str, place: _Place) -> list[bytes]:
-        """Read a date as the beginning of that day in UTC, among times with a zone."""
+        """Parse a date as midnight in UTC, if this place has datetimes with a time zone."""
         with contextlib.suppress(ValueError):
             day = datetime.date.fromisoformat(text)
             key = sort_key(datetime.datetime.combine(day, datetime.time(), datetime.timezone.utc))
@@ -164,16 +176,20 @@ class _Reader:
         return []
 
     def _read_examples(self, place: _Place) -> list[Any]:
-        """Return a stored value of each kind. Without one, any kind finds nothing."""
+        """Return one stored value of each kind that occurs at this place.
+
+        If nothing is stored, return a `str`. The search finds nothing then, whatever the kind.
+        """
         keys = list(self._one_of_each_kind(place.prefix))
         if not keys and len(place.path) == 1:
-            # If the earlier values find nothing, any entry still shows what is valid.
+            # No entry has the earlier values. Take the first entry of the index as an example, so
+            # that an invalid string is still reported.
             keys = self._first(b"", END)
         values = (self._value(key, place) for key in keys)
         return [it for it in values if it is not None] or [""]
 
     def _one_of_each_kind(self, prefix: bytes) -> Iterator[bytes]:
-        # This also skips the tuples that end here.
+        # Start after `None`. That also skips the tuples that end before this position.
         start = prefix + AFTER_NONE
         while found := self._first(start, prefix + END):
             yield found[0]

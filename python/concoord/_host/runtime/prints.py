@@ -1,6 +1,7 @@
-"""Ends each line that a method prints with its place in the log, for `concoord dev`.
+"""Tags each line that a method prints, so that `concoord dev` can show the line only once.
 
-All replicas print the line, and a new worker prints it again. `dev` shows each place once.
+Every replica prints the line, and a restarted worker prints it again when it replays the log. The
+tag is the index of the log entry and the number of the line within that entry.
 """
 
 from __future__ import annotations
@@ -15,13 +16,13 @@ MARK_VARIABLE = "CONCOORD_MARK_PRINTS"
 
 
 def install() -> None:
-    """Replace standard output, if `concoord dev` has asked for that."""
+    """Replace `sys.stdout` by a stream that tags lines, if `concoord dev` has asked for that."""
     if MARK_VARIABLE in os.environ:
         sys.stdout = _Marked(sys.stdout.buffer, sys.stdout.encoding, line_buffering=True)
 
 
 def is_marked(stream: object) -> bool:
-    """Return whether a stream is that replacement."""
+    """Return whether a stream is the tagging replacement for `sys.stdout`."""
     return isinstance(stream, _Marked)
 
 
@@ -30,7 +31,7 @@ class _Marked(io.TextIOWrapper):
     _lines = 0
 
     def write(self, text: str, /) -> int:
-        # Only one worker runs a read.
+        # Lines of a read-only call need no tag, because only one worker runs that call.
         if determinism.is_reading() or not isinstance(text, str):
             return super().write(text)
         *lines, rest = text.split("\n")

@@ -1,4 +1,4 @@
-"""Replaces the results that can't leave their object: iterators, views, and the object itself."""
+"""Replaces method results that can't be sent as they are: iterators, views, and `self`."""
 
 from __future__ import annotations
 
@@ -13,10 +13,14 @@ from concoord.exception import ResultTooLargeError
 
 
 def deliverable(instance: Any, result: Any, is_shared: bool, is_inner: bool) -> Any:
-    """Return what the caller of a method gets. `is_shared` says that others refer to the result.
+    """Return the value that the caller of a method gets for the method's result.
 
-    What could travel before version 4 stays as it is. For another object, that is all that can be
-    pickled.
+    An iterator or a view is replaced by its items, and `self` by a marker that the caller turns
+    into its proxy. `is_shared` says that something else, such as the object, still refers to the
+    result. `is_inner` says that the caller is another hosted object.
+
+    A result that could already be sent before cluster version 4 is not replaced. If the caller is
+    another hosted object, that applies to every value that can be pickled.
     """
     cls: Any = type(result)
     if instances.can_encode(cls):
@@ -31,11 +35,11 @@ def deliverable(instance: Any, result: Any, is_shared: bool, is_inner: bool) -> 
         return result
     if not is_iterator:
         return iterators.substitute(result, iterators.contents(result))
-    # The object may store the iterator, and a read must not advance it.
+    # The object may store this iterator, and returning it must not use it up. So read a copy.
     return items_of(copies.detached(result) if is_shared else result)
 
 
 def items_of(iterator: Any) -> iterators.Substitute:
-    """Read all items of an iterator."""
+    """Read an iterator to its end, and return its items in a form that can be sent."""
     items = iterators.drained(iterator, ResultTooLargeError)
     return iterators.substitute(iterator, iterators.Items(items))

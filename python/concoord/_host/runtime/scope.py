@@ -22,11 +22,14 @@ UNCHANGEABLE.key = None
 
 
 class Separate:
-    """The scope of a `with` block. Without `waits`, it may set timers, which never fire."""
+    """The current object for code that runs outside of the driver, as a `with` block.
+
+    Without `waits`, the code may still set timers, but they never fire.
+    """
 
     class_name = ""
     first_timer_number: Callable[[], int] | None = None
-    """If it is set, timers get the numbers after its result."""
+    """If this function is set, new timers are numbered upwards from its result."""
     sees_session_ends = False
     lengths: Mapping[object, int] = types.MappingProxyType({})
     """In a migration: the length of each `SortedDict` of the object, by its number."""
@@ -72,7 +75,7 @@ def waits() -> ObjectWaits:
 
 
 def waits_to_change(function: str) -> ObjectWaits:
-    """Return the same, for a function that read-only methods can't call."""
+    """Return the waits of the current object. Raise an error if the method may only read."""
     found = waits()
     if found.key is None:
         raise RuntimeError(

@@ -1,4 +1,8 @@
-"""Turns a search into ranges of sort keys. The driver's `objects/index_search.rs` reads them."""
+"""Turns a search into a plan: the ranges of the index to read, and the filters to apply.
+
+An index is ordered by *sort keys*, byte strings that encode the values of its attributes. The
+driver's `objects/index_search.rs` executes the plan.
+"""
 
 from __future__ import annotations
 
@@ -20,37 +24,41 @@ if TYPE_CHECKING:
 
 
 class Filter(NamedTuple):
-    """A condition of `where`."""
+    """One condition of `where=`: the object must have an entry with one of these prefixes."""
 
     index_name: str
     prefixes: list[bytes]
     positions: list[int] | None
-    """Where the searched index has each further attribute of this one; `None` if it lacks one."""
+    """For each attribute that the condition leaves open, its position in the searched index.
+
+    With these positions, the driver can build the whole key and look it up. This is `None` if the
+    searched index lacks one of those attributes.
+    """
 
 
 class Plan(NamedTuple):
-    """All that selects and orders the rows of a search."""
+    """Everything that the driver needs to select and order the rows of a search."""
 
     index_name: str
     ranges: list[Range]
     filters: list[Filter]
     given_count: int
-    """How many values each prefix has."""
+    """How many attribute values the search gives. The prefix of each range encodes them."""
     may_repeat: bool
-    """Whether several ranges may have the same object."""
+    """Whether an object may appear in several ranges, so that duplicates must be dropped."""
     is_reverse: bool
     is_distinct: bool
     after: bytes | None
-    """The key in the cursor."""
+    """The sort key from the cursor in `after=`. The page begins after this key."""
 
 
 def entries_of(index: Index) -> RecordRange:
-    """Return the entries of an index, if the running method may search."""
+    """Return the entries of an index. Raise an error if the running method may not search."""
     return running_for("concoord.find").index_entries(index.owner, index.name)
 
 
 def index_named(cls: type, name: str) -> Index:
-    """Return the index that a client has named."""
+    """Return the index of a class with this name, or raise `LookupError`."""
     indexes = _indexes_of(cls)
     if name not in indexes:
         known = ", ".join(indexes) or "none"
@@ -62,7 +70,7 @@ _indexes_of = functools.lru_cache(maxsize=256)(indexes_of)
 
 
 def plan_of(index: Index, search: Search, entries: RecordRange) -> Plan:
-    """Return the plan from the first row on."""
+    """Return the plan for a search. It starts at the first row, and ignores any cursor."""
     ranges = _ranges(index, search, entries)
     given_count = len(search.values)
     has_given_each = index.each_position is not None and index.each_position < given_count
@@ -100,11 +108,12 @@ def _ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
         stop = END if search.stop is None else sort_key(search.stop)
         ranges = [Range(it, start, stop) for it in _prefixes(search.values)]
     if search.stop is not None:
-        # Otherwise a search for what was deleted before a date would find all that never was.
+        # Exclude `None`, which sorts before all values. Otherwise a search for "deleted before this
+        # date" would also find all objects that were never deleted.
         ranges = [it._replace(start=max(it.start, AFTER_NONE)) for it in ranges]
     if search.prefix is None:
         return ranges
-    # The last byte ends the text.
+    # Drop the byte that terminates the encoded string, so that longer strings match, too.
     begun = sort_key(search.prefix)[:-1]
     return [Range(it.prefix, max(it.start, begun), min(it.stop, begun + END)) for it in ranges]
 
@@ -128,7 +137,10 @@ def _filter(searched: Index, condition: Search, has_texts: bool) -> Filter:
 
 
 def _whole_attributes(index: Index) -> list[str | None]:
-    """Return the attributes, with `None` for that of `each`: an entry has only one of its items."""
+    """Return the attribute names of an index, with `None` in place of an `each` attribute.
+
+    An entry contains only one item of an `each` attribute, and not the attribute's whole value.
+    """
     return [None if at == index.each_position else it for at, it in enumerate(index.attributes)]
 
 

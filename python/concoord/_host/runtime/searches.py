@@ -1,4 +1,4 @@
-"""Searches an index: for a method, and for a client."""
+"""Runs searches in an index inside the worker, both for hosted methods and for clients."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ _URL_SAFE = bytes.maketrans(b"+/", b"-_")
 
 
 def any_of(values: Iterable[object], /) -> AnyOf:
-    """Stand for any of these values in a search. The rows keep the order of the next attributes.
+    """Match any one of these values in a search.
+
+    The rows for all values are merged, in the order of the following attributes of the index.
 
     >>> feed = db.find(Article.by_author, concoord.any_of(followed), reverse=True, limit=20)
     """
@@ -64,8 +66,9 @@ def find(
 ) -> list[Row]:
     """Search an index in an atomic or read-only method, as `Session.find` does for a client.
 
-    It returns at most 1,000 rows, and raises `TooLargeError` if more are wanted. An object whose
-    method is running still has the key from before that method.
+    It returns at most 1,000 rows, and raises `TooLargeError` if the search asks for more and more
+    exist. Indexes are updated when a method ends, so an object whose method is still running is
+    found under its earlier key.
     """
     check_type("index", index, Index, AN_INDEX)
     search = _search_of(
@@ -114,7 +117,10 @@ def distinct(
     offset: int = 0,
     limit: int | None = None,
 ) -> list[Any]:
-    """Return up to 1,000 values of the next attribute, as `Session.distinct` does for a client."""
+    """Return the distinct values of the first attribute for which `values` has no value.
+
+    This is `Session.distinct` for a method. It returns at most 1,000 values.
+    """
     rules.check_list_searches("concoord.distinct")
     check_type("index", index, Index, AN_INDEX)
     search = _search_of(
@@ -127,7 +133,7 @@ def distinct(
 def _search_of(
     index: Index, values: tuple[object, ...], where: Where | None, **options: Any
 ) -> Search:
-    """Take the arguments of a method's search, by the rules of the cluster's version."""
+    """Create the `Search` for a method. Refuse the options that the cluster version lacks."""
     if rules.current.has_list_searches:
         return Search.of(index, values, where, **options)
     if where or Search(index.name, values, **options).arguments().keys() & SINCE_2_3:
@@ -145,7 +151,11 @@ def _whole_page(index: Index, search: Search, advice: str) -> list[Any]:
 def read_page(
     index: Index, search: Search, *, is_for_client: bool = False
 ) -> tuple[Any, str | None]:
-    """Return the rows' fields, their number or the values, and the last cursor if more follow."""
+    """Run a search, and return one page of results and a cursor.
+
+    The page is a list of the fields of rows, a count, or a list of distinct values, as the search
+    asks. The cursor is `None` if no further results follow.
+    """
     entries = entries_of(index)
     plan = plan_of(index, search, entries)
     if search.after is not None:
@@ -192,7 +202,8 @@ def _cursor(index: Index, key: bytes) -> str:
 
 
 def _cursors(index: Index, keys: list[bytes]) -> list[str]:
-    # The checksum reveals a cursor that was cut, one of another index, or a name in its place.
+    # A cursor is a sort key with a checksum, in Base64. The checksum detects a truncated cursor, a
+    # cursor of another index, and an object name that was passed by mistake.
     of_index = binascii.crc_hqx(index.name.encode(), 1)
     checked = [it + binascii.crc_hqx(it, of_index).to_bytes(2, "big") for it in keys]
     return [binascii.b2a_base64(it).translate(_URL_SAFE, b"=\n").decode() for it in checked]
@@ -204,7 +215,8 @@ def _key_of(index: Index, search: Search, plan: Plan) -> bytes:
         key = base64.urlsafe_b64decode(cursor + "==")[:-2]
     except ValueError:
         key = b""
-    # The values of `any_of` may change from one page to the next.
+    # A cursor must begin with the values of the search. Skip that check with `any_of`, whose values
+    # the client may change from one page to the next.
     has_any_of = any(type(it) is list for it in search.values)
     has_values = has_any_of or key.startswith(tuple(it.prefix for it in plan.ranges))
     if _cursor(index, key) != cursor or not has_values:

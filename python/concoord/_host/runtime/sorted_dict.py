@@ -45,7 +45,7 @@ PAGE_MIN, PAGE_MAX = 16, 1024
 NOT_COPIED = "a migration can move a stored SortedDict, but can't copy it"
 
 MOVED = -1
-"""In place of the number of a mapping whose items a migration has given to another one."""
+"""Replaces the number of a `SortedDict` after a migration has moved its items to another one."""
 
 _created: list[SortedDict[Any, Any]] | None = None
 
@@ -70,7 +70,9 @@ class SortedDict(MutableMapping[K, V]):
         """Take the arguments of `dict`."""
         check_version_3("concoord.SortedDict")
         if type(items) is SortedDict and items._place in _migrated_lengths() and not named:
-            # The line that has converted a dict runs in each later upgrade, too.
+            # Move the items instead of copying them. A migration hook such as
+            # `self.x = SortedDict(self.x)` runs again at each later upgrade, when `x` is converted
+            # already.
             self._place, items._place = items._place, MOVED
             return
         running = scope.running
@@ -481,7 +483,10 @@ def collecting() -> Iterator[list[SortedDict[Any, Any]]]:
 
 @contextlib.contextmanager
 def as_if_stored(created: list[SortedDict[Any, Any]]) -> Iterator[dict[int, SortedDict[Any, Any]]]:
-    """Give such mappings unused numbers in the block. That hides their items, as saving does."""
+    """Give the mappings from `collecting` unused numbers during the block.
+
+    Their pickles then omit their items, as they do once the object is saved.
+    """
     places, numbered = [(it, it._place) for it in created], dict(enumerate(created, 1 << 64))
     for number, each in numbered.items():
         each._place = number
@@ -500,7 +505,7 @@ class Item(NamedTuple):
 
 
 def take_items(mapping: SortedDict[Any, Any], number: int) -> list[Item]:
-    """Give such a mapping its number. Return its items in order."""
+    """Give a mapping from `collecting` its number. Return its items in order."""
     items = items_of(mapping)
     mapping._place = number
     keys = items.scan(b"", END, is_reverse=False, count=items.length())

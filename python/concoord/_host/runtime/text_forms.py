@@ -1,4 +1,9 @@
-"""Reads a text as a key of one kind: as people type it, and as plain or typed JSON shows it."""
+"""Parses a string from a URL or a command line as an index key of one given kind.
+
+A *kind* is a group of types that sort together, such as numbers or dates. The parsers accept what
+people type, and what the gateway prints as plain or typed JSON. They return *sort keys*, the byte
+strings by which an index is ordered.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +27,22 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 INFINITE = "null"
-"""Plain JSON has this for an infinite `float`. No key is `None`."""
+"""How plain JSON shows an infinite `float`. Among numbers, this string means infinity."""
 
 _INVALID = ValueError, TypeError, LookupError, ArithmeticError, RecursionError, MismatchError
 
 
 def sort_keys(text: str, example: Any) -> list[bytes]:
-    """Return what a text may mean among values of the kind of an example, which is no tuple."""
+    """Return the sort keys that a string may mean as a value of the same kind as `example`.
+
+    `example` must not be a tuple: the caller splits tuples with `parts`.
+    """
     kind = sort_key(example)[0]
     found: list[bytes] = []
     if isinstance(example, enum.Enum):
         members = type(example).__members__.items()
         found += (sort_key(it) for name, it in members if text == name or is_member(text, it))
-    # A text is taken as it is, and anything else may have the quotes of JSON.
+    # A `str` key is taken literally. For any other kind, strip the quotes of a JSON string.
     quoted = None if kind == Kind.TEXT else _json(text)
     for read in _READERS.get(kind, ()):
         with contextlib.suppress(*_INVALID):
@@ -43,7 +51,7 @@ def sort_keys(text: str, example: Any) -> list[bytes]:
 
 
 def in_quotes(text: str) -> list[bytes]:
-    """Return the sort key of a `str` in the quotes of JSON, or nothing."""
+    """If `text` is a quoted JSON string, return a list with the sort key of its content."""
     with contextlib.suppress(*_INVALID):
         if text.startswith('"'):
             return [sort_key(json.loads(text))]
@@ -51,7 +59,7 @@ def in_quotes(text: str) -> list[bytes]:
 
 
 def is_member(text: str, member: enum.Enum) -> bool:
-    """Return whether a text is the name or the value of a member."""
+    """Return whether a string spells the name or the value of an enum member."""
     shown = plain_json(member)
     if text in {member.name, str(member.value), shown, _json(shown) if shown[0] == '"' else shown}:
         return True
@@ -59,7 +67,7 @@ def is_member(text: str, member: enum.Enum) -> bool:
 
 
 def parts(text: str) -> list[str] | None:
-    """Return the text of each part of a tuple; `None` for any other text."""
+    """Split a JSON array or named tuple into a string for each element. Otherwise return `None`."""
     match _json(text):
         case list(items) | {"$tuple": list(items)}:
             pass
@@ -71,7 +79,10 @@ def parts(text: str) -> list[str] | None:
 
 
 def typed(text: str) -> list[bytes]:
-    """Return the sort key of JSON that names its type, such as `{"$bytes": "ff"}`, or nothing."""
+    """Return a list with the sort key of JSON that names its type, such as `{"$bytes": "ff"}`.
+
+    The list is empty for any other string.
+    """
     with contextlib.suppress(*_INVALID):
         match _json(text):
             case {"$instance": {"kind": "enum", "fields": {"name": str(name)}}}:
@@ -89,7 +100,7 @@ def typed(text: str) -> list[bytes]:
 
 
 def described(example: Any) -> str:
-    """Return how a value of the kind of an example is written."""
+    """Describe how to write a value of the same kind as `example`, for an error message."""
     if isinstance(example, enum.Enum):
         return f"one of {', '.join(type(example).__members__):.400}"
     if isinstance(example, datetime.date | datetime.time):
@@ -106,7 +117,7 @@ def described(example: Any) -> str:
 
 
 def _json(text: str) -> Any:
-    """Return `None` for a text that is no JSON. Numbers with a fraction keep their digits."""
+    """Parse JSON, or return `None` if it is invalid. Fractions stay strings, to keep all digits."""
     try:
         return json.loads(text, parse_float=str)
     except (ValueError, RecursionError):
@@ -118,7 +129,10 @@ def _exact(text: str) -> int | decimal.Decimal:
 
 
 def _float(text: str) -> float:
-    """Refuse a whole number that no `float` is written as. It would find a neighbour."""
+    """Parse a float, but refuse an integer that would be rounded to a different number.
+
+    The rounded value could match the key of another object.
+    """
     exact = decimal.Decimal(text)
     number = float(exact)
     is_whole = exact == exact.to_integral_value()
@@ -132,13 +146,13 @@ def _word(meanings: dict[str, Any]) -> Callable[[str], Any]:
 
 
 def _base64(text: str) -> bytes:
-    # A `+` arrives as a space, unless the client has escaped it.
+    # In a URL, a `+` is decoded as a space unless the client has escaped it. Restore it.
     return base64.b64decode(text.replace(" ", "+"), validate=True)
 
 
 def _iso(cls: Any) -> Callable[[str], Any]:
     def read(text: str) -> Any:
-        # The same happens to the `+` of an offset.
+        # In a URL, the `+` of a UTC offset is decoded as a space. Restore it.
         text = re.sub(r"(:\d\d(?:\.\d+)?) (?=\d\d:\d\d(?::\d\d)?$)", r"\1+", text)
         return cls.fromisoformat(re.sub("Z$", "+00:00", text))
 

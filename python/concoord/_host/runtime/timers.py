@@ -112,7 +112,7 @@ def add_timer(due: int, method: str, args: Any, kwargs: Any, *, is_lost_call: bo
     return number
 
 
-# Objects may store these functions. Their pickles are those of the releases that added them.
+# Objects may store these functions. Keep the module names that earlier releases wrote into pickles.
 call_at.__module__ = "concoord._host.object_waits"
 for _stored in call_later, cancel_later, log_time, wake:
     _stored.__module__ = Command.__module__

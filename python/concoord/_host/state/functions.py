@@ -1,9 +1,10 @@
-"""Pickles the functions that pickle can't find by their names.
+"""Pickles two kinds of functions that `pickle` can't find by name.
 
-- A function that the worker has replaced, such as `time.monotonic`, is stored under the name of the
-  original.
-- A lambda without free variables is stored as its text, with the name of its module and its default
-  values. So it is a value like any other: no edit of the module can make it another lambda.
+- A function that the worker has replaced by a deterministic version, such as `time.monotonic`, is
+  stored under the name of the original function.
+- A lambda that uses no variables of an outer function is stored as its source text, with the name
+  of its module and its default values. So a later edit of the module can't change what the stored
+  lambda does.
 """
 
 from __future__ import annotations
@@ -27,20 +28,24 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 STORED = "<stored> "
-"""The file name of a loaded lambda is this, and then its text."""
+"""The prefix of the file name of an unpickled lambda. The lambda's source text follows it."""
 
 _SIGNATURE_FLAGS = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS | inspect.CO_GENERATOR
 _CACHED_MAX = 4096
 
 
 def reduce(value: Any) -> Any:
-    """Return how to pickle such a function; `NotImplemented` for any other value."""
+    """Tell `pickle` how to store a replaced function or a lambda.
+
+    Otherwise return `NotImplemented`.
+    """
     if replacement := determinism.replacements.get(id(value)):
         return load_replaced, (replacement.module, replacement.name)
     if type(value) is not FunctionType or (text := _text_of(value)) is None:
         return NotImplemented
     arguments = value.__globals__["__name__"], text
-    # In a second step, since a default may refer to the object that has the lambda.
+    # Set the defaults after the lambda is created, since a default may refer to the object that
+    # holds the lambda.
     state = value.__defaults__, value.__kwdefaults__, vars(value)
     return (
         (load_lambda, arguments, state, None, None, fill)
@@ -50,23 +55,23 @@ def reduce(value: Any) -> Any:
 
 
 def load_replaced(module: str, name: str) -> Any:
-    """Return the function that has this name now. Pickles call this function."""
+    """Return the function that now has this name in the module. Stored pickles call this."""
     return getattr(importlib.import_module(module), name)
 
 
 def load_lambda(module: str, text: str) -> FunctionType:
-    """Return a lambda with the globals of that module. Pickles call this function."""
+    """Compile a lambda from its source, with the globals of `module`. Stored pickles call this."""
     return FunctionType(_compile(text), vars(importlib.import_module(module)))
 
 
 def fill(function: FunctionType, state: tuple[Any, Any, dict[str, Any]]) -> None:
-    """Give a lambda its default values and its attributes. Pickles call this function."""
+    """Set the default values and attributes of an unpickled lambda. Stored pickles call this."""
     function.__defaults__, function.__kwdefaults__, attributes = state
     vars(function).update(attributes)
 
 
 def describe_missing_global(value: Any) -> str | None:
-    """Return the problem of a loaded lambda that uses a name which its module lacks."""
+    """If an unpickled lambda uses a global name that its module lacks, describe the problem."""
     if type(value) is not FunctionType or not value.__code__.co_filename.startswith(STORED):
         return None
     names = value.__globals__
@@ -78,14 +83,15 @@ def describe_missing_global(value: Any) -> str | None:
 
 
 def _text_of(function: FunctionType) -> str | None:
-    """Return the text of a lambda that can be stored."""
+    """Return the source text of a lambda, or `None` if the function can't be stored as text."""
     code = function.__code__
     if code.co_name != "<lambda>" or code.co_freevars:
         return None
     module = sys.modules.get(function.__globals__.get("__name__", ""))
     if module is None or vars(module) is not function.__globals__:
         return None
-    # The text of Python and of ConCoord may differ between replicas.
+    # Don't store lambdas of the standard library or of ConCoord. Replicas may have different
+    # releases of these, and so different source text.
     if module.__name__.partition(".")[0] == "concoord" or is_standard(code.co_filename):
         return None
     return _find_text(module, code.co_filename, code)
@@ -93,9 +99,14 @@ def _text_of(function: FunctionType) -> str | None:
 
 @functools.lru_cache(_CACHED_MAX)
 def _find_text(module: ModuleType, file: str, code: CodeType) -> str | None:
-    """Compile each lambda of that line, and compare. Python 3.10 does not know the columns."""
+    """Find the source text of a lambda's code object, or return `None`.
+
+    A line may have several lambdas, and Python 3.10 records no columns. So this compiles each
+    lambda on that line, and compares the result with `code`.
+    """
     tree = ast.parse(_source(module, file))
-    # Python compiles `name.method()` differently if the module has imported that name.
+    # Compile each candidate together with the module's imports, because Python compiles
+    # `name.method()` differently if `name` was imported.
     imports = list(_imports_in(tree))
     for node in ast.walk(tree):
         if isinstance(node, ast.Lambda) and node.lineno == code.co_firstlineno:
@@ -111,7 +122,7 @@ def _find_text(module: ModuleType, file: str, code: CodeType) -> str | None:
 def _source(module: ModuleType, file: str) -> str:
     if file.startswith(STORED):
         return file.removeprefix(STORED)
-    # The loader has the cluster's version of the file.
+    # Prefer the loader, which has the cluster's version of the file rather than this host's.
     read = getattr(module.__loader__, "get_source", None)
     if read and getattr(module.__loader__, "path", None) == file:
         return read(module.__loader__.name) or ""  # type: ignore[union-attr]
@@ -119,7 +130,7 @@ def _source(module: ModuleType, file: str) -> str:
 
 
 def _imports_in(scope: ast.AST) -> Iterator[ast.stmt]:
-    """Yield the statements that import global names."""
+    """Yield the import statements at module level, including those inside `if` and `try`."""
     for node in ast.iter_child_nodes(scope):
         if isinstance(node, (ast.Import, ast.ImportFrom)):
             if getattr(node, "module", None) != "__future__":
@@ -129,7 +140,7 @@ def _imports_in(scope: ast.AST) -> Iterator[ast.stmt]:
 
 
 def _without_defaults(node: ast.Lambda) -> ast.Lambda:
-    """Return a copy without the expressions of the defaults, since their values are stored."""
+    """Return a copy of a lambda without its default expressions. Their values are pickled."""
     bare = copy.deepcopy(node)
     bare.args.defaults = []
     bare.args.kw_defaults = [None for _ in bare.args.kw_defaults]
@@ -137,7 +148,7 @@ def _without_defaults(node: ast.Lambda) -> ast.Lambda:
 
 
 def _meaning(constant: object) -> object:
-    """Return what compiled code or one of its constants does, without its place in a file."""
+    """Return a comparable form of a code object or a constant, without file names or lines."""
     if not isinstance(constant, CodeType):
         return constant if type(constant) is frozenset else repr(constant)
     return [
@@ -148,7 +159,7 @@ def _meaning(constant: object) -> object:
         constant.co_posonlyargcount,
         constant.co_kwonlyargcount,
         constant.co_flags & _SIGNATURE_FLAGS,
-        # Python 3.10 has the qualified name of an inner function among the constants.
+        # Skip the qualified names of inner functions, which Python 3.10 stores as constants.
         [_meaning(it) for it in constant.co_consts if not _is_inner_name(it)],
     ]
 

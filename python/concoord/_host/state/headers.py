@@ -1,9 +1,12 @@
-"""The record of a class's header. The driver's `objects/headers.rs` describes the fields.
+"""Converts the header of a class to its record, and back.
 
-The driver has a header as nested dicts. The record is the pickle of a tuple, whose order is fixed.
-Then follow one element with the fields that version 3 has added, and two of version 4: the
-cascades, and whether a child was removed without an erasure. Earlier releases lack these, so they
-are left out while they are empty.
+The *header* is what a worker stores about a class as a whole, such as the number of its objects.
+The driver's `objects/headers.rs` describes the fields, and passes them as nested dicts.
+
+The record is the pickle of a tuple with a fixed order. Up to three optional elements follow the
+original fields: the fields that cluster version 3 added, the pending cascades (version 4), and
+whether a child was removed without an erasure (version 4). Earlier releases can't read these
+elements, so trailing ones are omitted while they are empty.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ NOTHING_ADDED: tuple[Any, ...] = 0, [], False, {"objects": {}, "swept": [], "can
 
 
 def dump(header: Header) -> bytes:
-    """Return the record of a header."""
+    """Pickle a header, in the format of its record."""
     sweep = header["sweep"]
     walk = sweep["walk"]
     failures = header["failures"]
@@ -50,8 +53,8 @@ def dump(header: Header) -> bytes:
 
 
 def load(pickled: bytes) -> Header:
-    """Return the header in a record."""
-    fields = pickle.loads(pickled)  # noqa: S301 - from a replica
+    """Unpickle the record of a header, and return the nested dicts that the driver expects."""
+    fields = pickle.loads(pickled)  # noqa: S301 - a replica wrote this pickle, not a client
     count, ending, muted, ended, pending, walk, last_token, failures, *rest = fields
     last_number, blocks, has_overdue, set_aside, frees_at_ms = rest[0] if rest else NOTHING_ADDED
     cancelled = {

@@ -71,7 +71,7 @@ def waits(contents: Contents, name: str, clock_start_ms: int) -> dict[str, Any]:
 
 
 def held(contents: Contents, class_name: str, name: str) -> dict[str, Any] | None:
-    """Return the line of an object in a list of held ones, or `None` if it has no holders."""
+    """Return the row for an object in the list of held objects, or `None` without holders."""
     shown = waits(contents, name, 0)
     line = {"class": class_name, "name": name, "waiting": shown["parked"]}
     return line | {it: shown[it] for it in ("holders", "waiters")} if shown["holders"] else None

@@ -69,7 +69,10 @@ class Layout(NamedTuple):
     attributes: Sequence[tuple[str, Callable[[Any], Any]]] = ()
     """The names of the slots and of `__dict__`, each with the function that reads it."""
     read_items: Callable[[Any], Iterable[Any]] | None = None
-    """The driver itself reads those of tuples, lists and dicts. A key comes before its value."""
+    """Reads the items of a container. In a mapping, each key comes before its value.
+
+    It is `None` for tuples, lists and dicts, which the driver reads itself.
+    """
     key_step: int | None = None
     """1 if all items are hashed, and 2 if every other one is."""
     stays_in_object: bool = False
@@ -78,11 +81,11 @@ class Layout(NamedTuple):
     plain: PlainClass | None = None
     """Set if the driver may pickle such a value itself."""
     global_name: GlobalName | None = None
-    """The same, if the value is a class."""
+    """The name to write, if the value is itself a class that the driver may pickle."""
 
 
 def layout_of(value: Any) -> Layout:
-    """Return the layout of the class of a value, or that of a class as a value."""
+    """Return the layout of a value. A value that is itself a class gets a special layout."""
     if not issubclass(type(value), type):
         return layout_of_instances(type(value))
     is_found = _loads_as_itself(value)
@@ -218,7 +221,7 @@ def _raw_slots(cls: type) -> dict[str, Any]:
 
 def _loads_as_itself(value: Any) -> bool:
     try:
-        return pickle.loads(pickling.dumps(value)) is value  # noqa: S301 - pickled here
+        return pickle.loads(pickling.dumps(value)) is value  # noqa: S301 - this process has just written the pickle
     except MemoryError:
         raise
     except Exception:

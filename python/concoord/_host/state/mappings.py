@@ -29,7 +29,7 @@ def dump_pair(pair: Any, is_data_only: bool) -> bytes:
         if is_data_only:
             return pickling.dumps(pair)
         pickled = pickling.dumps(pair, reducer_override=_check_part)
-        pickle.loads(pickled)  # noqa: S301 - pickled here
+        pickle.loads(pickled)  # noqa: S301 - this process has just written the pickle
     return pickled
 
 
@@ -45,13 +45,13 @@ def _check_part(value: Any) -> Any:
 def find(
     instance: Any, numbers: Collection[int], name: str, state: Callable[[], Any]
 ) -> dict[int, str]:
-    """Return those of these mappings that the `state` contains, each with its dotted attribute."""
+    """Return the dotted attribute path of each numbered `SortedDict` that `state` contains."""
     for search in _nearby_paths, paths:
         found = search(instance, set(numbers))
         if len(found) == len(numbers):
             return found
 
-    def visit(value: Any) -> Any:
+    def note_mapping(value: Any) -> Any:
         if type(value) is SortedDict and (number := number_of(value)):
             found.setdefault(number, "")
         return NotImplemented
@@ -59,7 +59,7 @@ def find(
     # Only pickle sees all places, such as the arguments of timers.
     try:
         with Apart(), Separate(name):
-            pickling.dumps(state(), reducer_override=visit)
+            pickling.dumps(state(), reducer_override=note_mapping)
     except MemoryError:
         raise
     except BaseException:

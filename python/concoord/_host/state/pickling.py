@@ -38,7 +38,7 @@ _NO_NAME = pickle.PicklingError, AttributeError, NonDeterministicError
 """Pickle raises these for a function without a name. The last is for `random.random`."""
 
 reducers: dict[type, Callable[[Any], Any]] = {}
-"""Like those of `copyreg`, but the module `copy` and the pickles of users don't see these."""
+"""Reducers like `copyreg` has, but hidden from the module `copy` and from users' own pickles."""
 
 Result = TypeVar("Result")
 Result_co = TypeVar("Result_co", covariant=True)
@@ -78,7 +78,7 @@ def collect(value: Any, new_file: Callable[[], File[Result]], hooks: dict[str, H
     except _NO_NAME:
         if not stores_functions() or type(hooks.get("reducer_override")) is _WithFunctions:
             raise
-    # Only now, since this hook slows the pickling of each instance.
+    # Add this hook only after a failure, because it slows the pickling of every instance.
     hooks["reducer_override"] = _WithFunctions(hooks.get("reducer_override"))
     return collect(value, new_file, hooks)
 

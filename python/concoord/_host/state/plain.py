@@ -1,4 +1,8 @@
-"""Tells the driver's `pickling/plain.rs` which classes it may pickle itself, and how."""
+"""Finds the classes whose instances the Rust driver can pickle and load by itself.
+
+Such a class is called *plain*. The driver's `pickling/plain.rs` writes the same bytes as `pickle`
+does, but faster. This module tells it how `pickle` would rebuild an instance.
+"""
 
 from __future__ import annotations
 
@@ -23,19 +27,19 @@ _METACLASS_METHODS = "__getattribute__", "__hash__", "__eq__"
 
 
 class Form(enum.IntEnum):
-    """How pickle builds an instance."""
+    """How `pickle` rebuilds an instance of a class when it loads it."""
 
     ATTRIBUTES = 0
-    """From `object.__new__` and its `__dict__`."""
+    """It calls `object.__new__`, and then fills the instance's `__dict__`."""
     NAMED_TUPLE = 1
     STATE = 2
-    """From `__new__` and a state, as its `__reduce_ex__` says."""
+    """It calls `__new__`, and then sets the state that `__reduce_ex__` has returned."""
     CALL = 3
-    """By a call of its class, as its `__reduce_ex__` says."""
+    """It calls the class with the arguments that `__reduce_ex__` has returned."""
 
 
 class PlainClass(NamedTuple):
-    """A class whose instances are pickled and loaded without code of a user."""
+    """Describes a class whose instances can be pickled and loaded without running user code."""
 
     form: Form
     new: Callable[..., Any]
@@ -44,21 +48,27 @@ class PlainClass(NamedTuple):
 
 
 class GlobalName(NamedTuple):
-    """The very strings that pickle writes for a class. A pickle has each string object once."""
+    """The exact string objects that `pickle` writes to name a class.
+
+    Their identity matters, because `pickle` writes each object once and then refers back to it.
+    """
 
     module: str
     name: str
 
 
 def of_constant(cls: Any) -> PlainClass | None:
-    """Describe an enum, or an immutable class of a known library."""
+    """Describe an enum or an immutable library class. Return `None` if it needs `pickle`."""
     if _intercepts(cls):
         return None
     return of_data_only(cls) if cls is uuid.UUID else _called(cls)
 
 
 def of_data_only(cls: Any) -> PlainClass | None:
-    """Describe a class that is derived from `object` or `tuple`, and has no hooks of a user."""
+    """Describe a subclass of `object` or `tuple` that has no pickling hooks of the user.
+
+    Return `None` if the driver must leave the class to `pickle`.
+    """
     if sentinels.has_only_identity(cls) or _hides_state(cls) or _intercepts(cls):
         return None
     if issubclass(cls, Reference):
@@ -74,11 +84,12 @@ def of_data_only(cls: Any) -> PlainClass | None:
 
 
 def global_name(cls: type) -> GlobalName | None:
-    """Return the name of a class that pickle finds, unless it writes something else for it."""
+    """Return the module and name that `pickle` writes for a class. `None` if it writes more."""
     name = GlobalName(cls.__module__, cls.__qualname__)
     if {type(it) for it in name} != {str}:
         return None
-    # Both have the strings from the same position on, after the protocol and the frame.
+    # Check by comparing two pickles: of the two strings, and of the class. In both, the strings
+    # begin at byte 11, after the protocol number and the frame header.
     strings = pickling.dumps(tuple(name))[11:-3]
     return name if pickling.dumps(cls)[11:] == strings + _END_OF_GLOBAL else None
 
@@ -100,14 +111,14 @@ def _is_named_tuple(cls: Any) -> bool:
 
 
 def _intercepts(cls: type) -> bool:
-    """Return whether it has further methods in Python that pickling calls, or its metaclass has."""
+    """Return whether a class or its metaclass overrides a method that pickling calls implicitly."""
     called = [(cls, "__getattribute__"), *((type(cls), it) for it in _METACLASS_METHODS)]
     called += [(cls, "__len__")] if issubclass(cls, tuple) else []
     return any(type(getattr(*it)) is not types.WrapperDescriptorType for it in called)
 
 
 def _hides_state(cls: type) -> bool:
-    """Return whether `__class__` or `__dict__` of an instance is something else than usual."""
+    """Return whether a class overrides `__class__` or `__dict__`, for example with a property."""
     members = (vars(base).get(name) for base in cls.__mro__ for name in ("__class__", "__dict__"))
     return any(it is not None and not isinstance(it, _USUAL_MEMBERS) for it in members)
 

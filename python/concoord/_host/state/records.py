@@ -1,10 +1,12 @@
-"""The records of hosted objects. The driver's `objects/keys.rs` has their keys.
+"""Converts hosted objects to the records of the store, and back.
 
-A record is the pickle of a tuple: the object, the state of its waits, and how many ends of sessions
-it has seen. One with entries in indexes, mappings or a numbered migration has a fourth part, which
-the driver's `formats/extra_records.rs` describes. Bytes after the pickle are ignored.
+A record is the pickle of a tuple with three parts: the object, its *waits* (its waiting calls,
+timers and held locks), and the number of ended sessions that it has processed. An object with index
+entries, a `SortedDict` or a numbered migration has a fourth part, which the driver's
+`formats/extra_records.rs` describes. Bytes after the pickle are ignored.
 
-The driver's `objects/object_records.rs` loads and writes the records of plain objects itself.
+The driver's `objects/keys.rs` defines the keys of the records. If an object contains only plain
+data, the driver's `objects/object_records.rs` loads and writes its record without this module.
 """
 
 from __future__ import annotations
@@ -28,15 +30,15 @@ PIECE_BYTES = 1 << 20
 
 
 class Unstored(NamedTuple):
-    """An object that has no record yet."""
+    """An object in memory that has never been saved, and so has no record yet."""
 
     contents: Contents
     mappings: list[Any]
-    """Each `SortedDict` that was created for the object, and has its items in memory."""
+    """Each `SortedDict` that was created for the object. Their items are still in memory."""
 
 
 class Adopted(NamedTuple):
-    """An object that a new driver takes over."""
+    """An object that existed before the driver started, and that the driver now takes over."""
 
     class_name: str
     name: str
@@ -44,14 +46,17 @@ class Adopted(NamedTuple):
 
 
 class Undone(NamedTuple):
-    """The copies that an undo has loaded together with the instance."""
+    """The waits and the arguments that an undo has unpickled together with the instance."""
 
     waits: Any
     arguments: Any
 
 
 class _SpoolFile:
-    """Passes a pickle on to a spool. It copies a large buffer only piece by piece."""
+    """A file for `pickle` that writes to a `PickleSpool`, the driver's buffer for large records.
+
+    It copies a large buffer in pieces, so that no second copy of the whole buffer is in memory.
+    """
 
     def __init__(self) -> None:
         self._spool = PickleSpool()
@@ -72,47 +77,58 @@ class RecordFormat:
     """Converts between the objects of one class and their records."""
 
     def __init__(self, serializer: ObjectSerializer) -> None:
-        """Take the format of the instances."""
+        """Take the serializer, which applies the class's own snapshot hooks if it has any."""
         self._serializer = serializer
 
     def to_value(self, contents: Contents) -> tuple[Any, ...]:
-        """Return the tuple to pickle."""
+        """Return the tuple whose pickle is the record of an object."""
         instance = self._serializer.to_value(contents.instance)
         waits = contents.waits
         value = instance, waits and waits.state(), contents.sessions_seen
         return value if contents.extra_records is None else (*value, contents.extra_records)
 
     def from_value(self, name: str, loaded: tuple[Any, ...]) -> Contents:
-        """Return the contents for such a tuple, in the current scope."""
+        """Rebuild an object from the tuple of `to_value`. This may run its restore hook."""
         instance = self._serializer.from_value(loaded[0], name)
         waits = loaded[1]
         return Contents(instance, waits and ObjectWaits(waits), *loaded[2:])
 
     def load(self, name: str, pickled: bytes | BinaryIO) -> Contents:
-        """Return the contents of a record, so that no step can notice it."""
+        """Load an object from its record.
+
+        Replicas load an object at different moments, so any user code that runs here can't see or
+        affect the running call.
+        """
         with Apart(), Separate(name):
             if isinstance(pickled, bytes):
-                return self.from_value(name, pickle.loads(pickled))  # noqa: S301 - from a replica
-            return self.from_value(name, pickle.load(pickled))  # noqa: S301 - from a replica
+                return self.from_value(name, pickle.loads(pickled))  # noqa: S301 - a replica wrote this pickle, not a client
+            return self.from_value(name, pickle.load(pickled))  # noqa: S301 - a replica wrote this pickle, not a client
 
     def dump(self, contents: Contents) -> bytes:
-        """Return the record of a data-only object. Raise an error if its class has changed."""
+        """Return the record of an object that contains only data, and no pickling hooks.
+
+        Raise `TypeError` if the object's `__class__` is no longer its hosted class.
+        """
         self._serializer.from_value(contents.instance)
         return pickling.dumps(self.to_value(contents))
 
     def dump_any(self, name: str, contents: Contents) -> PickleSpool:
-        """Return the pickle of any object."""
+        """Return the record of any object. This may run the user's pickling hooks."""
         with Apart(), Separate(name):
             return pickling.collect(self.to_value(contents), _SpoolFile, {})
 
     def is_stored_as_it_is(self, contents: Contents) -> bool:
-        """Return whether an instance has its hosted class, and that has no hooks for its record."""
+        """Return whether the instance itself is pickled into its record.
+
+        That is so if it has exactly the hosted class, and that class has no snapshot hooks.
+        """
         serializer = self._serializer
         return not serializer.has_hooks and serializer.is_instance(contents.instance)
 
     def unpicklable_attribute(self, name: str, contents: Contents) -> str | None:
-        """Return the part of an object because of which saving has failed, if it is known."""
-        # The search runs hooks for pickling, which workers of release 2.2 don't run again.
+        """After saving an object has failed, name the part that can't be pickled, if possible."""
+        # This search runs the user's pickling hooks again. Workers of release 2.2 don't do that, so
+        # skip it in the cluster versions that they support.
         if not rules.current.stores_functions:
             return None
         with Apart(), Separate(name):
@@ -125,25 +141,29 @@ class RecordFormat:
             return f"the result of {SNAPSHOT}"
 
     def check_arguments(self, name: str, instance: Any, args: Any, kwargs: Any) -> None:
-        """Raise an error if the record of an instance could not contain these of a timer."""
+        """Raise an error if the arguments of a timer can't be saved in the object's record."""
         part = args, kwargs
         with Apart(), Separate(name):
             try:
-                pickle.loads(pickling.dumps(part))  # noqa: S301 - pickled here
+                pickle.loads(pickling.dumps(part))  # noqa: S301 - this process has just written the pickle
             except (MemoryError, pickling.NoStackError):
                 raise
             except Exception:
-                # A cycle through the key of a dict may load only if the pickle begins elsewhere.
+                # Try again with the whole object. If a reference cycle passes through a dict key,
+                # the pickle may load only when it begins at the object.
                 whole = self._serializer.to_value(instance), part
-                pickle.loads(pickling.dumps(whole))  # noqa: S301 - pickled here
+                pickle.loads(pickling.dumps(whole))  # noqa: S301 - this process has just written the pickle
 
     def find_mappings(self, name: str, contents: Contents) -> dict[int, str]:
-        """Return the number and the attribute of each `SortedDict` that an object still has."""
+        """Return the attribute path of each `SortedDict` that an object still has, by number."""
         numbers = contents.extra_records["mappings"]
         return mappings.find(contents.instance, numbers, name, lambda: self.to_value(contents))
 
     def has_sets(self, contents: Contents) -> bool:
-        """Return whether an object contains a set, whose order would depend on its history."""
+        """Return whether an object contains a set.
+
+        The iteration order of a set depends on how it was built, so it may change at a reload.
+        """
         parts = [contents.instance, contents.waits and contents.waits.state()]
         seen: set[int] = set()
         while parts:
@@ -158,19 +178,22 @@ class RecordFormat:
         return False
 
     def pickle_for_undo(self, instance: Any, waits: Any, arguments: Any) -> bytes:
-        """Pickle an instance or `None`, together with the values that may share its parts."""
+        """Pickle an instance for a later undo, together with its waits and the arguments.
+
+        One pickle holds all three, because they may share parts. The instance may be `None`.
+        """
         with Apart():
             value = None if instance is None else self._serializer.to_value(instance)
             return undo.dump_whole(instance, (value, (waits, arguments)))
 
     def undo(self, name: str, instance: Any, pickled: bytes) -> Undone:
-        """Load such a pickle into the same instance. Return the copies of the other values."""
+        """Restore an instance in place from `pickle_for_undo`. Return the other two values."""
         with Apart(), Separate(name):
             return Undone(*undo.load_whole(instance, pickled))
 
 
 def _failing_hook(instance: Any) -> str | None:
-    """Return the hook to blame for an instance whose attributes can all be saved."""
+    """Blame a hook for loading, if an instance can be pickled but saving it has still failed."""
     try:
         pickling.dumps(instance)
     except Exception:

@@ -62,7 +62,7 @@ class ObjectSerializer:
         """
         try:
             value = pickling.dumps(self.to_value(instance))
-            self.from_value(pickle.loads(value))  # noqa: S301 - pickled here
+            self.from_value(pickle.loads(value))  # noqa: S301 - this process has just written the pickle
         except Exception as error:
             part = SNAPSHOT if self.has_hooks else _unpicklable_part(instance, "self", set())
             part = "its state" if part == "self" else part
@@ -121,7 +121,7 @@ def _attributes(value: Any) -> dict[str, Any]:
 def can_pickle(value: Any, **hooks: Any) -> bool:
     """Return whether a value can be pickled and loaded."""
     try:
-        pickle.loads(pickling.dumps(value, **hooks))  # noqa: S301 - pickled here
+        pickle.loads(pickling.dumps(value, **hooks))  # noqa: S301 - this process has just written the pickle
     except Exception:
         return False
     return True

@@ -36,7 +36,7 @@ NESTED_MAX = 1000
 """The limit for all children below the first level."""
 
 TEXT_CHARS, OPENED_CHARS = 100, 10_000
-"""So much is shown of a text, and of one that is opened."""
+"""How many characters are shown of a nested string, and of the string that was opened."""
 
 BRIEF_ITEMS, BRIEF_LEVELS = 5, 2
 """The limits of the short text of a container."""

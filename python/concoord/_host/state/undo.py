@@ -44,7 +44,7 @@ def dump_opaque(values: list[Any], kept: KeptParts) -> bytes:
 
 
 def load_opaque(pickled: bytes, kept: KeptParts, name: str) -> Any:
-    """Return the copies of those values."""
+    """Unpickle the result of `dump_opaque`, and return the copies of its values."""
 
     class Unpickler(pickle.Unpickler):
         persistent_load = staticmethod(kept.persistent_load)
@@ -67,9 +67,9 @@ def dump_whole(instance: Any, value_and_others: tuple[Any, Any]) -> bytes:
 
 
 def load_whole(instance: Any, pickled: bytes) -> Any:
-    """Load such a pickle. Return the other values."""
+    """Load the result of `dump_whole` into the instance. Return the other values."""
     _restored[:] = [instance]
-    value, others = pickle.loads(pickled)  # noqa: S301 - pickled here
+    value, others = pickle.loads(pickled)  # noqa: S301 - this process has just written the pickle
     if type(value) is tuple:
         _emptied()
         if not is_explicit(type(instance)):
