@@ -39,13 +39,14 @@ class Annotations:
 
     def __init__(self, defined: Iterable[str]) -> None:
         """Start a module that defines classes and methods of these names."""
-        # For each name of the module, the statement that imports it. It is empty for the others.
+        # For each name in the generated module, the statement that imports it. The statement is
+        # empty for a name that the module defines itself.
         self._origins = dict.fromkeys(defined, "")
         self._origins |= {"Any": "from typing import Any", "concoord": "import concoord"}
         self.imports = {"from typing import Any"}
 
     def typed(self, cls: type, interface: Interface) -> Interface:
-        """Return the interface with translated annotations. It omits those that can't be."""
+        """Return the interface with translated annotations. Untranslatable ones are omitted."""
         return interface._replace(methods=[self._method(cls, each) for each in interface.methods])
 
     def _method(self, cls: type, method: Method) -> Method:
@@ -172,7 +173,7 @@ def _imports(module: ModuleType) -> dict[str, list[str]]:
 
 
 def _bindings(node: ast.AST, package: str) -> Iterator[tuple[str, str]]:
-    """Yield each global name that the code binds, with its import. That is empty for the others."""
+    """Yield each global name that code binds, with its import statement, or else with ""."""
     match node:
         case ast.Import(aliases):
             for alias in aliases:

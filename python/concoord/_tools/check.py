@@ -104,7 +104,10 @@ def check(cls: type, compat: Compat = Compat.V2_2) -> list[Finding]:
 
 
 def _warnings(cls: type, compat: Compat) -> list[Finding]:
-    """Return the findings for a first start or an upgrade, without those that a worker reports."""
+    """Return the findings to show at a first start or an upgrade.
+
+    Findings that the worker reports itself are left out.
+    """
     program = Program(cls, compat)
     if not program.classes:
         return []

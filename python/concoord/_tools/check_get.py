@@ -1,4 +1,4 @@
-"""Finds the uses of `concoord.get` that lack an atomic or read-only method around them."""
+"""Finds the uses of `concoord.get` that run outside of any atomic or read-only method."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Gets:
     """The methods of a class, and which of them may call each other."""
 
     def __init__(self, program: Program) -> None:
-        """Read the methods. Those of a subclass hide those of its bases."""
+        """Collect the methods of the class. An overriding method replaces its base's method."""
         self._program = program
         nodes = [node for cls in reversed(program.classes) for node in cls.body]
         self._methods = {it.name: it for it in nodes if isinstance(it, ast.FunctionDef)}
@@ -39,7 +39,10 @@ class Gets:
                 yield from ((node, f"{used} {problem}") for node, used in self._uses(name))
 
     def doubtful(self) -> Iterator[tuple[ast.AST, str]]:
-        """Yield the other uses that no marked method reaches. Another class may still do so."""
+        """Yield the remaining uses that no atomic or read-only method of this class reaches.
+
+        They may still be correct, if an atomic method of another class calls them.
+        """
         called = [it for name in self._marked for it in self._named_in(name, only_self=False)]
         failing = dict(self.failing())
         for name in self._methods.keys() - self._marked - self._reached(called, only_self=False):
@@ -58,7 +61,7 @@ class Gets:
                         yield name
 
     def _reached(self, names: Iterable[str], *, only_self: bool) -> set[str]:
-        """Return the plain methods among these, and those that they may call."""
+        """Return the plain methods among `names`, and all plain methods that they may call."""
         found, pending = set(), list(names)
         while pending:
             name = pending.pop()

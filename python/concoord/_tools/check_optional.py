@@ -1,4 +1,4 @@
-"""Finds out from the source of a class whether an attribute may be `None`."""
+"""For `concoord check`: finds out from the source of a class whether an attribute may be `None`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 
 
 def may_be_none(program: Program, attribute: str) -> bool:
-    """Return whether its annotation says so, or the class or one of its methods assigns that."""
+    """Return whether an attribute is annotated as optional, or is ever assigned `None`.
+
+    Assigning a parameter that may be `None` counts, too.
+    """
     for cls in program.classes:
         for member in cls.body:
             is_method = isinstance(member, ast.FunctionDef)
@@ -26,7 +29,10 @@ def may_be_none(program: Program, attribute: str) -> bool:
 
 
 def _assignments(node: ast.AST) -> Iterator[tuple[ast.expr, ast.expr]]:
-    """Yield each target with its value. An optional annotation counts as the value `None`."""
+    """Yield each target of an assignment with its value.
+
+    A target with an optional annotation is reported as if `None` were assigned to it.
+    """
     if isinstance(node, ast.AnnAssign):
         if _is_optional(node.annotation):
             yield node.target, ast.Constant(None)

@@ -109,7 +109,7 @@ Fault = tuple[str, str]
 
 
 def faults(program: Program, node: ast.AST) -> Iterator[Fault]:
-    """Yield the faults of a node, without those of its children."""
+    """Yield the problems of one syntax node. The caller examines its children separately."""
     yield from _check_name(program, node)
     if isinstance(node, ast.FunctionDef) and node.name == "__del__":
         yield "finalizer", "__del__ runs at a different time on each replica"

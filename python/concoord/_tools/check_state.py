@@ -1,7 +1,8 @@
-"""The rules of `concoord check` that need to know what an attribute holds.
+"""The rules of `concoord check` that depend on the type of an attribute's value.
 
-Each finds a use that is harmless for most values. So it reports the use only if another place of
-the class shows that the attribute has a value for which replicas would differ.
+Each rule looks for an operation that is harmless for most values, such as a loop over an attribute.
+It reports the operation only if other code of the class shows that the value would make replicas
+differ, such as a set of objects that are ordered by their memory addresses.
 """
 
 from __future__ import annotations
@@ -30,12 +31,15 @@ SHALLOW_COPIES = r"dict | list | copy\.copy | collections\.(OrderedDict|deque)"
 VARYING = r"""(random|secrets)\.\w+ | uuid\.uuid[14678] | os\.urandom | concoord\.log_time
     | time\.(time|monotonic|perf_counter)(_ns)? | datetime\.date(time)?\.(now|utcnow|today)"""
 METHODS_OF = {"hash": ["__hash__"], "repr": ["__repr__"], "str": ["__str__", "__repr__"]}
-"""The result of each function has an address, unless the class defines one of these methods."""
+"""Built-in functions whose result depends on a memory address, each with the methods that fix it.
+
+A class that defines one of the listed methods is safe for that function.
+"""
 MUTABLE = list, dict, set, bytearray
 
 
 def faults(program: Program, node: ast.AST) -> Iterator[Fault]:
-    """Yield the faults of a node, without those of its children."""
+    """Yield the problems of one syntax node. The caller examines its children separately."""
     yield from _check_address(program, node)
     if name := _attribute_of_self(node):
         yield from _check_order(program, node, name)
@@ -92,7 +96,7 @@ def _ignores_order(program: Program, items: ast.AST) -> bool:
 
 
 def _classes_in_set(program: Program, node: ast.AST, name: str) -> Iterator[type]:
-    """Yield the known classes of the items of an attribute, if that is a set."""
+    """If `self.<name>` is a set, yield the user's classes that its items are known to have."""
     found: list[type | None] = []
     for statement in assignments(classes_at(program, node), name):
         match statement:
@@ -117,7 +121,10 @@ def _is_set(program: Program, value: ast.AST) -> bool:
 
 
 def _check_copy(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
-    """Find a global value, or a part of one, that an object stores and then changes."""
+    """Report an attribute that is set to a mutable global, and is later changed.
+
+    A shallow copy of the global is reported, too, if the class changes a value nested in it.
+    """
     statement = program.parent[node]
     if not isinstance(statement, (ast.Assign, ast.AnnAssign)) or statement.value in {None, node}:
         return
@@ -136,7 +143,7 @@ def _check_copy(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
 
 
 def _copied_by(program: Program, value: ast.AST) -> list[ast.expr]:
-    """Return the containers of which a value is a shallow copy."""
+    """If an expression makes a shallow copy, as `dict(x)` does, return the copied containers."""
     match value:
         case ast.Call(ast.Attribute(source, "copy"), []):
             return [source]
@@ -152,11 +159,14 @@ def _copied_by(program: Program, value: ast.AST) -> list[ast.expr]:
 
 
 def _deepest_change(program: Program, node: ast.AST, name: str) -> int:
-    """Return 1 if the class changes the value of an attribute, and more for a part of that."""
+    """Return how deep inside `self.<name>` the class makes changes.
+
+    0 means never, 1 means in the value itself, and higher numbers mean in a nested value.
+    """
     depths = [0]
     for each in _nodes_of_class(program, node):
         path = changed_path(program, each)
-        # An assignment changes the owner of its target.
+        # An assignment such as `a.b[0] = 1` changes the container `a.b`, not the old `a.b[0]`.
         changed = path[1:-1] if path and path[-1] is each else path[1:]
         if changed and _attribute_of_self(changed[0]) == name:
             depths.append(len(changed))
@@ -176,7 +186,10 @@ def _check_lookup(program: Program, node: ast.AST, name: str) -> Iterator[Fault]
 
 
 def _knows_keys(program: Program, node: ast.AST, name: str) -> bool:
-    """Return whether the method of a look-up also tests or lists the keys of that attribute."""
+    """Return whether the enclosing method uses `self.<name>` in any way other than `[...]`.
+
+    If so, it probably tests or lists the keys first, and the lookup adds no missing key.
+    """
     method = program.enclosing(node, ast.FunctionDef)[-1]
     users = [program.parent[it] for it in ast.walk(method) if _attribute_of_self(it) == name]
     return not all(isinstance(it, ast.Subscript) for it in users)
@@ -194,7 +207,7 @@ def _check_cached(program: Program, node: ast.AST, name: str) -> Iterator[Fault]
 
 
 def _reader_of(program: Program, node: ast.AST) -> str | None:
-    """Return a read-only method that runs a node, also through other methods of its class."""
+    """Return the name of a read-only method that runs a node, directly or through `self` calls."""
     classes = classes_at(program, node)
     methods = [it for cls in classes for it in cls.body if isinstance(it, ast.FunctionDef)]
     pending = program.enclosing(node, ast.FunctionDef)[-1:]
@@ -207,7 +220,7 @@ def _reader_of(program: Program, node: ast.AST) -> str | None:
 
 
 def _class_of(program: Program, node: ast.AST) -> type | None:
-    """Return the class of a value, if the source shows it and it is the user's own."""
+    """Return the class of an expression, if the source reveals it and the user has defined it."""
     match value := value_of(program, node):
         case ast.Call(function):
             return _own_class(program, function)
@@ -231,17 +244,17 @@ def _own_class(program: Program, name: ast.AST) -> type | None:
 
 def _defined_by(program: Program, definition: ast.ClassDef) -> type | None:
     cls: Any = vars(sys.modules[program.module_of[definition]]).get(definition.name)
-    # An instance may belong to a subclass, which may have other methods.
+    # Ignore a class that has subclasses. The value could belong to one with other methods.
     return cls if issubclass(type(cls), type) and not type.__subclasses__(cls) else None
 
 
 def _inherits(cls: type, *methods: str) -> bool:
-    """Return whether a class has all these methods from `object`."""
+    """Return whether a class inherits all these methods unchanged from `object`."""
     return all(getattr(cls, it) is getattr(object, it) for it in methods)
 
 
 def _global(program: Program, node: ast.AST) -> Any:
-    """Return the value of a global variable of the user, if it is a built-in container."""
+    """Return the value of a user's global variable if it is a mutable built-in container."""
     full_name = program.resolve(node)
     module, _, name = full_name.rpartition(".")
     value = vars(sys.modules[module]).get(name) if program.find(full_name) else None
@@ -249,7 +262,7 @@ def _global(program: Program, node: ast.AST) -> Any:
 
 
 def _assigned_values(program: Program, node: ast.AST, name: str) -> Iterator[ast.AST]:
-    """Yield the expressions that the class of a node assigns to an attribute."""
+    """Yield each expression that the class around a node assigns to `self.<name>`."""
     for statement in assignments(classes_at(program, node), name):
         targets = getattr(statement, "targets", None) or [getattr(statement, "target", None)]
         value = getattr(statement, "value", None)

@@ -1,6 +1,8 @@
-"""Finds the jobs of timers that would get other step keys if a restored cluster starts them again.
+"""For `concoord check`: finds jobs whose step keys could change after a restore from a backup.
 
-The keys of such a job come from the number of its timer, and from its task, id and arguments.
+After a restore, a timer may fire again and start its job again. The job's idempotency keys
+(`job.step_key`) are derived from the number of the timer, and from the job's task, id and
+arguments. So the keys change if one of these differs the second time.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ NOT_IN_KEYS = "delay", "priority", "key", "per_key"
 
 
 def unstable_jobs(program: Program) -> Iterator[tuple[ast.AST, str]]:
-    """Yield each such call of `start_job`, with the reason."""
+    """Yield each `start_job` in a timer whose step keys could change, with the reason."""
     of_timers = _calls_of_timers(program, program.classes)
     of_later_timers = _calls_of_timers(program, of_timers)
     for call in of_timers:
@@ -35,7 +37,10 @@ def unstable_jobs(program: Program) -> Iterator[tuple[ast.AST, str]]:
 
 
 def _calls_of_timers(program: Program, code: Iterable[ast.AST]) -> set[ast.Call]:
-    """Return the calls in the methods for which this code sets timers, and in those they call."""
+    """Return all calls that may run when a timer fires that `code` has set.
+
+    These are the calls in the timer's method, and in the methods that it calls through `self`.
+    """
     names = []
     for node in (node for part in code for node in ast.walk(part)):
         match node:

@@ -1,7 +1,8 @@
-"""Starts processes that end with this one, even if it is killed.
+"""Starts child processes that exit when this process does, even if it is killed.
 
-Linux sends the signal for that when the *thread* ends that has started a child. So each child gets
-a thread that lives as long as it does.
+A child asks Linux for a signal at its parent's death. But Linux sends that signal as soon as the
+*thread* that started the child ends. So each child is started by its own thread, which stays alive
+until the child exits.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import BinaryIO
 def start(
     command: list[str], environment: dict[str, str], errors: BinaryIO
 ) -> subprocess.Popen[bytes]:
-    """Start a command that asks for that signal. Its output goes to a pipe."""
+    """Start a command, which must itself ask for the parent-death signal. Pipe its output."""
     started: Future[subprocess.Popen[bytes]] = Future()
 
     def parent() -> None:
@@ -29,7 +30,8 @@ def start(
             started.set_exception(error)
             return
         started.set_result(process)
-        # The exit status stays for the owner. A system without this function needs no thread.
+        # Keep this thread alive until the child exits. `WNOWAIT` leaves the exit status for
+        # `Popen`. Systems without `waitid` have no parent-death signal, so they need no thread.
         if hasattr(os, "waitid"):
             with contextlib.suppress(ChildProcessError):
                 os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)

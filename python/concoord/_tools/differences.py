@@ -1,7 +1,8 @@
-"""Makes the copies of a test cluster differ if a class allows that, and reports the differences.
+"""Helps a test cluster expose classes whose objects differ between replicas, and reports them.
 
-The replicas compare their copies often. One of them caches no objects, and replaces its worker now
-and then. So it loses whatever a class keeps outside of its objects.
+The replicas compare their objects often. One replica is *forgetful*: it caches no objects, and
+restarts its worker now and then. It therefore loses any state that a class keeps outside of its
+objects, such as a global variable, and then differs from the others.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ UNSAVED_TITLE = "concoord could not save some objects"
 
 _INTERVAL_SECONDS = 0.25
 _FORGETFUL_REPLICA = 1
-"""The first replica leads until a test ends it."""
+"""The index of the forgetful replica. It is not 0, since replica 0 leads until a test stops it."""
 
 _LOGGED = re.compile(
     r"difference at entry \d+: (?P<difference>.*)"
@@ -30,7 +31,7 @@ _UNSAVED = re.compile(r"the state can't be saved: (.*)")
 
 
 def options(chosen: Sequence[str], replica_index: int) -> list[str]:
-    """Return what a replica needs besides the options that the test has chosen."""
+    """Return the options that a replica needs to expose differences, besides `chosen`."""
     added = ["--forgetful"] if replica_index == _FORGETFUL_REPLICA else []
     if not any(str(option).startswith("--compare-every") for option in chosen):
         added += ["--compare-every", f"{_INTERVAL_SECONDS}s"]
@@ -38,7 +39,10 @@ def options(chosen: Sequence[str], replica_index: int) -> list[str]:
 
 
 def report(classes: Sequence[str], read_logs: Callable[[], str]) -> None:
-    """Wait for a last comparison, and show what the replicas have logged."""
+    """Wait for one more comparison, and report the differences that the replicas have logged.
+
+    Also report the objects that they could not save.
+    """
     if all(name.startswith("concoord.") for name in classes):
         return
     time.sleep(3 * _INTERVAL_SECONDS)

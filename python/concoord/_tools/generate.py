@@ -164,7 +164,7 @@ def _dotted(name: str) -> str:
 
 
 def sources(classes: dict[type, Interface], kinds: Kinds) -> tuple[str, str]:
-    """Return the source of a module with the proxies of some classes, and that of its stub."""
+    """Return the source of a module with the proxies of some classes, and of the module's stub."""
     names = [
         prefix + class_name(interface)
         for interface in classes.values()
@@ -217,7 +217,7 @@ def _returning_future(method: Method) -> Method:
 
 
 def _constructor(interface: Interface, style: Style) -> Method:
-    """Return the constructor of a proxy: it takes its own arguments, then those of the class."""
+    """Return the constructor of a proxy: its own parameters, then the class's parameters."""
     lender = "concoord.Session | concoord.aio.Proxy" if style.is_awaited else "concoord.Session"
     own = {
         "bootstrap": ("''", "str"),

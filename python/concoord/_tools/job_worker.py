@@ -60,8 +60,11 @@ def main() -> int:
 
 
 def _move(jobs: Any, address: str) -> None:
-    """Connect the queue to the cluster of `-b`. Warn if that splits it from a shared session."""
-    former = jobs._client.bootstrap  # noqa: SLF001 - of this package
+    """Connect the queue to the cluster of `-b`.
+
+    Warn if the queue shares a session, since that session stays with its former cluster.
+    """
+    former = jobs._client.bootstrap  # noqa: SLF001 - private to users, not to this package
     if jobs._ownership is not Ownership.OWNED and former != address:  # noqa: SLF001
         complain(
             "concoord",

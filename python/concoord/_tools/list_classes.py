@@ -1,4 +1,4 @@
-"""Prints the classes to host of a module, for the commands that take modules."""
+"""Prints the hosted classes of a module, for commands that accept a module in place of classes."""
 
 from __future__ import annotations
 
@@ -10,9 +10,13 @@ from concoord._host.code.load import LoadError, load_classes_of_module
 
 
 def main() -> int:
-    """Print nothing if the argument is no module. Print the error and return 4 if it is broken."""
+    """Print the classes of the module that the last argument names, one per line.
+
+    Print nothing if the argument is not a module. If its import fails, print the error and return
+    4.
+    """
     with open(os.dup(1), "w", encoding="utf-8", errors="replace") as result:  # noqa: PTH123
-        # Imports may print.
+        # Redirect standard output, so that prints during the import don't mix with the result.
         os.dup2(2, 1)
         try:
             classes = load_classes_of_module(sys.argv.pop())

@@ -1,4 +1,4 @@
-"""Prints for the commands. Texts may quote the code, the file names and the data of users."""
+"""Prints the messages of commands safely, since they may quote users' code, paths and data."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def complain(command: str, text: object) -> None:
 
 
 class HarmlessFormatter(logging.Formatter):
-    """Makes log records harmless."""
+    """Escapes control characters in log records, so that a terminal does not obey them."""
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the text of a record."""
