@@ -46,7 +46,7 @@ def concoord_cluster_of() -> Iterator[Callable[..., Cluster]]:
             **options: Any,
         ) -> Cluster:
             cluster = Cluster(size, cls, **options)
-            cluster._seeks_differences = True  # noqa: SLF001 - of this package
+            cluster._seeks_differences = True  # noqa: SLF001 - private to users, not to this package
             clusters.enter_context(cluster)
             clusters.callback(
                 differences.report,

@@ -1,7 +1,7 @@
 """The exceptions of ConCoord.
 
 All errors derive from `ConcoordError`, and from the matching built-in exception if there is one.
-One that leaves changes of its call in place is also a `PartlyRunError`.
+An error that leaves changes of its call in place is also a `PartlyRunError`.
 
 If a method raises an exception on the replicas, the caller gets an exception of the same class if
 the class is built-in or imported here. Otherwise it gets a `RemoteError` that is also derived from
@@ -67,7 +67,7 @@ class ConcoordError(Exception):
 
 
 class ConcoordWarning(UserWarning):
-    """A call has run, but probably not as it was meant, such as with a key of the wrong type."""
+    """A call has run, but probably not as intended, for example with a key of the wrong type."""
 
 
 class PartlyRunError(Exception):

@@ -23,7 +23,7 @@ __all__ = ["Record", "Row", "Unreadable"]
 DATACLASS, NAMED_TUPLE, ENUM, VALUE_ENUM = range(4)
 """The kinds of classes, in the order of `InstanceKind` in the Rust core.
 
-Members of a `VALUE_ENUM` equal their values, as those of an `IntEnum` do.
+Members of a `VALUE_ENUM` equal their values, as members of an `IntEnum` do.
 """
 
 
@@ -64,7 +64,7 @@ class Record:
             raise _no_attribute(self, name)
 
     def __eq__(self, other: object) -> bool:
-        """Compare the fields with those of another instance of the same class."""
+        """Compare the fields with another stand-in for the same class."""
         if isinstance(other, Record) and other.__concoord_class__ == self.__concoord_class__:
             return _fields_of(self) == _fields_of(other)
         if self.__concoord_origin__.kind == VALUE_ENUM:

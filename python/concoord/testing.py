@@ -132,7 +132,7 @@ class Replica:
         command = [*_PROGRAM, "replica", "-o", cluster.object]
         command += [word for name in cluster.other_classes for word in ("-o", name)]
         command += ["-a", self.host, "-p", str(self._port), *cluster.options]
-        if cluster._seeks_differences:  # noqa: SLF001 - of this module
+        if cluster._seeks_differences:  # noqa: SLF001 - the class is in this module
             command += differences.options(cluster.options, cluster.replicas.index(self))
         if cluster.separate_hosts:
             command += ["--peer-death", "none"]
@@ -245,7 +245,7 @@ class Cluster:
 
     @property
     def leader(self) -> Replica:
-        """The replica that leads. Waits until the cluster has a leader."""
+        """The current leader. Reading this waits until the cluster has a leader."""
         end = time.monotonic() + self.timeout
         while time.monotonic() < end:
             for replica in self.replicas:
@@ -276,9 +276,9 @@ class Cluster:
             if replica.alive:
                 replica.kill()
         for replica in self.replicas:
-            replica._launch()  # noqa: SLF001 - of this module
+            replica._launch()  # noqa: SLF001 - the class is in this module
         for replica in self.replicas:
-            replica._await_serving()  # noqa: SLF001 - as above
+            replica._await_serving()  # noqa: SLF001 - private to users, not to this package
 
     def advance(
         self, seconds: Duration = 0, *, minutes: float = 0, hours: float = 0, days: float = 0

@@ -456,7 +456,7 @@ def _capabilities_of(encoded: bytes) -> coordination.Capabilities | None:
 
 @contextlib.contextmanager
 def _failures(unreachable: type[ConcoordError] = UnreachableError) -> Iterator[None]:
-    """Convert exceptions of ConCoord to those of Tooz."""
+    """Convert ConCoord's exceptions to Tooz's exceptions."""
     try:
         yield
     except (UnreachableError, unreachable) as error:

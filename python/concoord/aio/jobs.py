@@ -155,7 +155,7 @@ class Jobs(
         per_key: int | None = None,
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
-        """Start a job by the name of its task. The options are those of `Task.start`."""
+        """Start a job by the name of its task. It takes the same options as `Task.start`."""
         arguments = tasks.start_arguments(task, args, kwargs, per_key, options)
         await self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
@@ -182,7 +182,7 @@ class Jobs(
     async def run_forever(
         self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
     ) -> None:
-        """Run so many jobs at once in this event loop. A cancellation hands them back."""
+        """Run up to `concurrency` jobs at once in this event loop. Cancelling hands them back."""
         await Worker(self, concurrency, grace).run()
 
     @contextlib.asynccontextmanager

@@ -109,7 +109,7 @@ class Schedule(BaseSchedule[_Reply], Proxy):
     ) -> None:
         """Await `job(run)` for each due time that this task gets, until the proxy is closed.
 
-        The arguments are those of the proxy for threads. A job that exceeds `time_limit` is also
+        It takes the same arguments as the blocking proxy. A job that exceeds `time_limit` is also
         cancelled. If this task is cancelled during a job, the run is released.
         """
         limits = max_failures, retry_delay, time_limit

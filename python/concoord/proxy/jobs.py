@@ -158,7 +158,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         """Make a function a task. Its first parameter gets a `Job`, or an `AsyncJob`.
 
         - `name`: by default that of the function. Jobs refer to their task by it.
-        - `max_attempts`: after so many exceptions, deaths and time-outs the job is dead. Default 3.
+        - `max_attempts`: the job is dead after this many exceptions, deaths or timeouts. Default 3.
         - `backoff`, `max_backoff`: the time before the second attempt, which then doubles up to
           the limit. Each wait is a random part of that, at least half. Defaults 1 s and 1 h.
         - `time_limit`: how long the job may stay on a worker.
@@ -179,7 +179,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         per_key: int | None = None,
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
-        """Start a job by the name of its task. The options are those of `Task.start`."""
+        """Start a job by the name of its task. It takes the same options as `Task.start`."""
         arguments = tasks.start_arguments(task, args, kwargs, per_key, options)
         self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
@@ -204,7 +204,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         return finish(self._call_new("retry_failed_steps", id))
 
     def run_forever(self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS) -> None:
-        """Run so many jobs at once, until SIGTERM or Ctrl-C. Then hand them back, and return.
+        """Run up to `concurrency` jobs at once until SIGTERM or Ctrl-C. Then hand them back.
 
         Running steps have the time `grace` to end, or until a second signal.
 

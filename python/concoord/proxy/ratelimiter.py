@@ -48,7 +48,7 @@ class RateLimiter(Proxy):
         per: Duration = 1,
         burst: int = 1,
     ) -> None:
-        """Allow each key `rate` units in `per` seconds. The other arguments are those of `Proxy`.
+        """Allow each key `rate` units in `per` seconds. `Proxy` explains the other arguments.
 
         The first call connects to the replicas, so a program can start while they are down.
 

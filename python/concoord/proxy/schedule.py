@@ -75,7 +75,7 @@ class Schedule(BaseSchedule[None], Proxy):
         - `timezone`: the zone of `cron` and of `Run.due`, such as `"Europe/Berlin"`.
         - `catch_up`: whether each missed due time gets a run. If False, only the oldest one does,
           and with `"latest"` only the newest one.
-        - `replace`: whether the rule replaces another one that the schedule has.
+        - `replace`: whether the rule replaces a different rule that the schedule has already.
 
         Without `every` and `cron`, the proxy uses the rule that another one has set.
         """
