@@ -1,11 +1,12 @@
 """Processor time of typical hosted calls, as a share of that of another revision.
 
-Each load has one durable replica of each revision, and 64 clients unless its name says otherwise.
-The time is that of the replica with its worker, and includes checkpoints and commits. A share is
-the median of alternating rounds, after a warm-up.
+Each load runs on one durable replica of each revision, with 64 clients unless its name says
+otherwise. The time is the processor time of the replica and its worker, including checkpoints and
+commits. A share is this checkout's time divided by the other revision's time. The two take turns
+after a warm-up, and the median of the rounds is reported.
 
-The transfers, the transactions of TPC-C and the jobs are those of the benchmarks with these names.
-A page calls a read-only method of 20 orders that an index has found, among 20,000.
+The loads `transfers`, `tpcc` and `jobs` come from the benchmarks with those names. In the load
+`pages`, each call finds 20 of 20,000 orders in an index, and calls a read-only method of each.
 """
 
 import contextlib
@@ -30,29 +31,29 @@ CUSTOMERS = 1000
 
 
 class Prepared(NamedTuple):
-    """A replica that is ready for a load."""
+    """A running replica that has its initial data, and the function that puts a load on it."""
 
     name: str
     pids: list[int]
     drive: Callable[[], int]
-    """Runs one round, and returns the number of its operations."""
+    """Runs one round of the load, and returns how many operations it has completed."""
 
     def measure(self, _load: str) -> Figures:
-        """Return the processor time of an operation."""
+        """Run one round, and return the replica's processor time per operation."""
         before = cpu_seconds(self.pids)
         count = self.drive()
         return {"µs": (cpu_seconds(self.pids) - before) / count * 1e6}
 
 
 class Setup(NamedTuple):
-    """Prepares the loads for one revision."""
+    """Starts the replica of one revision for a load. Each method prepares one kind of load."""
 
     stack: contextlib.ExitStack
     build: Build
     options: Namespace
 
     def transfers(self, accounts: int, *words: str) -> Prepared:
-        """Open the accounts."""
+        """Open this many accounts, and prepare random transfers between them."""
         import concoord
 
         cluster = self._cluster(transfers.CLASS, *words, count=0)
@@ -66,7 +67,7 @@ class Setup(NamedTuple):
         return self._bench(cluster, transfers.CLASS, *load)
 
     def tpcc(self) -> Prepared:
-        """Load two warehouses."""
+        """Load two warehouses, and prepare the transactions of TPC-C."""
         cluster = self._cluster(tpcc.CLASS, "--cache=1GiB")
         system = tpcc.ConCoord(Namespace(warehouses=2, shrink=self.options.shrink), cluster)
         self.stack.callback(system.close)
@@ -77,19 +78,20 @@ class Setup(NamedTuple):
             system.drive(CLIENTS, time.monotonic() + self.options.seconds)
             return system.tally.count - before
 
-        # Its session connects while the environment has the key of this cluster.
+        # Run one round now, so that the client connects while the environment still has the key of
+        # this cluster. The cluster of the other revision has another key.
         drive()
         return self._prepared(cluster, drive)
 
     def pages(self) -> Prepared:
-        """Create the orders."""
+        """Create the customers' orders, and prepare reads of one page of orders each."""
         cluster, count = self._cluster("paged.Customer"), CUSTOMERS // self.options.shrink
         for start in range(0, count, 100):
             cluster.ask("call", "--json", "create_all", [start, min(start + 100, count)])
         return self._bench(cluster, "paged.Customer", "--method=page", f"--names={count}")
 
     def jobs(self) -> Prepared:
-        """Start two job workers."""
+        """Start two job workers, and prepare a round that runs a fixed number of jobs."""
         sizes = Namespace(folder=self.options.folder, workers=2, concurrency=CLIENTS // 2)
         system = self.stack.enter_context(jobs.running_concoord(self.build, sizes, 1))
         count = 500 * self.options.seconds // self.options.shrink
@@ -101,7 +103,7 @@ class Setup(NamedTuple):
         return Prepared(self.build.name, system.servers, drive)
 
     def counter(self, cls: str, clients: int = CLIENTS) -> Prepared:
-        """Increment one object."""
+        """Prepare a load in which all clients increment one counter of this class."""
         return self._bench(self._cluster(cls), cls, clients=clients)
 
     def _cluster(self, cls: str, *words: str, count: int = 1) -> Cluster:
@@ -149,7 +151,7 @@ def run(options: Namespace) -> Rows:
             both = [LOADS[load](Setup(stack, it, options)) for it in (before, now)]
             results = alternate(Prepared.measure, both, [load], options.rounds, warm_ups=1)
         old, new = results[load].values()
-        # The speed of a shared machine drifts, so only figures of one round are compared.
+        # The speed of a shared machine drifts, so compare the two revisions within each round.
         shares = [ours["µs"] / theirs["µs"] for ours, theirs in zip(new, old, strict=True)]
         yield {
             "load": load,

@@ -1,7 +1,8 @@
 """The time for a program to open an existing folder, make its first call, and close it.
 
-Each round is a new process. The last row is the start of the command, which the replica pays. The
-benchmark `starts` measures its worker.
+Each round is a new process. The last row is the start-up time of the `concoord` command, which is
+part of the time for opening, because the replica runs as that command. The benchmark `starts`
+measures the start of the replica's worker.
 """
 
 import json

@@ -1,14 +1,14 @@
 """Processor time for the list pages of a blog, beside PostgreSQL; 6 minutes.
 
-There are 1,000 authors and 20,000 articles with three tags each. A page has 20 summaries and its
-total count, for which one client makes two requests. One durable replica with its worker runs
-beside one PostgreSQL with prepared statements, a table of tags, and an index for each order. Both
-have their default caches, and must return equal pages. Nothing is written meanwhile. A figure
-is the median of alternating rounds.
+There are 1,000 authors and 20,000 articles with three tags each. A page shows 20 summaries and the
+total number of matches, for which one client makes two requests. One durable replica with its
+worker is compared with one PostgreSQL server, which has prepared statements, a table of tags, and
+an index for each sort order. Both have their default caches, and must return equal pages. Nothing
+is written meanwhile. The systems take turns, and each figure is the median of the rounds.
 
-The part `growth` reads pages by their cursors and without counts, also among ten times as many
-articles. The part `cascade` removes an author with 100,000 articles from three durable replicas,
-while a client reads and writes without a pause.
+The part `growth` reads pages by cursor and without totals, and compares the time with the time
+among ten times as many articles. The part `cascade` removes an author with 100,000 articles from
+three durable replicas, while a client reads and writes without a pause.
 """
 
 import contextlib
@@ -31,11 +31,11 @@ from support.processes import cpu_seconds
 
 PAGE_ROWS = 20
 LOADED = 500
-"""One call creates so many articles."""
+"""While the data is loaded, one call creates this many articles."""
 
 VIEWER = "author3"
 VARIANTS = 10
-"""Each page is read for so many tags and authors in turn."""
+"""Each kind of page is read with this many different tags or authors, in turn."""
 
 SETTINGS = "--jit=off", "--random_page_cost=1.1"
 
@@ -56,11 +56,11 @@ SELECT title, description, author, articles.created, tags, author = %(viewer)s
 FROM (SELECT id, created FROM {rows} ORDER BY created DESC OFFSET {offset} LIMIT 20) page
 JOIN articles USING (id) ORDER BY page.created DESC
 """
-"""Only the index is read for the rows that are skipped."""
+"""The query for a page. The subquery lets PostgreSQL skip rows by reading only the index."""
 
 
 class Page(NamedTuple):
-    """What a reader asks for."""
+    """The filters and the offset of one list page that a reader of the blog requests."""
 
     authors: list[str] | None = None
     tag: str | None = None
@@ -68,7 +68,7 @@ class Page(NamedTuple):
 
 
 def pages(name: str, articles: int) -> list[Page]:
-    """Return the variants of a page."""
+    """Return the variants of the kind of page with this name, for different tags or authors."""
     from blogging import AUTHORS, TAGS
 
     def followed(count: int, seed: int) -> list[str]:
@@ -93,7 +93,7 @@ NAMES = (
 
 
 class ConCoord:
-    """The replicas, and a session."""
+    """The ConCoord side of the comparison: a session, and the process ids of the replicas."""
 
     def __init__(self, name: str, db: Any, pids: list[int]) -> None:
         """Create the authors."""
@@ -103,19 +103,19 @@ class ConCoord:
         db.get(Author, "author0").join_all()
 
     def load(self, count: int, author: str | None = None) -> None:
-        """Create articles."""
+        """Create this many articles. With `author`, all of them get that author."""
         from blogging import Loader
 
         for start in range(0, count, LOADED):
             self.db.get(Loader).load(start, min(start + LOADED, count), author)
 
     def read(self, page: Page) -> tuple[list[Any], int]:
-        """Return the summaries and the total."""
+        """Return the summaries on a page, and the total number of matching articles."""
         search, where = self._search(page)
         return [it.result for it in self.find(page)], self.db.count(*search, where=where)
 
     def find(self, page: Page, after: str | None = None) -> list[Any]:
-        """Return the rows."""
+        """Return the rows of a page, from its offset or from the cursor `after`."""
         search, where = self._search(page)
         place = {"after": after} if after else {"offset": page.offset}
         summaries = {"call": "summary", "args": (VIEWER,)}
@@ -136,12 +136,12 @@ class ConCoord:
 
 
 class PostgreSQL:
-    """The server, and a connection."""
+    """The PostgreSQL side of the comparison: a connection, and the process id of the server."""
 
     name = "PostgreSQL"
 
     def __init__(self, connection: Any, pid: int, count: int) -> None:
-        """Create the articles."""
+        """Create the tables and indexes, with `count` articles."""
         from blogging import draft
 
         self._connection, self.pids = connection, [pid]
@@ -153,7 +153,7 @@ class PostgreSQL:
             connection.execute(statement)
 
     def read(self, page: Page) -> tuple[list[Any], int]:
-        """Return the summaries and the total."""
+        """Return the summaries on a page, and the total number of matching articles."""
         if page.authors and page.tag:
             rows = (
                 "articles JOIN tags USING (id, created) WHERE author = %(author)s AND tag = %(tag)s"
@@ -192,7 +192,7 @@ def run(options: Namespace) -> Rows:
 
 @contextlib.contextmanager
 def running(name: str, build: Build, options: Namespace, replicas: int = 1) -> Iterator[ConCoord]:
-    """Start durable replicas."""
+    """Run durable replicas that host the blog, for the duration of a `with` block."""
     import concoord
 
     with (
@@ -205,7 +205,7 @@ def running(name: str, build: Build, options: Namespace, replicas: int = 1) -> I
 
 
 def cost(pids: list[int], reads: list[Callable[[], object]], seconds: float) -> Figures:
-    """Make these reads again and again. Return the processor time of one."""
+    """Repeat these reads for `seconds`. Return the servers' processor time per read."""
     before, end, count = cpu_seconds(pids), time.monotonic() + seconds, 0
     while time.monotonic() < end:
         for read in reads:
@@ -225,7 +225,7 @@ def compared(name: str, results: dict[str, list[Figures]]) -> dict[str, Any]:
 
 
 def against_postgresql(build: Build, options: Namespace) -> Rows:
-    """Compare pages with their totals."""
+    """Compare the time for each kind of page, including its total, with PostgreSQL's time."""
     import psycopg
 
     with (
@@ -253,7 +253,10 @@ def against_postgresql(build: Build, options: Namespace) -> Rows:
 
 
 def growth(build: Build, options: Namespace) -> Rows:
-    """Compare the pages that continue after the first row of each of those."""
+    """Compare the time for a page among the usual number of articles and ten times as many.
+
+    Each page is read by a cursor, which points to the first row of that page.
+    """
     sizes = {f"{it:,} articles": it for it in (10 * options.articles, options.articles)}
     with contextlib.ExitStack() as stack:
         systems = [stack.enter_context(running(name, build, options)) for name in sizes]
@@ -274,7 +277,7 @@ def growth(build: Build, options: Namespace) -> Rows:
 
 
 def cascade(build: Build, options: Namespace) -> Rows:
-    """Measure how long other calls wait during a cascade."""
+    """Measure how long other calls wait while the removal of an author removes its articles."""
     from blogging import Article, Author
 
     import concoord

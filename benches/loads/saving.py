@@ -1,9 +1,11 @@
 """Memory for saving what one call has stored, in five shapes.
 
-One durable replica runs the call, and makes a backup. Then a second call changes the object, and
-another backup follows. Each figure is in MiB: how much the worker has grown at the end of the first
-call, and how much more the replica, the worker and its forks together have needed at most for each
-backup. That is sampled, and omits pages of files, which the system can take back.
+One durable replica runs a call that stores much data, and makes a backup. Then a second call
+changes the object, and another backup follows. All figures are in MiB.
+
+`call` is how much the worker has grown by the end of the first call. `first` and `later` are the
+additional peak memory of the replica, the worker and its forks together, during each backup. These
+peaks are sampled. They omit cached pages of files, which the system can reclaim.
 """
 
 import json
@@ -39,7 +41,7 @@ def run(options: Namespace) -> Rows:
 
 
 def measure(cluster: Cluster, shape: str, size: int) -> Row:
-    """Make the calls and the backups."""
+    """Store `size` bytes in one shape, make two backups, and return the memory figures."""
     (replica,) = servers.pids(cluster)
     (worker,) = children_of(replica)
     before = status_mib(worker, "VmHWM")

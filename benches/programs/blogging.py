@@ -8,14 +8,14 @@ import concoord
 
 AUTHORS = 1000
 PROLIFIC = 20
-"""So many authors write a fifth of the articles."""
+"""A fifth of the articles go to this many authors. The rest are spread over all authors."""
 
 TAGS = [f"tag{it}" for it in range(100)]
 START = datetime(2020, 1, 1, tzinfo=timezone.utc)
 
 
 class Draft(NamedTuple):
-    """All that an article has."""
+    """The data of one article, which ConCoord and PostgreSQL both get."""
 
     number: int
     author: str
@@ -27,7 +27,7 @@ class Draft(NamedTuple):
 
 
 def draft(number: int) -> Draft:
-    """Return the same article for both systems. The first tags are the most common ones."""
+    """Generate an article from its number alone. Tags with low numbers are the most common."""
     rng = random.Random(number)  # noqa: S311 - no secret
     author = rng.randrange(PROLIFIC if rng.random() < 0.2 else AUTHORS)
     tags: set[str] = set()
@@ -39,14 +39,14 @@ def draft(number: int) -> Draft:
 
 
 class Author:
-    """The parent of articles."""
+    """An author. Articles refer to their author, and are removed together with it."""
 
     def __init__(self) -> None:
         """Start without visits."""
         self.visits = 0
 
     def visit(self) -> None:
-        """Change the state."""
+        """Count a visit. The part `cascade` uses this as its write."""
         self.visits += 1
 
     @concoord.atomic
@@ -57,27 +57,27 @@ class Author:
 
 
 class Article:
-    """An object for each row of PostgreSQL."""
+    """One article. It corresponds to a row of the table `articles` in PostgreSQL."""
 
     by_time = concoord.Index("created")
     by_author = concoord.Index("author", "created", references=Author, on_remove="cascade")
     by_tag = concoord.Index(concoord.each("tags"), "created")
 
     def __init__(self) -> None:
-        """Start as a draft that no index has."""
+        """Start empty. While the attributes are `None`, no index lists the article."""
         self.author = self.created = None
         self.tags: list[str] = []
         self.title = self.description = self.body = ""
 
     def publish(self, number: int, author: str | None) -> None:
-        """Take the values of a draft, maybe with another author."""
+        """Fill the article from the draft with this number. `author` overrides its author."""
         values = draft(number)._asdict()
         del values["number"]
         vars(self).update(values, author=author or values["author"])
 
     @concoord.readonly
     def summary(self, viewer: str) -> tuple:
-        """Return what a list shows to a reader."""
+        """Return the fields that a list page shows of this article to `viewer`."""
         is_own = viewer == self.author
         return self.title, self.description, self.author, self.created, self.tags, is_own
 
@@ -89,6 +89,6 @@ class Loader:
 
     @concoord.atomic
     def load(self, start: int, stop: int, author: str | None = None) -> None:
-        """Create those with these numbers."""
+        """Create the articles with the numbers from `start` up to `stop`."""
         for number in range(start, stop):
             concoord.get(Article, number).publish(number, author)

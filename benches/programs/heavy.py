@@ -1,4 +1,4 @@
-"""Objects of which one call creates or changes many megabytes."""
+"""The classes of the benchmark `saving`. One call of theirs stores many megabytes."""
 
 import resource
 
@@ -9,7 +9,7 @@ ROW_BYTES = 280
 
 
 class Part:
-    """One of many objects."""
+    """An object with one long string. The shape `objects` creates many of them."""
 
     def fill(self, number: int) -> None:
         """Store a text."""
@@ -17,14 +17,14 @@ class Part:
 
 
 class Hooked:
-    """A value that runs code when it is loaded."""
+    """A value with a `__setstate__`, so that loading it runs user code."""
 
     def __init__(self, texts: list[str]) -> None:
         """Keep the texts."""
         self.texts = texts
 
     def __setstate__(self, state: dict) -> None:
-        """Do what pickle would do."""
+        """Restore the attributes, as pickle would without this method."""
         self.__dict__.update(state)
 
 
@@ -33,7 +33,7 @@ class Heavy:
 
     @concoord.atomic
     def store(self, shape: str, size: int) -> float:
-        """Store about so many bytes. Return the peak memory of the worker so far, in MiB."""
+        """Store about `size` bytes in a shape. Return the worker's peak memory so far, in MiB."""
         numbers = range(size // TEXT_BYTES)
         if shape == "items":
             self.data = concoord.SortedDict()
@@ -51,10 +51,10 @@ class Heavy:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
 
     def touch(self) -> None:
-        """Change the object a little."""
+        """Make a small change, so that the next backup has to save the object again."""
         self.is_touched = True
 
 
 def text(number: int) -> str:
-    """Return a text that shares no memory with others."""
+    """Return a long string that differs for each number, so that no two share memory."""
     return str(number).ljust(TEXT_BYTES)

@@ -1,4 +1,4 @@
-"""The classes of a page of orders."""
+"""The classes for the load `pages` of the benchmark `costs`: customers and their orders."""
 
 import dataclasses
 import datetime
@@ -29,7 +29,7 @@ class Summary:
 
 
 class Order:
-    """Has five lines, and is listed by its customer."""
+    """An order with five lines. An index lists the orders of each customer."""
 
     __concoord_explicit__ = True
     by_customer = concoord.Index("customer", "number")
@@ -42,12 +42,12 @@ class Order:
 
     @concoord.readonly
     def summary(self) -> Summary:
-        """Return its row."""
+        """Return the summary that a page shows for this order."""
         return Summary(self.number, self.placed, self.total, len(self.lines))
 
 
 class Customer:
-    """Has a page of orders."""
+    """A customer, who has exactly enough orders to fill one page."""
 
     __concoord_needs__ = (Order,)
 
