@@ -1,4 +1,4 @@
-"""A class that stores whatever it gets: instances, keys and times."""
+"""A hosted class that stores any argument, for tests of instances, keys and times."""
 
 from __future__ import annotations
 

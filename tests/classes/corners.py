@@ -1,4 +1,4 @@
-"""Classes whose members reach other members, or that look like more than they are."""
+"""Hosted classes for corner cases of proxies, such as aliases of internal methods."""
 
 import collections
 import dataclasses
@@ -12,7 +12,7 @@ import concoord
 
 
 class Row:
-    """Only its indexes are read-only."""
+    """A sequence whose `__getitem__` is read-only, but whose `__iter__` is not marked so."""
 
     def __init__(self):
         self.items = ["a", "b"]

@@ -1,4 +1,4 @@
-"""Starts jobs from timers."""
+"""A hosted class whose timer starts jobs, for tests of their step keys after a restore."""
 
 import concoord
 

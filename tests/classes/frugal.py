@@ -1,4 +1,4 @@
-"""A class whose calls would each ask the store, without its caches."""
+"""A hosted class for tests that count how often a worker has to read from the store."""
 
 import concoord
 

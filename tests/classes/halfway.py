@@ -1,4 +1,4 @@
-"""Classes whose methods make changes, and meet an error at a chosen point."""
+"""Hosted classes whose methods make changes, and then fail at a point that the test chooses."""
 
 import functools
 
@@ -7,7 +7,7 @@ from concoord import exception
 
 
 def counted(method):
-    """Change the object outside of `concoord.atomic`."""
+    """Wrap an atomic method in code that changes the object, and that no failure undoes."""
 
     @functools.wraps(method)
     def wrapper(self, *args):

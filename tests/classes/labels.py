@@ -1,4 +1,4 @@
-"""Sets and models, for the soak test. Equal ones may have different pickles."""
+"""A hosted class for the soak test. Its sets and models may be equal but pickle differently."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Objects with all options of indexes, and a desk that changes them for a test."""
+"""Hosted classes that use all options of indexes. A test changes them through `Desk`."""
 
 import concoord
 
@@ -41,7 +41,7 @@ class Book:
 
 
 class Loan:
-    """A child with a hook."""
+    """A child of a book, with a removal hook that does what the test has chosen."""
 
     by_book = concoord.Index("book", references=Book, on_remove="cascade")
 

@@ -1,4 +1,4 @@
-"""Objects that can't be pickled, beside others of their class whose copies differ."""
+"""A hosted class whose objects a test can make unpicklable, or different on each replica."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import ssl
 import concoord
 
 UNSAVED = "LOCKERS_UNSAVED"
-"""With this variable, no `Fragile` can be saved."""
+"""If this environment variable is set, pickling a `Fragile` fails."""
 
 
 class Fragile:

@@ -1,4 +1,4 @@
-"""A small application, for the console."""
+"""A small application with users and articles, for the tests of the web console."""
 
 import uuid
 from datetime import datetime, timezone
@@ -39,7 +39,7 @@ class Editor:
 
     @concoord.atomic
     def fill(self):
-        """Return the name of the last article."""
+        """Create two users with two articles each. Return the name of the last article."""
         for number, name in enumerate(["ada", "bob"], 41):
             author = str(uuid.uuid4())
             concoord.create(concoord.get(User, author), f"{name}@example.org", number)

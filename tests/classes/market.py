@@ -1,4 +1,4 @@
-"""Ordinary classes that use more of Python than methods."""
+"""Hosted classes that also use attributes, properties, operators and generators."""
 
 import collections
 import dataclasses
@@ -15,7 +15,7 @@ class Address:
 
 
 class Cart:
-    """Has the names that older proxies have themselves."""
+    """Its `session` and `close` would clash with the members of a `proxy_for` proxy."""
 
     CURRENCY = "EUR"
     by_owner = concoord.Index("name")
@@ -119,7 +119,7 @@ class Cart:
 
 
 class Stock(dict):
-    """All its methods are written in C."""
+    """A subclass of `dict` without methods of its own, so all its methods are written in C."""
 
 
 class Plain:
@@ -155,7 +155,7 @@ class Dynamic:
 
 
 class Clerk:
-    """Uses other objects."""
+    """Uses the attributes and operators of other objects, through `concoord.get`."""
 
     @concoord.atomic
     def use(self, name):

@@ -30,7 +30,7 @@ DROPPED = []
 
 
 class Plain:
-    """It is hashed by its address."""
+    """A class without `__hash__`, so that its instances are hashed by their memory addresses."""
 
     def __init__(self, number=0):
         self.number = number
@@ -58,7 +58,7 @@ def square(number):
 
 
 class Pattern:
-    """`write` stores a value and returns nothing, so only the contents show a difference."""
+    """`write` returns nothing, so only a comparison of stored objects can find a difference."""
 
     def __init__(self):
         self.values = []
@@ -164,7 +164,7 @@ class NumpyGenerator(Pattern):
 
 
 class CompiledRandomness(Pattern):
-    """As `bcrypt.gensalt` and the `uuid7` of uuid-utils, OpenSSL asks the system."""
+    """Gets random bytes from the system, as `bcrypt.gensalt` and uuid-utils' `uuid7` do."""
 
     def _make(self):
         return ssl.RAND_bytes(8)
@@ -198,7 +198,7 @@ class ReadThatWrites(Pattern):
 
 
 class Answers:
-    """Its methods return what differs."""
+    """A class whose methods return different results on different replicas."""
 
     def __init__(self):
         self.ids = []
@@ -238,7 +238,7 @@ class Answers:
 
 
 class Shelf:
-    """Loading it takes long."""
+    """A class whose objects take 1.5 seconds to load."""
 
     def __init__(self):
         self.sold = []

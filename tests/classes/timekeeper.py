@@ -17,7 +17,7 @@ class Timekeeper:
 
     @concoord.readonly
     def ponder(self, seconds):
-        # It stands for a computation, without taking the processor from other replicas.
+        # Wait instead of computing, so that other replicas on this machine keep their processor.
         lock = threading.Lock()
         lock.acquire()
         lock.acquire(timeout=seconds)
@@ -44,7 +44,7 @@ class Timekeeper:
         return self.rings
 
     def tick(self, seconds):
-        """Work in a chain of timers that never ends."""
+        """Work for `seconds`, and set a timer that calls this method again, forever."""
         self.ponder(seconds)
         self.rings += 1
         concoord.call_later(seconds, "tick", seconds)

@@ -17,7 +17,7 @@ from concoord.exception import BlockingReturn
 
 START = 7
 BROKEN = "VERSION4_BROKEN"
-"""With this variable, no `Fragile` can be loaded."""
+"""If this environment variable is set, loading a `Fragile` labelled "broken" fails."""
 
 FUNCTIONS = {
     "constant": lambda: 0,
@@ -101,7 +101,7 @@ class OpaqueMember(Member):
 
 
 class Visitor:
-    """Is offline whenever it is loaded."""
+    """Its snapshot omits `online`, so a loaded object differs from the object that was saved."""
 
     by_online = concoord.Index("online")
     by_seat = concoord.Index("seat", unique=True)

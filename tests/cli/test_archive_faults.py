@@ -1,4 +1,4 @@
-"""The archive beside a provider, a mount or a key that is not as it should be."""
+"""The archive when its S3 provider fails, its mount is missing, or a key is wrong."""
 
 import collections
 import json
@@ -42,7 +42,7 @@ def test_errors_of_the_provider_cost_no_finished_part(bucket, tmp_path):
     def refuse_each_file_at_first(request):
         if request.key.endswith((".part", ".point")):
             attempts[request.command, request.key] += 1
-            # The library gives up after four attempts.
+            # Refuse five times, since the S3 library hides up to four failures by retrying.
             if attempts[request.command, request.key] <= 5:
                 return 503, "SlowDown"
         return None
@@ -130,7 +130,7 @@ def test_profile_names_a_program_and_an_endpoint(bucket, tmp_path):
     )
     with Bank(tmp_path / "bank", url=URL) as bank:
         bank.environment |= {"AWS_ACCESS_KEY_ID": "", "AWS_ENDPOINT_URL_S3": ""}
-        # Should the endpoint be ignored, no request leaves this host.
+        # If the replica ignored the endpoint, this dead proxy would keep its requests on this host.
         bank.environment["HTTPS_PROXY"] = bank.environment["https_proxy"] = "http://127.0.0.1:1"
         bank.open()
         bank.archived()
@@ -158,7 +158,7 @@ def test_follower_reports_a_folder_that_is_not_the_leaders(tmp_path):
     with Bank(tmp_path / "bank", interval=0) as bank:
         bank.open("--archive", bank.url, "--archive-interval=0.3")
         bank.archived()
-        # The same path on another host, without its mount.
+        # Give the follower another, empty folder, as if its host lacked the archive's mount.
         bank.serve([1], "--archive", tmp_path / "local", "--archive-interval=0.3")
         bank.until(lambda: "sees none of the leader's files" in bank.ask("status"))
         assert bank.metrics(1)["concoord_archive_failing"] == 1

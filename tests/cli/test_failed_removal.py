@@ -1,4 +1,4 @@
-"""A removal whose hook fails says so."""
+"""If `__concoord_removing__` fails, the caller, the history and the command report that."""
 
 import contextlib
 import subprocess

@@ -1,4 +1,7 @@
-"""Hosts that are slow or wrong. `tests/long/test_slow_hosts.py` has the faults that take long."""
+"""Clusters with a slow host, a wrong clock or a cut link.
+
+`tests/long/test_slow_hosts.py` has the faults that take long to test.
+"""
 
 import itertools
 import json
@@ -82,7 +85,10 @@ def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path, seconds):
 
 @pytest.mark.long
 def test_equal_hosts_get_no_fault_under_light_or_full_load(tmp_path):
-    """Hosts are equal only on an idle machine. The simulation shows this fact on any machine."""
+    """This needs an idle machine, since other load would make the replicas unequally fast.
+
+    The simulation tests the same fact on any machine.
+    """
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
 
@@ -150,7 +156,8 @@ def test_timers_keep_the_pace_of_two_slow_followers(tmp_path):
         first, second = (slowed_children(hosts.replicas[n].pid) for n in range(3) if n != leader)
         with first, second:
             hosts.keeper.tick(0.03)
-            time.sleep(9)  # Without a pace, the followers would now lack 30 s of work.
+            # If the leader did not slow its timers, the followers would now be 30 s behind.
+            time.sleep(9)
             hosts.kill(leader)
             start = time.monotonic()
             hosts.keeper.stamp()

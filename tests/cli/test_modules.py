@@ -1,4 +1,4 @@
-"""Modules in place of classes, and classes that are explicit because of their constructor."""
+"""Naming a module instead of its classes, and classes whose constructors need arguments."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""What a proxy could not reach in release 2.2 needs the right `attributes`."""
+"""A token needs the right `attributes` for everything that a proxy of 2.2 could not reach.
+
+That includes attributes, properties, operators and generators, which the tests call *facets*. The
+name of such a call states its *reach*: `_stored:`, `_read:` or `_write:`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Values such as a `deque` or an array travel within limits. Older clients get an error."""
+"""Values such as a `deque` or a numpy array can be sent. Clients of older releases get an error."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def db(address):
 
 
 def sent(kind, /, **fields):
-    """Encode what a client in another language could send."""
+    """Encode a value of this kind with arbitrary fields, as a client in another language could."""
     return encode(
         Record(
             Origin(0, hashable=False, ordered=False, module=common.MODULE, name=kind), fields, {}
@@ -148,7 +148,8 @@ def test_exception_keeps_the_repr_of_a_common_value(db):
 def test_older_client_gets_the_error_of_its_release(address, method, kind):
     with contextlib.closing(RawClient(address, version=3)) as client:
         error = decode(client.call("", method, ending=RAISED))
-    # A plain method has run. The decoder of an older client ignores that mark.
+    # The method is not atomic, so its changes stay, and the error is marked `PartlyRunError`. A
+    # real older client would ignore that mark.
     assert isinstance(error, TypeError)
     assert isinstance(error, PartlyRunError)
     assert str(error) == f"the result: cannot encode {kind}. This kind of result needs release 2.3"
@@ -156,7 +157,7 @@ def test_older_client_gets_the_error_of_its_release(address, method, kind):
 
 @pytest.mark.heavy
 def test_version_3_keeps_its_results():
-    """These are the results of release 2.2."""
+    """In cluster version 3, these calls must have the results that release 2.2 gave."""
     results = {
         "attribute": "AttributeError: <Cart 'tried'> has no public method 'items'; its attributes "
         "are out of reach",

@@ -58,11 +58,12 @@ def outcome(action, target, arguments, cls):
         if isinstance(result, collections.abc.Iterator | collections.abc.MappingView):
             result = list(result)
     except Exception as error:
-        # Python words the errors of operators itself. An exception has a range as its `repr`.
+        # Don't compare the text of a `TypeError`, which names the proxy's class for an operator.
+        # Compare other arguments as strings, since a range in an exception arrives as its `repr`.
         return type(error), None if isinstance(error, TypeError) else list(map(str, error.args))
     if result is target:
         return "itself"
-    # The order of a set depends on its history, which a restart forgets.
+    # Sort, because the iteration order of a set may change when a restart reloads it.
     if cls is set and isinstance(result, list | str):
         return sorted(map(str, result))
     return type(result), list(result.items()) if isinstance(result, dict) else result

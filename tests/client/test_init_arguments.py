@@ -40,7 +40,7 @@ def replica() -> Iterator[Replicas]:
 
 @pytest.fixture
 def former(replica: Replicas, request) -> Iterator[Semaphore]:
-    """A program that has taken the only permit."""
+    """A client that holds the only permit of a semaphore."""
     with contextlib.closing(Semaphore(replica.bootstrap, name=request.node.name, value=1)) as it:
         it.acquire()
         yield it
@@ -48,7 +48,7 @@ def former(replica: Replicas, request) -> Iterator[Semaphore]:
 
 @pytest.fixture
 def present(replica: Replicas, request, former) -> Iterator[Semaphore]:
-    """Another program, which has reset that semaphore, and taken the new permit."""
+    """A second client, which has reset the semaphore of `former` and holds its new permit."""
     with contextlib.closing(Semaphore(replica.bootstrap, name=request.node.name)) as it:
         it.__concoordinit__(value=1)
         it.acquire()
@@ -78,7 +78,8 @@ def test_release_for_another_caller_after_a_reset_warns(replica: Replicas, cls) 
         present.acquire()
         with pytest.warns(ConcoordWarning, match="a permit too many"):
             other_thread.submit(former.release).result()
-        # The program that has lost its permit can hand over nothing after its end.
+        # Once the client with the lost permit is closed, no release can be meant for that permit.
+        # So the next release from another thread gives no warning.
         former.close()
         present.acquire()
         other_thread.submit(present.release).result()
@@ -314,11 +315,11 @@ def test_object_has_its_limit_again_after_a_restart_without_state() -> None:
     with Cluster(1) as cluster:
         semaphore = Semaphore(cluster.address, name="jobs", value=3)
         cluster.restart()
-        # A copy has a new client. The old one stays with its cluster.
+        # An unpickled proxy connects anew. The original proxy stays bound to the former cluster.
         copy = pickle.loads(pickle.dumps(semaphore))
         assert copy.getvalue() == 3
         with contextlib.suppress(ConcoordError):
-            semaphore.getvalue()  # may report the end of the session first
+            semaphore.getvalue()  # the first call may report that the session has ended
         with pytest.raises(ConcoordError, match="belongs to another cluster"):
             semaphore.getvalue()
         copy.close()

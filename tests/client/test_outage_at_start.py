@@ -29,7 +29,7 @@ def test_all_that_have_a_timeout_or_are_lazy_outlast_a_plain_session() -> None:
         def run(command: str, *words: str) -> None:
             options = [command, "-b", address, "--timeout=50s", *words]
             done = subprocess.run([*CONCOORD, *options], check=False, capture_output=True)
-            # `status` may reach the replica before that serves calls, and then says so.
+            # `status` exits with 9 if it reaches the replica before the replica serves calls.
             assert done.returncode in ({0, 9} if command == "status" else {0}), done
 
         threads = stack.enter_context(ThreadPoolExecutor(5))
@@ -37,7 +37,8 @@ def test_all_that_have_a_timeout_or_are_lazy_outlast_a_plain_session() -> None:
         waiting.append(threads.submit(lambda: increment(concoord.Session(address, timeout=60))))
         waiting.append(threads.submit(run, "lock", "name", "true"))
         waiting.append(threads.submit(run, "status"))
-        # The commands take a moment to start, so one such failure might come before theirs.
+        # Let a plain session give up twice. The commands start a little later, so one attempt might
+        # end before they had waited as long.
         for _ in range(2):
             with pytest.raises(UnreachableError):
                 concoord.Session(address)

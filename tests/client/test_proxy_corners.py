@@ -1,4 +1,4 @@
-"""Proxies keep the programs of 2.2 working, respect marks, and lose no change in silence."""
+"""Corner cases of proxies: programs written for 2.2, `@internal` aliases, and lost changes."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_only_the_dataclass_itself_becomes_the_proxy(address, db, name):
 
 def test_copy_of_the_object_has_no_further_attribute():
     basket = Basket()
-    # Releases before 2.3 do this with an attribute that they don't know.
+    # A client before 2.3 does not know this marker, and adds it like any other attribute.
     add_attribute(basket, own_copies.ATTRIBUTE, value=True)
     assert vars(basket) == plain(own_copies.OwnCopy(basket)) == {"items": []}
 

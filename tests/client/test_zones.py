@@ -1,4 +1,4 @@
-"""A `datetime` keeps its time zone, and readers that can't take one get its offset."""
+"""A `datetime` keeps its time zone when it is sent. Older clients get only its UTC offset."""
 
 import contextlib
 import datetime as dt
@@ -23,7 +23,7 @@ FIXED = dt.datetime.fromisoformat(NOON.isoformat())
 
 
 def spelled(text):
-    """Return a `datetime` as another client has written it."""
+    """Return a value that is sent as a `datetime` with exactly this text, as other clients may."""
     return standin.Unreadable("datetime", "", b"\xc0\x78" + bytes([len(text)]) + text.encode())
 
 

@@ -45,7 +45,10 @@ def listed(method):
 
 
 def section(cls, classes, earlier):
-    """Describe a class. It refers to an earlier one if it has all methods of that."""
+    """Return the Markdown section for a class.
+
+    If the class has all methods of an earlier class, refer to that class instead of repeating them.
+    """
     found = methods(cls, classes)
     arguments = signature(found["__init__"]) if "__init__" in found else ""
     is_shown = {name: name in OPERATORS or not name.startswith("_") for name in found}

@@ -1,4 +1,4 @@
-"""`make check` omits the tests that start replicas, and notices those that lack the marker."""
+"""Tests that start replicas get the marker `cluster`, so that `make check` can omit them."""
 
 import subprocess
 

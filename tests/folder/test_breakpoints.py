@@ -1,4 +1,4 @@
-"""`breakpoint()` in a method of a folder, and `concoord dev` with modules and `--data-dir`."""
+"""`breakpoint()` in a hosted method, and `concoord dev` with modules and `--data-dir`."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_breakpoint_without_a_terminal_is_ignored_with_a_warning(project: Projec
 
 
 def test_time_at_a_breakpoint_counts_towards_no_limit(project: Project, monkeypatch) -> None:
-    """The limit is 1 s here, and the prompt outlasts another call that waits for 3 s."""
+    """The method's time limit is 1 s, and it stays at the prompt for a 3 s timeout elsewhere."""
     project.write("shop.py", STOPPING)
     console = project.folder / "console"
     monkeypatch.setenv("CONCOORD_CONSOLE", str(console))

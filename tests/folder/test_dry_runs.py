@@ -10,7 +10,7 @@ from support.folders import OPEN, SHOP
 if TYPE_CHECKING:
     from support.folders import Project
 
-# Its own format keeps the worker from listing the types in a record.
+# `Box` has its own `__reduce__`, so the worker can't list the types that its records contain.
 SHAPES = """
 class Box:
     def __reduce__(self):

@@ -1,4 +1,4 @@
-"""A folder becomes a cluster, by the steps of the guide to production."""
+"""A data folder of `concoord.open` becomes a cluster, by the steps in the production guide."""
 
 import shutil
 
@@ -11,11 +11,11 @@ pytestmark = pytest.mark.cluster
 
 @pytest.fixture
 def hosts(project, tmp_path_factory):
-    """Three hosts. The first has the folder, and none has started."""
+    """Three hosts whose replicas have not started. The first host has a used data folder."""
     project.output(f"{OPEN}\ncart.add('tea')")
     options = DURABLE, "-oshop.Cart", "-oconcoord.object.jobs.Jobs", "--archive=archive"
     with Cluster(tmp_path_factory.mktemp("hosts"), *options, size=3) as hosts:
-        hosts.environment.clear()  # the key of the folder
+        hosts.environment.clear()  # use the default cluster key, as the folder did
         shutil.copy(project.folder / "shop.py", hosts.folder)
         shutil.move(project.data, hosts.folder / "0")
         yield hosts

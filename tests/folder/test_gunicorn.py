@@ -1,4 +1,7 @@
-"""Workers of gunicorn share a folder while they and its replica are killed. Then it grows."""
+"""Workers of gunicorn share a data folder, while they and the folder's replica are killed.
+
+The last test then turns the folder into a cluster of three replicas.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +93,7 @@ def serving(project: Project, place: str, options: list[str]) -> Iterator[Site]:
 
 
 def write_during_kills(project: Project, site: Site, kills: int) -> dict[int, int]:
-    """Return the place in the cart that each answered item has got."""
+    """Add items while processes are killed. Return the position that each reply has reported."""
     places: dict[int, int] = {}
     items = itertools.count()
     is_over = threading.Event()
@@ -110,7 +113,8 @@ def write_during_kills(project: Project, site: Site, kills: int) -> dict[int, in
                     project.kill_replica()
                 if number % 3 != 1:
                     site.kill_worker(choices)
-                # Without further answers, the next kill hits the recovery.
+                # Wait for a random number of replies. With 0, the next kill comes during the
+                # recovery.
                 goal = len(places) + choices.choice([0, 5, 20])
                 until(lambda goal=goal: len(places) >= goal)
             goal = len(places) + 20
@@ -130,7 +134,7 @@ def check(site: Site, places: dict[int, int]) -> None:
 
 @contextlib.contextmanager
 def grown(project: Project) -> Iterator[tuple[str, list[subprocess.Popen]]]:
-    """Serve the folder with `concoord replica`, and let two others join."""
+    """Turn the folder into a cluster: serve it with `concoord replica`, and add two replicas."""
     with contextlib.ExitStack() as stack:
         addresses, replicas = [], []
         for folder in "data", "second", "third":

@@ -1,4 +1,4 @@
-"""`concoord.open` with a folder: its life, its errors, and the programs that share it."""
+"""`concoord.open` with a data folder: starting, sharing, upgrading, closing, and errors."""
 
 from __future__ import annotations
 
@@ -187,7 +187,7 @@ def test_folder_stays_open_until_its_last_session_is_closed(project: Project) ->
         assert program.ask("cart.add(1)") == "1"
         program.ask("cart.session.close()")
         assert project.replica() is None
-        # A copy is another folder, with a path that no Unix socket could have.
+        # A copy of the folder opens, too, even at a path that is too long for a Unix socket.
         copy = project.folder / ("long, odd? & ü " * 10) / ("path" * 50)
         shutil.copytree(project.data, copy)
         reopened = (

@@ -1,4 +1,4 @@
-"""The number of threads in which a worker multiplies matrices."""
+"""A worker multiplies matrices in one thread, so that all hosts round in the same way."""
 
 import os
 
@@ -23,7 +23,7 @@ class Vectors:
 
 @pytest.fixture
 def products(tmp_path, monkeypatch):
-    """Return a function that computes with one worker, in each of some cluster versions."""
+    """Return a function that starts a worker, and computes products in given cluster versions."""
 
     def compute(versions, threads=None, top="import numpy"):
         for name in "OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "GOTO_NUM_THREADS":

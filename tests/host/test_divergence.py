@@ -1,4 +1,7 @@
-"""Copies of objects that differ are named and repaired, and cost no member."""
+"""If objects differ between replicas, `status` reports them, and followers are repaired.
+
+No replica has to leave the cluster for that.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ IN_THE_PROCESS = [
     "MutableDefault",
     "SharedDefault",
     "Finalizer",
-    # The first call imports `numpy.random`, which seeds it alike on all replicas.
+    # The first call imports `numpy.random`, and the import seeds it equally on all replicas. It
+    # differs only once one replica has restarted.
     "NumpyGenerator",
 ]
 DIFFERENT = [
@@ -48,13 +52,14 @@ DIFFERENT = [
     "CompiledRandomness",
     "ReadThatWrites",
 ]
-# Two workers may happen to use the same addresses, and a checkpoint empties the weak set.
+# These patterns may or may not differ. Two workers may happen to use the same memory addresses, and
+# a checkpoint empties the weak set.
 EITHER = ["Address", "SetOfInstances", "GlobalWeakSet"]
 
 
 @pytest.fixture
 def unchecked_reads(monkeypatch):
-    """Let read-only methods change objects, as they can outside of tests."""
+    """Turn off the test cluster's check that read-only methods change nothing."""
     monkeypatch.setattr(concoord.testing, "CHECK_READONLY", "UNUSED")
 
 
@@ -79,10 +84,11 @@ def await_equal_copies(cluster):
 
     def is_quiet():
         before = repairs()
-        # A repair starts a new worker. The calls that wait for it have not been compared.
+        # A repair starts a new worker. Calls that still wait for that worker have not been compared
+        # yet, so wait until all replicas have applied them.
         committed = max(reported("committed"))
         until(lambda: min(reported("applied")) >= committed)
-        # The pause between two repairs is at most four intervals.
+        # Wait long enough for another repair: repairs are at most four comparison intervals apart.
         threading.Event().wait(2)
         are_all_ready = all(reported("ready"))
         return are_all_ready and repairs() == before
@@ -92,7 +98,7 @@ def await_equal_copies(cluster):
 
 @contextlib.contextmanager
 def counting(cluster):
-    """Increment a counter all the time, and check that no call fails or runs twice."""
+    """Increment a counter throughout the block, and check that no call fails or runs twice."""
     results, is_over = [], threading.Event()
 
     def count():
@@ -159,7 +165,7 @@ def test_each_pattern_is_equal_or_refused_or_named_and_repaired(monkeypatch, tmp
 
 
 def test_different_answer_is_named_and_repaired(monkeypatch):
-    # A comparison of the contents might find the difference before that of the answers.
+    # Compare stored objects rarely, so that the comparison of results finds the difference first.
     rarely = ["--compare-every", "1h"]
     with Cluster(2, "seats.Seats", options=rarely) as cluster, Seats(cluster.address) as booking:
         leader, diverging = cluster.replicas
@@ -196,7 +202,8 @@ def test_method_whose_answers_always_differ_costs_no_member_and_no_write():
 @pytest.mark.usefixtures("unchecked_reads")
 def test_look_up_in_a_defaultdict_undoes_no_deposit():
     with Cluster(3, patterns.Answers, options=OFTEN) as cluster, Answers(cluster.address) as bank:
-        # A checkpoint between the two calls may drop the key again.
+        # The read adds the key only in memory, and a checkpoint before the deposit may drop it
+        # again. So repeat both calls until the deposit succeeds.
         def deposit():
             bank.balance("bob")
             with contextlib.suppress(KeyError):
@@ -239,7 +246,7 @@ def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
         assert {"small", "large"} >= named() > set()
         assert member_ids(cluster) == members
         repairs = [metric(it, "concoord_repairs_total") for it in followers]
-        # The pause between two repairs is at most four intervals.
+        # Wait long enough for another repair: repairs are at most four comparison intervals apart.
         threading.Event().wait(2)
         assert [metric(it, "concoord_repairs_total") for it in followers] == repairs
 
@@ -278,7 +285,7 @@ def test_save_that_fails_only_at_the_leader_is_no_difference(monkeypatch):
         locker.add_fragile()
         until(lambda: "not on this host" in unable.log)
         locker.grow()
-        # Several comparisons.
+        # Wait for several comparisons of the replicas.
         threading.Event().wait(2)
         assert cluster.status()["differences"] == []
 
@@ -295,7 +302,7 @@ def test_repair_keeps_all_records_of_an_object_that_cannot_be_pickled():
         until(lambda: "has taken the leader's objects" in follower.log)
         other.scramble()
         expected = other.contents()
-        # The first of these repairs may have begun before the call.
+        # Wait for two more repairs, because the first may have begun before the last call.
         repairs = metric(follower, "concoord_repairs_total")
         until(lambda: metric(follower, "concoord_repairs_total") >= repairs + 2)
 

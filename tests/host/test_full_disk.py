@@ -1,4 +1,4 @@
-"""Three replicas on small disks refuse data in time, and keep serving."""
+"""Three replicas on small disks refuse new data before the disks are full, and keep serving."""
 
 import base64
 import contextlib
@@ -29,12 +29,12 @@ MOUNT = "mount -t tmpfs -o size={mib}m small disk"
 
 
 def program_after(script):
-    """Return the command of a replica that first runs `script`, with mounts of its own."""
+    """Return a command that runs `script` and then a replica, in a private mount namespace."""
     return "unshare", "--mount", "sh", "-c", f'{script} && exec "$@"', "-", *CONCOORD
 
 
 class Depot(Cluster):
-    """Each replica mounts a disk of its own."""
+    """A cluster in which each replica mounts a small disk of its own."""
 
     def __init__(self, folder):
         super().__init__(folder, "--data-dir=disk/data", "-oparcels.Parcel", size=3)
@@ -93,7 +93,10 @@ def depot(tmp_path):
 
 @contextlib.contextmanager
 def writers_beyond_the_limit(write, threads=4):
-    """Threads write numbered batches. The block begins once the refusal lasts."""
+    """Let threads write numbered batches until the cluster has refused them for five seconds.
+
+    The block begins then, and the threads keep trying. It gets the numbers of the accepted batches.
+    """
     numbers, written, stop = itertools.count(), [], threading.Event()
     times = {True: time.monotonic(), False: 0}
 
@@ -159,7 +162,7 @@ def test_container_that_has_filled_the_disks_can_be_cleared(depot, count, size):
 
 
 def open_with_leader(depot, leader_mib, *options):
-    """The followers have 512 MiB."""
+    """Start the cluster with a leader whose disk has `leader_mib`. The followers have 512 MiB."""
     depot.open(512, *options)
     depot.resize_disk(0, leader_mib)
     depot.ask("members", "lead", depot.addresses[0])
@@ -186,7 +189,8 @@ def replace_value_behind_a_hanging_method(depot):
     items = Map(session=depot.session)
     with ThreadPoolExecutor() as pool:
         hanging = pool.submit(depot.parcel().hang)
-        # Each reply is the old value. The session acknowledges none until the hanging call ends.
+        # Each `put` returns the old value of 1 MiB. The replicas must keep all these replies, since
+        # the session can't acknowledge them while its earlier call still hangs.
         while not hanging.done():
             items.put(1, bytes(MIB))
     assert isinstance(hanging.exception(), ObjectCrashedError)
@@ -199,7 +203,7 @@ def add_batch(items, count, size):
 
 
 def check_that_backlog_fits(depot, items, size):
-    # A replica makes a backup only when its store has the whole backlog.
+    # Save a backup of each replica. That succeeds only once its store has absorbed the whole log.
     for n, address in enumerate(depot.addresses):
         depot.output("snapshot", "save", f"backup{n}", "-b", address)
     depot.check_locks()
@@ -247,7 +251,7 @@ def test_etcd_lease_outlives_a_longer_wait_for_a_hanging_method(depot):
         return httpx.post(f"http://{depot.host}:23790/v3/{path}", json=fields, timeout=60).json()
 
     def renew():
-        # A renewal that waits too long gets an error, as in etcd.
+        # A renewal that waits too long gets an error instead of a result, as it would from etcd.
         if answer := ask("lease/keepalive", ID=lease).get("result"):
             assert answer["TTL"] == str(seconds)
             renewals.append(time.monotonic())
@@ -334,7 +338,7 @@ def test_more_space_revives_a_cluster_whose_log_has_filled_the_disks(depot):
                 depot.resize_disk(n, 2048)
         writer.result()
     depot.parcel().pack(1)
-    # This checkpoint may take longer than one command waits for a backup.
+    # Repeat the command, because this checkpoint may take longer than the command's timeout.
     depot.until(lambda: not depot.run("snapshot", "save", "all", "-b", depot.bootstrap).returncode)
     check_that_backlog_fits(depot, items, 500 * sum(accepted))
 
@@ -357,7 +361,8 @@ def test_burst_into_free_pages_fits_into_the_reserve(depot):
         depot.fill_disk(n)
     assert all(map(concoord.remove, parcels))
     depot.until(depot.takes_data)
-    # The 100 MB under way exceed the log that a leader keeps, so one follower may have to rejoin.
+    # 200 uploads at once are 100 MB, more log than a leader keeps. So one follower may fall too far
+    # behind, and have to join again.
     parcels = fill_with_uploads(depot, "new", 200, ready=2)
     depot.until(lambda: depot.count_ready() == 3)
     depot.compare()
@@ -397,7 +402,7 @@ def test_replica_catches_up_although_free_pages_fill_its_disk(depot):
     depot.until(lambda: min(it["room"] for it in depot.status()["disks"].values()) > 200 * MIB)
     depot.replicas[2].send_signal(signal.SIGSTOP)
     depot.fill_disk(2)
-    # As above, these calls use up the appends for the paused replica.
+    # As in the previous test, use up the 256 appends that the leader sends to a paused replica.
     assert all(depot.takes_data() for _ in range(300))
     for parcel in parcels[:300]:
         parcel.pack(bytes(500_000))
@@ -423,7 +428,7 @@ def test_replica_joins_again_after_its_reserve_is_used_up(depot):
     depot.fill_disk(2)
     while "restarts as a new member" not in depot.log(2):
         next(turns).pack(bytes(500_002))
-    # The space of the old files must also hold a new log and a new reserve.
+    # Remove most data, so that the state fits the freed space together with a new log and reserve.
     assert all(map(concoord.remove, parcels[10:]))
     depot.until(lambda: depot.count_ready() == 3)
     assert "deleting the discarded state" in depot.log(2)
@@ -432,7 +437,8 @@ def test_replica_joins_again_after_its_reserve_is_used_up(depot):
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-# The failed attempts end at different points of the WAL, and leave different amounts of free space.
+# With each size, the failed attempts to join stop at another point of the write-ahead log, and so
+# leave another amount of free space.
 @pytest.mark.parametrize("free_mib", [104, 116, 132, 136, 150])
 def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
     depot.open(512, "--history=0", replicas=2)
@@ -466,7 +472,7 @@ def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     fillers += map(depot.fill_disk, (1, 2))
     depot.until(lambda: not depot.takes_data())
     assert "DISKS NEARLY FULL" in depot.ask("status")
-    # Refused calls pass through the log, too. These need several new segments.
+    # Refused calls are written to the log, too. These 60 MiB need several new log segments.
     for _ in range(30):
         with pytest.raises(QuotaError, match="disks of the cluster are nearly full"):
             Map(session=depot.session).put(1, bytes(2 * MIB))
@@ -477,7 +483,7 @@ def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     fillers[0].unlink()
     fillers[1].unlink()
     depot.until(depot.takes_data)
-    # The quorum now needs the last full disk.
+    # Without replica 0, the quorum needs replica 2, whose disk is still full.
     depot.kill(0)
     depot.until(lambda: not depot.takes_data())
 
@@ -493,7 +499,8 @@ def test_slow_backup_ends_before_its_changes_fill_the_disk(depot):
     depot.open(512)
     names = [str(name) for name in range(100)]
     depot.parcel().pack_all(names, MIB // 2)
-    # Without a temporary folder, the pipe sets the pace.
+    # Without a temporary folder, the command can't buffer the backup. So the backup advances only
+    # as fast as this test reads it.
     depot.environment["TMPDIR"] = str(depot.folder / "missing")
     words = "snapshot", "save", "-", "-b", depot.addresses[0]
     save = depot.spawn("save", *CONCOORD, *words, text=False)
@@ -514,8 +521,8 @@ def test_upgrade_first_checks_the_space_for_its_copy(depot):
     depot.ask("snapshot", "save", "backup")
     filler = depot.fill_disk(0)
     depot.until(lambda: "its disk is nearly full" in depot.ask("status"))
-    # That may be a measurement from while the file was still growing. In the end, only the
-    # reserve is free.
+    # That status may come from a measurement while the filler file was still growing. Wait for the
+    # final measurement, in which only the replica's reserve is free.
     depot.until(lambda: depot.metrics(0)["concoord_disk_free_bytes"] < 70 * MIB)
     with (depot.folder / "parcels.py").open("a") as file:
         file.write("\n    def __concoord_migrate__(self):\n        pass\n")

@@ -1,4 +1,4 @@
-"""The searches for list pages, in `LocalObjects`, in a cluster, over HTTP and in the shell."""
+"""The search options that paged lists need, in `LocalObjects`, a cluster, HTTP and the command."""
 
 import asyncio
 import datetime as dt
@@ -56,7 +56,7 @@ def test_feed_has_filters_pages_and_arguments(db):
     assert db.count(*feed, where=[(Book.by_tag, "tea")]) == 2
     (row,) = db.find(*feed, offset=1, limit=1, call="shown", args=("me",))
     assert row[:3] == ("b2", ("bob", 2), ("Team", "me"))
-    # The reader has changed whom he follows.
+    # A cursor stays valid if the values of `any_of` change, as when a reader follows others.
     assert names(db.find(Book.by_author, any_of(["cy"]), after=row.cursor)) == "b4"
     assert names(db.find(Book.by_author, any_of([]))) == ""
     assert db.get(Desk).feed(["ann", "bob", "cy"], "tea") == (
@@ -198,7 +198,7 @@ def test_request_visits_a_limited_number_of_keys():
     assert db.count(Wide.by_item, where=[(Wide.by_mark, 1)]) == 1000
     assert db.count(Wide.by_item) == db.count(Wide.by_group, any_of([0, 1])) == 130_000
     assert db.find(Wide.by_item, offset=129_999)[0][:2] == ("99", (999,))
-    # This condition has too many entries to list them.
+    # This condition matches too many entries to collect them, so each row is looked up instead.
     assert len(db.find(Wide.by_mark, where=[(Wide.by_item, any_of(range(1000)))], limit=2)) == 2
 
 

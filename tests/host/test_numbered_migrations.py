@@ -1,4 +1,4 @@
-"""New attributes without a migration, and `concoord.migration`."""
+"""Upgrades that add constant attributes by themselves, or run `concoord.migration` methods."""
 
 import sys
 

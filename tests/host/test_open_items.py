@@ -1,4 +1,4 @@
-"""Atomic methods that are called while items of a `SortedDict` are open."""
+"""Atomic methods that run while items of a `SortedDict` are *open*: fetched, and not yet saved."""
 
 import contextlib
 import dataclasses
@@ -54,7 +54,8 @@ def test_undo_copies_only_the_items_in_use():
     def count_more_references(sheet):
         for n in range(300):
             sheet.attempt(lambda n=n: sheet.rows[n])
-        # The copy for an undo refers to each item that it has, twice.
+        # A savepoint holds two references to each item that it has copied. So the growth of the
+        # reference counts shows how many items were copied.
         counts = [count_references()]
         sheet.attempt(lambda: counts.append(count_references()))
         return counts[1] - counts[0]

@@ -1,4 +1,4 @@
-"""The class of an error tells the truth about the effect of its call."""
+"""An error is a `PartlyRunError` whenever its call has left changes behind."""
 
 import contextlib
 import json
@@ -49,7 +49,7 @@ def at(session, name):
 
 
 def draw_plan(draws, failure, *, may_get, depth=0):
-    """Return changes, with the failure somewhere in them or in a nested method."""
+    """Return a random list of changes, with `failure` among them or inside a nested method call."""
     plan = [(draws.choice(["mark", "item"]), draws.random()) for _ in range(draws.randrange(3))]
     if depth < 3 and draws.random() < 0.5:
         method = draws.choice([*METHODS, "other"] if may_get else METHODS)

@@ -1,4 +1,4 @@
-"""The driver pickles plain values itself, and nobody can tell."""
+"""The driver pickles simple values itself, with exactly the results of Python's `pickle`."""
 
 import copyreg
 import pickle

@@ -1,4 +1,4 @@
-"""Replicas name the peers whose hosts compute differently."""
+"""A replica warns of a peer whose host has other time zone data or another math library."""
 
 import math
 

@@ -1,4 +1,7 @@
-"""Indexes and mappings agree with their objects, whatever these are loaded as."""
+"""Indexes and `SortedDict` keys stay correct if loading an object changes its values.
+
+That happens with a snapshot hook that omits an attribute, or with changed time zone data.
+"""
 
 import copy
 import io
@@ -24,7 +27,7 @@ def call(name, method, *arguments):
 
 
 def zone_file(hours_until_2016, hours):
-    """Return a file of RFC 8536, version 1, with one transition."""
+    """Return a time zone file (RFC 8536, version 1) whose UTC offset changes once, in 2016."""
     header = b"TZif" + bytes(16) + struct.pack(">6I", 0, 0, 0, 1, 2, 4)
     offsets = (struct.pack(">iBB", int(it * 3600), 0, 0) for it in (hours_until_2016, hours))
     return header + struct.pack(">iB", 1_451_606_400, 1) + b"".join(offsets) + b"TST\0"
@@ -39,7 +42,7 @@ def visitors():
 
 @pytest.fixture
 def diary(tmp_path, monkeypatch):
-    """Return a function that starts a worker on a host where `Test/Town` has this offset."""
+    """Return a function that starts a worker for which `Test/Town` has a given UTC offset."""
 
     def start(hours, tables=None, until_2016=None):
         folder = tmp_path / str(hours)
@@ -56,13 +59,16 @@ def diary(tmp_path, monkeypatch):
 
 @pytest.fixture(scope="module")
 def booked_tables():
-    """The tables that `booked` has made, by their offset."""
+    """A cache of the tables that `booked` has made, keyed by UTC offset."""
     return {}
 
 
 @pytest.fixture
 def booked(diary, booked_tables):
-    """Return a function that returns the tables of a diary with two keys at 10:00 in a zone."""
+    """Return a function that returns the tables of a diary, written under a given UTC offset.
+
+    The diary has a `SortedDict` key and an index key at 10:00 local time.
+    """
 
     def tables(hours):
         if hours not in booked_tables:
@@ -93,7 +99,7 @@ def test_index_follows_the_copy_that_a_checkpoint_loads(visitors):
     tables = visitors.snapshot()
     offline = [("ann", False, False), ("bob", False, False)]
     assert visitors.read("listed") == offline
-    # The record must list the new entry, or the next call would leave it behind.
+    # The saved record must list the new index entry. Otherwise the next call could not delete it.
     assert visitors.ask(frames.restore(tables)) == ("restored", None)
     visitors.apply(call("ann", "arrive", 1))
     assert visitors.read("listed") == [("bob", False, False), ("ann", True, True)]
@@ -152,7 +158,8 @@ def test_keys_of_an_index_are_found_with_other_zone_data(diary):
         tables = old.snapshot()
     with diary(-7, tables) as new:
         assert new.read("found_again") == [["ann"]]
-        # The entry of ann is an hour later, but its attribute still has this local time.
+        # Ann's stored index entry now means 11:00 local time, but her attribute still says 10:00.
+        # So 10:00 must count as taken.
         (taken,) = new.apply(call("bob", "begin", 10))
         assert isinstance(taken.error, DuplicateError)
         assert new.apply(call("bob", "begin", 9), call("ann", "annotate", "x")) == [None, None]

@@ -1,4 +1,4 @@
-"""Upgrades that rename classes of values and exceptions, or bring the class of a stand-in."""
+"""Upgrades that rename value classes and exceptions, or add the class of a stored stand-in."""
 
 import importlib
 import json
@@ -85,7 +85,7 @@ def desks(tmp_path):
 
 @pytest.fixture
 def client_with(tmp_path, monkeypatch):
-    """Give this program only one of the modules."""
+    """Return a function that imports the old or the new module here, and unloads the other one."""
     folder = tmp_path / "client"
     folder.mkdir()
     monkeypatch.syspath_prepend(folder)
@@ -116,7 +116,7 @@ def test_clients_with_old_code_go_on_after_a_rename(desks, client_with):
     assert result["renamed"]["old_values.TakenError"] == "new_values.TakenError"
     assert "nothing to change" in desks.ask("upgrade", "--rename", "old_values.*=new_values.*")
 
-    # The names outlast further upgrades, and a restart.
+    # The former names must survive a further upgrade and a restart.
     with (desks.folder / "desk.py").open("a") as file:
         file.write("# edited\n")
     desks.ask("upgrade", "desk.Desk")

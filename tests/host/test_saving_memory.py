@@ -1,4 +1,4 @@
-"""A checkpoint takes about the memory that its calls have needed."""
+"""A checkpoint needs memory for about one more copy of the data that the calls have changed."""
 
 import shutil
 from pathlib import Path
@@ -26,7 +26,7 @@ GROWING = with_method(
 SHAPES = {
     "items": FILLING,
     "plain object": GROWING.replace("DLock()", "None"),
-    # The lock makes a trial load necessary.
+    # This object contains a lock, so each save also loads the record to check it.
     "other object": GROWING,
 }
 
@@ -39,12 +39,14 @@ def test_replica_and_worker_together_make_one_copy_of_the_changes(site: Site, sh
     site.write(0, with_method("size(self)", "return len(self.blobs)", source=SHAPES[shape]))
     site.start(0, "-o", "ledger.Ledger")
     with concoord.connect(site.address(), timeout=240) as ledger:
-        # Each sample visits all pages. The copy exists for the whole checkpoint.
+        # Sample rarely, since each sample scans all memory pages. No peak is missed, because the
+        # copy exists during the whole checkpoint.
         with memory_samples(site.cluster.replicas[0].pid, pause_seconds=0.03) as samples:
             for method in ledger.fill, ledger.size:
                 method()
                 site.cluster.ask("snapshot", "save", site.folder / "backup", "--timeout=240s")
-        # The data, its copy, and the pages that a fork touches.
+        # The limit allows for the data, one copy of it, and the pages that a forked process
+        # touches.
         assert max(samples) < 2.8 * MEGABYTES * 1e6
         site.kill()
         site.start(0)

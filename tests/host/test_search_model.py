@@ -1,4 +1,7 @@
-"""Searches and references equal plain lists, through undo, eviction, restarts and upgrades."""
+"""Compares searches and references with a simple model that keeps its objects in dicts.
+
+The random calls include undone calls, evictions from the cache, restarts and upgrades.
+"""
 
 import contextlib
 import copy
@@ -46,7 +49,7 @@ class Model:
         return self.objects["Book"]
 
     def run(self, steps):
-        """Return whether the call succeeds."""
+        """Apply the steps of one atomic call to the model. Return whether the call succeeds."""
         before = copy.deepcopy(self.objects)
         try:
             for step in steps:
@@ -100,7 +103,7 @@ class Model:
                     yield key[len(values) :], name
 
     def rows(self, index, values, where, start=None, stop=None, prefix=None):
-        """Return the rest of each key, with its name."""
+        """Return the expected rows: for each, the key without the given values, and the name."""
         rows = set(self.entries(index, values))
         for other, *wanted in where:
             names = {name for _, name in self.entries(other, wanted)}
@@ -148,7 +151,7 @@ def random_values(rng, index, least):
     for attribute in index.attributes[: rng.randint(least, len(index.attributes))]:
         choices = [*VALUES[attribute], *[None] * index.keep_none]
         several = any_of(rng.choices(choices, k=rng.choice([0, 2, 3, 3, 30])))
-        # Only one has very many, since their combinations are limited.
+        # Allow only one long `any_of`, because a search limits the number of their combinations.
         is_several = rng.random() < 0.5 and not any(
             len(getattr(it, "values", ())) > 3 for it in values
         )
@@ -157,7 +160,7 @@ def random_values(rng, index, least):
 
 
 class Replica:
-    """A worker, and the one that an upgrade prepares."""
+    """A worker, and a second worker that takes its place at the next upgrade."""
 
     def __init__(self, workers, rng):
         (self.worker, self.successor), self.rng = workers, rng
@@ -170,7 +173,7 @@ class Replica:
         return not isinstance(outcome, Raised)
 
     def pages(self, search):
-        """Read small pages, and return their parts."""
+        """Run a search in pages of random sizes, and return all their results together."""
         found = []
         while True:
             self.worker.number += 1
@@ -185,7 +188,7 @@ class Replica:
             search = search._replace(after=cursor, offset=0)
 
     def checkpoint(self):
-        """Return the keys and versions, which replicas compare."""
+        """Make a checkpoint. Return the version of each record, which is what replicas compare."""
         tables = self.worker.snapshot()
         if self.rng.random() < 0.5:
             self.worker.ask(frames.restore(tables))
@@ -207,7 +210,7 @@ class Replica:
 
 
 def check_search(rng, replica, model):
-    """Return how many rows the search has."""
+    """Compare a random search with the model. Return its number of rows if it has `where=`."""
     index = rng.choice(list(INDEXES.values()))
     values = random_values(rng, index, 0)
     others = rng.choices(list(INDEXES.values()), k=rng.choice([0, 0, 1, 1, 2]))

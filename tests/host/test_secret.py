@@ -1,4 +1,4 @@
-"""Random values are keyed by a secret of the cluster."""
+"""The random numbers of methods depend on a secret of the cluster, so nobody can predict them."""
 
 import os
 
@@ -71,7 +71,8 @@ def test_joined_restarted_and_migrating_workers_have_the_same_secret(site: Site)
         ledger.draw()
         drawn = ledger.all()
     assert len(set(drawn)) == 2
-    # The last call is only in the logs, and the first one who answers may be any replica.
+    # The last call is not in a checkpoint yet, so each restarted replica runs it again. Reads from
+    # followers then show whether every replica has drawn the same value.
     for number in range(3):
         site.kill(number)
         site.start(number)

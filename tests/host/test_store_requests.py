@@ -1,4 +1,4 @@
-"""A worker asks the store rarely, since all calls wait meanwhile."""
+"""A worker makes few requests to the store, since all calls wait during each request."""
 
 import pytest
 from support.frames import CallInfo, WorkerProcess

@@ -1,4 +1,4 @@
-"""Objects that store lambdas, and the functions that a worker replaces."""
+"""Objects that store lambdas, or functions that the worker replaces, such as `time.monotonic`."""
 
 import functools
 import pickle
@@ -53,7 +53,7 @@ def reopen(worker):
 @pytest.mark.heavy
 def test_functions_give_the_same_results_after_they_were_stored(worker):
     def run(method):
-        # The time and the random numbers are the same in each run.
+        # Use a fixed entry and time, so that each run sees the same time and random numbers.
         worker.apply(("count", ("a",)))
         (result,) = worker.apply((method, (), CallInfo(sequence=1)), index=10**6, time_ms=10**12)
         assert not isinstance(result, Raised), (name, result)
@@ -62,7 +62,7 @@ def test_functions_give_the_same_results_after_they_were_stored(worker):
     for name in version4.FUNCTIONS:
         assert worker.call("keep", name) is None, name
         before = run("run").partition(" at 0x")[0]
-        # A loaded lambda must be stored again.
+        # Save and load twice, because an unpickled lambda must be picklable again.
         for _ in range(2):
             reopen(worker)
             assert run("run").startswith(before.replace("<lambda>.<locals>.", "")[:21]), name

@@ -1,4 +1,4 @@
-"""Arguments of classes that the hosted modules don't import, and models that validators change."""
+"""Arguments whose classes the worker lacks, and models whose validators change their values."""
 
 import dataclasses
 import enum

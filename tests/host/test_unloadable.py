@@ -19,7 +19,10 @@ def call(name, method, *arguments, session=1):
 
 @pytest.fixture(scope="module")
 def tables():
-    """Return a table with the object `ann`, and `joann`, whose name ends in the same way."""
+    """Return the stored tables with two objects: `ann`, which can be broken, and `joann`.
+
+    The second name ends with the first, to reveal code that matches record keys by their ends.
+    """
     with WorkerProcess(FRAGILE) as worker:
         worker.apply(call("ann", "fill", "broken"), call("joann", "fill", "sound"))
         waiting = "wait", (), CallInfo(name="ann", session=2, sequence=7)
@@ -37,7 +40,10 @@ def worker(tables, monkeypatch):
 
 
 def keys_of(name, worker):
-    """Return the kinds of the records that belong to an object, once its items are freed."""
+    """Return the first byte of each record key of an object, which tells the kind of record.
+
+    It first lets the worker delete the items of removed objects.
+    """
     worker.apply(("__concoordwake__", ()))
     keys = worker.snapshot()[FRAGILE]
     own = [key for key in keys if name in key and (name == b"joann" or b"joann" not in key)]

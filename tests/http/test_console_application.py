@@ -1,4 +1,4 @@
-"""The console shows an application, and not Python's values. It runs in Chromium."""
+"""The web console shows objects as application data, not as Python values. It runs in Chromium."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Each key that the gateway or `concoord objects find` prints finds its row again."""
+"""Any key that the gateway or `concoord objects find` prints can be used to search for its row."""
 
 import contextlib
 import datetime as dt

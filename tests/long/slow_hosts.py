@@ -2,9 +2,10 @@
 
     slow_hosts.py FOLDER FAULT leader|follower|followers [CALLS_PER_SECOND]
 
-It needs root, and its own namespaces for mounts and the network: `test_slow_hosts.py` starts it so.
-The replicas have their default options, except that they archive each second. One client holds a
-lock, and others call, by default at half of the capacity. The output is JSON.
+The script needs root, and private namespaces for mounts and the network. `test_slow_hosts.py`
+starts it in such namespaces. The replicas have their default options, except that they archive each
+second. One client holds a lock. Other clients make calls, by default at half the rate that the
+cluster can handle. The output is JSON.
 """
 
 import contextlib
@@ -50,7 +51,10 @@ def run(*words):
 
 
 class Hosts(Bank):
-    """Each replica has a network namespace and a clock. The clients are at the bridge."""
+    """A cluster in which each replica has its own network namespace and its own fake clock.
+
+    A network bridge connects the replicas. The clients use the address of the bridge itself.
+    """
 
     def __init__(self, folder):
         super().__init__(folder / "hosts", size=3, url=folder / "mount/archive", interval=1)
@@ -102,12 +106,16 @@ class Hosts(Bank):
         (self.folder / "clock").replace(self.folder / f"clock{n}")
 
     def cause(self, fault, n, leads, undo):
-        """Cause a fault at that host. A link is bad in the direction in which the log flows."""
+        """Cause a fault at host `n`, and add its reversal to `undo`.
+
+        A network fault affects the direction of log entries: out of a leader, or into a follower.
+        """
         pid = self.replicas[n].pid
         if fault == "worker":
             undo.enter_context(slowed_children(pid))
         elif fault == "disk":
-            # Each write to the log is a sync. The store syncs once for a checkpoint.
+            # Delay the writes of the log thread, each of which is a sync. The store is left alone,
+            # since it syncs only once per checkpoint.
             tasks = Path(f"/proc/{pid}/task").iterdir()
             (writer,) = [it.name for it in tasks if (it / "comm").read_text() == "log-writer\n"]
             delay = ["-e", "trace=pwrite64", "-e", "inject=pwrite64:delay_enter=800ms"]
@@ -130,12 +138,12 @@ class Hosts(Bank):
 
 
 class Load(contextlib.ExitStack):
-    """Calls at a fixed rate, as long as few are open."""
+    """Makes calls at a fixed rate from 20 threads. The rate drops if all threads are waiting."""
 
     def __init__(self, bootstrap, rate):
         super().__init__()
         self.answered = {}
-        """When each item was answered."""
+        """The monotonic time at which each call was answered, keyed by the call's item."""
         self._bootstrap, self._rate, self._items = bootstrap, rate, itertools.count()
         self._is_over = threading.Event()
 
@@ -168,7 +176,10 @@ class Load(contextlib.ExitStack):
 
 
 def seconds_until_named(hosts, fault, n, end):
-    """Ask until `end`. Return when the lines above the table first had the host and the cause."""
+    """Poll `concoord status` until `end`.
+
+    Return after how many seconds its summary first reported this host and this fault, or `None`.
+    """
     start, named = time.monotonic(), None
     while time.monotonic() < end:
         head = hosts.run("status", "-b", hosts.bootstrap).stdout.split("\n\n")[0]
@@ -221,7 +232,8 @@ def main(folder, fault, place, rate=0.5 / CALL_SECONDS):
 
             terms.append(hosts.term())
             death = time.monotonic()
-            # A process ends only when its writes to a frozen folder have, so this does not wait.
+            # Don't wait for the killed process. It can't exit while it writes to a frozen file
+            # system.
             dead = hosts.leader()
             hosts.running.discard(dead)
             hosts.replicas[dead].kill()

@@ -1,4 +1,7 @@
-"""A replica with default options keeps a million objects under a cap of 1 GiB. `-s` has figures."""
+"""A replica with default options serves a million objects under a memory limit of 1 GiB.
+
+`pytest -s` prints its peak memory.
+"""
 
 import random
 

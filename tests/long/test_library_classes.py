@@ -1,7 +1,8 @@
 """Classes of popular libraries, hosted unchanged, agree with local instances, also after a restart.
 
-`scripts/requirements/long.txt` lists the libraries. Each step is an expression or a statement about
-`it`. The steps under `stays` have a value that can't travel.
+`scripts/requirements/long.txt` lists the libraries. Each step is an expression or a statement in
+which `it` is the proxy or the local instance. The steps under `stays` return a value that can't be
+sent, and so must raise `TypeError`.
 """
 
 from __future__ import annotations

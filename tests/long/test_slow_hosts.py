@@ -1,4 +1,7 @@
-"""Real replicas on hosts that are slow or wrong. `pytest -s` prints the figures of each run."""
+"""Real replicas on hosts with a slow worker, disk or link, or with a wrong clock.
+
+`pytest -s` prints the figures of each run.
+"""
 
 import json
 import os
@@ -15,7 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(450)]
 FAULTS = ["worker", "disk", "link", "packets", "ahead", "behind"]
 
 TRANSFER_SECONDS = 14
-"""The time in which the large call reaches both followers at 4 Mbit/s."""
+"""How long the leader needs to send the large call to both followers at 4 Mbit/s."""
 
 
 def run(folder, fault, place, *rate):
@@ -45,7 +48,7 @@ def test_fault_and_then_a_dead_leader_pause_calls_only_briefly(tmp_path, fault, 
     assert figures["pause_s"] <= 5 + transfer
     if place == "follower" or fault not in {"worker", "disk", "packets"}:
         assert figures["elections"] == 0
-    # Otherwise the two survivors can't exchange the calls.
+    # If one host drops large packets, the two surviving replicas can't replicate large calls.
     if fault != "packets":
         assert figures["pause_after_death_s"] <= 5
         assert figures["has_lock"]

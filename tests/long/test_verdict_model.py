@@ -1,4 +1,7 @@
-"""The model checker spin explores `verdicts.pml`, whose head explains properties and switches."""
+"""Checks the model of verdicts, `verdicts.pml`, with the model checker spin.
+
+The comment at the top of that file explains its properties and switches.
+"""
 
 import re
 import shutil
@@ -12,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 MODEL = Path(__file__).with_name("verdicts.pml")
 
-# A search by breadth finds the shortest path. The limit is in MB.
+# A breadth-first search finds the shortest counterexample. `MEMLIM` is in MB.
 COMPILER_OPTIONS = ["-O1", "-w", "-DBFS", "-DSAFETY", "-DNOREDUCE", "-DMEMLIM=2000"]
 
 ALL_PROPERTIES = ["FAULTS=1"]

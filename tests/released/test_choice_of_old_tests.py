@@ -1,4 +1,8 @@
-"""Which tests of an old release run: the rule for private names, exclusions, and repetitions."""
+"""Tests the code that chooses which tests of an old release run against this build.
+
+An old test is left out if it needs a private name, if it is excluded, or if a later release has the
+same test.
+"""
 
 from textwrap import dedent
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""Uses of `Session.get`. This file is never run. Mistakes are marked as in `mistakes.py`."""
+"""Uses of `Session.get` for type checkers, never run. Comments mark errors as in `mistakes.py`."""
 
 import uuid
 from collections import deque

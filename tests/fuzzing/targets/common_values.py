@@ -1,4 +1,7 @@
-"""Any fields of a common value give an error, or a small value that travels unchanged."""
+"""Fuzzes the decoder of values such as `deque`, `range` and numpy arrays with arbitrary fields.
+
+Each input must either be refused, or decode to a small value that survives another round trip.
+"""
 
 import numpy as np
 from fuzzing.inputs import Input

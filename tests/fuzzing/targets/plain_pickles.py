@@ -1,4 +1,8 @@
-"""The driver's own pickles have the bytes and the identities of `pickle`, and run no user code."""
+"""Fuzzes the Rust driver's own pickler, which handles *plain* values, against Python's `pickle`.
+
+The driver must write the same bytes, load the same shared references, and run no user code. For any
+value that it can't handle, it returns `None`, and `pickle` takes over.
+"""
 
 import collections
 import dataclasses
@@ -154,7 +158,7 @@ PLAIN = [
     lambda _: dt.datetime(2027, 1, 1, fold=1, tzinfo=dt.timezone.utc),
     lambda _: Reference(Line, "name"),
 ]
-"""Each makes a value that the driver must not leave to `pickle`, if its parts are plain."""
+"""Builders of values that the driver must pickle itself, provided that it can pickle the parts."""
 
 OTHERS = [
     lambda part: filled(Hooked(), value=part()),
@@ -175,7 +179,7 @@ OTHERS = [
 
 
 class Builder:
-    """Draws a value whose parts may be shared, and may have cycles."""
+    """Builds a random value, in which parts may be shared and may form cycles."""
 
     def __init__(self, source):
         self._source = source
@@ -219,14 +223,17 @@ def without_hooks(function, argument):
 
 
 def check_same(original, ours, theirs):
-    """A pickle of two values shows all that they share, within themselves and with each other."""
+    """Check that two copies are equal, and share the same parts with the original and internally.
+
+    Pickling a copy together with the original makes every shared part visible in the bytes.
+    """
     assert pickling.dumps((original, ours)) == pickling.dumps((original, theirs))
 
 
 def compare(value):
-    """Return whether the driver pickles, loads and copies a value itself."""
+    """Compare the driver with `pickle` for a value. Return whether the driver handled it itself."""
     pickled = pickle.dumps(value, pickling.PROTOCOL)
-    # The driver learns each class once, and apart from any step.
+    # Warm up. The first use of a class may run its hooks, because the driver examines the class.
     plain.copy(value)
     plain.load(pickled)
     dumped = without_hooks(plain.dump, value)
@@ -240,18 +247,19 @@ def compare(value):
 
 
 def compare_damaged(pickled, source):
-    """The driver loads no pickle in another way than `pickle`, whatever has written it."""
+    """Change one byte of a pickle. If the driver still loads it, `pickle` must load the same."""
     damaged = bytearray(pickled)
     damaged[source.below(len(damaged))] = source.choice(damaged)
     plain.load(bytes(damaged))
-    # The first load of a new name of an attribute interns that string, and later ones share it.
+    # Load once more before comparing. The first load of a new attribute name interns that string,
+    # so only later loads share it in the same way as `pickle` does.
     if (first := without_hooks(plain.load, bytes(damaged))) is not None:
         loaded, expected = plain.load(bytes(damaged)), pickle.loads(damaged)
         try:
             pickling.dumps(expected)
-        except (AttributeError, KeyError, TypeError):  # it lacks a part now
+        except (AttributeError, KeyError, TypeError):  # the damaged value lacks an attribute
             return
-        # The place of a NaN in a set depends on its address.
+        # Skip values with a NaN, whose position in a set depends on its memory address.
         if not any(it != it for _, it, _ in pickletools.genops(bytes(damaged))):
             check_same(first, loaded, expected)
 

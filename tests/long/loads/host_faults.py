@@ -1,4 +1,4 @@
-"""Hosts that live, but are slow or wrong: in their speed, their clock, or their copy."""
+"""Faults in which a host keeps running, but is slow, has a wrong clock, or stores other objects."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from support.cluster import Cluster
 
 SLOW_POLL_SECONDS = 1
-"""Each look at the status starts a process."""
+"""The interval for polling `concoord status`. It is long, since each poll starts a process."""
 
 TOLERANCE_SECONDS = 5
-"""How far the time of a method may be outside of its call."""
+"""How far the time that a method sees may lie before the start or after the end of its call."""
 
 
 class WrongClock:
@@ -31,12 +31,12 @@ class WrongClock:
     COUNTED = ("wrong clocks",)
 
     def __init__(self, cluster: Cluster, replica: int) -> None:
-        """Begin with the right time."""
+        """Choose the replica whose clock will jump, and start it with the correct time."""
         self._cluster, self._replica, self._file = cluster, replica, cluster.folder / "clock"
         self._set("+0")
 
     def program_of(self, n: int) -> list[object]:
-        """Return the words that run `concoord` for any replica."""
+        """Return the command that runs `concoord` for replica `n`, with a fake clock if chosen."""
         if n != self._replica:
             return [*self._cluster.program]
         library = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
@@ -46,7 +46,7 @@ class WrongClock:
         return ["env", *variables, *options, *self._cluster.program]
 
     def start(self, threads: Threads, seconds: float) -> None:
-        """Let the clock jump every so many seconds."""
+        """Start the threads that change the clock at intervals of `seconds`, and check the time."""
         threads.start(self._jump, threads, seconds)
         threads.start(self._read_time, threads)
 
@@ -77,12 +77,12 @@ class WrongClock:
 
 
 class SlowWorkers:
-    """Lets the worker of one replica after the other run at a tenth of its speed."""
+    """Slows the workers of the replicas to a tenth of their speed, one replica at a time."""
 
     COUNTED = ("slow workers",)
 
     def __init__(self, threads: Threads, cluster: Cluster, seconds: float) -> None:
-        """Slow one down every so many seconds, for a quarter of that time."""
+        """At intervals of `seconds`, slow the next worker down for a quarter of the interval."""
         threads.start(self._run, threads, cluster, seconds)
 
     def _run(self, threads: Threads, cluster: Cluster, seconds: float) -> None:
@@ -93,17 +93,17 @@ class SlowWorkers:
 
 
 class Differences:
-    """Calls a method that is not deterministic. Its object must be named, and no other one."""
+    """Calls a non-deterministic method. `status` must report its object, and no other object."""
 
     COUNTED = ("differences",)
 
     def __init__(self, threads: Threads, cluster: Cluster, seconds: float, calm: float) -> None:
-        """Call it every so many seconds, until the monotonic time `calm`."""
+        """Call the method at intervals of `seconds`, until the monotonic time `calm`."""
         self._threads, self._cluster = threads, cluster
         threads.start(self._run, seconds, calm)
 
     def named(self) -> set[str]:
-        """Return the objects that have differed. Fail if any other class has."""
+        """Return the names of the objects that differed. Fail if one is not a `Wayward`."""
         listed = self._cluster.status().get("differences", [])
         found = [it for it in listed if it["kind"] != SKIP_IN_SILENCE]
         others = [it for it in found if it["class"] != "wayward.Wayward"]

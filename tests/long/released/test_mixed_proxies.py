@@ -1,4 +1,7 @@
-"""A cluster with replicas of 2.2 refuses facets and common values, and its copies stay equal."""
+"""While a replica of 2.2 remains, a cluster refuses attributes, operators and new value types.
+
+All replicas keep equal objects, and the new calls work once the last replica is replaced.
+"""
 
 import collections
 import contextlib
@@ -14,7 +17,7 @@ from support.paths import CLASSES
 import concoord
 from concoord.exception import NoSuchMethodError
 
-# The time includes the build of the old release.
+# The timeout includes the time to build the old release.
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 ATTEMPTS = "attribute", "operator", "method in C", "iterable", "number", "encode"

@@ -1,7 +1,8 @@
-"""Clients of 2.0 to 2.2 work with this build, and its clients with their clusters.
+"""Clients of 2.0 to 2.2 work with this build, and this build's clients work with their clusters.
 
-The replicas of these releases need not mix with ours. So all stop, and this build opens their data
-folders. The clients and their loads are those of `test_rolling_upgrade.py`.
+Replicas of those releases need not run in one cluster with this build. So the test stops all old
+replicas, and this build opens their data folders. The clients and their loads come from
+`test_rolling_upgrade.py`.
 """
 
 import contextlib
@@ -13,7 +14,7 @@ from long.released.rollout import Rollout
 
 import concoord
 
-# The time includes the build of the old release.
+# The timeout includes the time to build the old release.
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 

@@ -1,7 +1,7 @@
-"""At the cluster versions of old releases, this worker answers and stores what theirs do.
+"""In old cluster versions, this build's worker returns and stores the same as the old workers.
 
-The worker of 2.1 is the measure for versions 1 and 2, that of 2.2 for version 3, and that of 2.3
-for version 4.
+It is compared with the worker of 2.1 for cluster versions 1 and 2, with the worker of 2.2 for
+version 3, and with the worker of 2.3 for version 4.
 """
 
 import os
@@ -24,7 +24,7 @@ SEEDS = int(os.environ.get("WORKER_SEEDS", "300"))
 USE_OUR_PACKAGES = f"import sys; sys.path.append({sysconfig.get_path('purelib')!r})\n"
 
 CACHES = pytest.mark.parametrize(("first_seed", "cached_objects"), [(0, 1), (1, 4), (2, 5000)])
-"""Each size of the cache gets a third of the seeds."""
+"""Runs a test with three sizes of the object cache. Each size gets a third of the seeds."""
 
 
 @pytest.fixture(scope="module")
@@ -93,13 +93,16 @@ def test_version_5_has_the_results_of_version_4_in_release_2_3(of_2_3):
 
 
 class Plant(NamedTuple):
-    """A change of this worker, which the comparison must find in its `aspects` alone."""
+    """A deliberate bug in this build's worker, which tests the comparison itself.
+
+    The comparison must find the bug even if it looks only at `aspects`, such as results or records.
+    """
 
     version: int
     code: str = ""
-    """Runs in the worker before it starts, after `PLANT_TOOLS`."""
+    """Python code that plants the bug. It runs in the worker at its start, after `PLANT_TOOLS`."""
     rewrite: Callable = lambda request: request
-    """Stands for a change of the code in Rust: the worker gets another request."""
+    """Changes each request to the worker. That simulates a bug in the worker's Rust code."""
     aspects: tuple[Aspect, ...] = (Aspect.RESULTS,)
 
 
@@ -118,7 +121,10 @@ def replace(owner, name, new):
 
 
 def replaced(version, name, new, aspects=(Aspect.RESULTS,)):
-    """Replace a function, which `new` gets as its first argument."""
+    """Plant a bug by replacing the function `name`.
+
+    `new` gets the original as its first argument.
+    """
     owner, _, attribute = name.rpartition(".")
     return Plant(version, f"replace({owner}, {attribute!r}, {new})", aspects=aspects)
 
@@ -134,7 +140,7 @@ def without_rule_of_version_4(name):
 
 
 def misread(method, change):
-    """Change the steps and reads with this method."""
+    """Plant a bug by changing each request that calls this method."""
     return Plant(3, rewrite=lambda it: change(*it) if it[0] == method else it)
 
 
@@ -151,19 +157,22 @@ def ignored_skips(request):
 
 
 UNUSED_RULES = {"reads_deferred_annotations", "has_all_uuids"}
-"""These concern only Python 3.14 and later."""
+"""The flags of `Rules` that no scenario can detect. These two need Python 3.14 or later."""
 
 UNUSED_RULES |= {"has_indexes", "adapts_values", "checks_timers"}
 """No scenario of version 2 has an index, or changes a model or the parameters of a timer."""
 
 USED_RULES_OF_VERSION_4 = [
-    "contains_load_failures",  # a removal has one more unit that the log may skip
+    "contains_load_failures",  # a removal also has a step for loading, which the log may skip
     "repeats_jobs_of_timers",  # the jobs of timers have other step keys
-    "sends_common_values",  # an `OrderedDict` is a result, and no error
-    "has_facets",  # a method that is a generator runs
-    "leaves_per_key_to_task",  # the history lacks that argument of `start`
+    "sends_common_values",  # an `OrderedDict` is a valid result instead of an error
+    "has_facets",  # a generator method runs instead of being refused
+    "leaves_per_key_to_task",  # the history no longer shows `per_key` as an argument of `start`
 ]
-"""The other rules of version 4 change nothing in these scenarios, whose store has no secret."""
+"""The flags of version 4 that affect the scenarios.
+
+The other flags change nothing in them, partly because their store has no secret.
+"""
 
 NOTHING = "lambda *_: None"
 UNCOPIED = "lambda _old, _host, value: value"
@@ -175,13 +184,13 @@ PLANTED = {
         if not is_old and getattr(rules.VERSION_3, name) and name not in UNUSED_RULES
     },
     **{name: without_rule_of_version_4(name) for name in USED_RULES_OF_VERSION_4},
-    # Only these name private methods.
+    # Only the bugs of this group depend on private methods of the worker.
     "arguments are shared": replaced(2, "Host.copy", UNCOPIED),
     "woken calls follow an undo": replaced(2, "Host.detached", UNCOPIED),
     "timers of a failed constructor stay": replaced(2, "ObjectWaits.stop_timers_after", NOTHING),
     "locks outlive their session": replaced(1, "ObjectWaits.end_session", NOTHING),
     "failed timers are not listed": replaced(3, "ObjectWaits.failed_timers", "lambda *_: []"),
-    # Indexes and items.
+    # Bugs in indexes and in the items of a `SortedDict`.
     "unique keys repeat": replaced(3, "concoord.Index", "lambda old, *names, **_: old(*names)"),
     "methods find too many rows": replaced(
         3, "concoord.find", "lambda old, *given, limit=None, **more: old(*given, **more)"
@@ -196,7 +205,7 @@ PLANTED = {
     "restores fail": misread(
         scenarios.RESTORE, lambda restore, _, info: (restore, ("", b"no pickle", []), info)
     ),
-    # Blocks, failed timers and skips.
+    # Bugs in blocked methods, failed timers and skipped calls.
     "blocks miss calls": ignored_blocks("wait"),
     "blocks miss inner calls": ignored_blocks("inner"),
     "blocks miss timers": ignored_blocks(*scenarios.TIMERS),
@@ -205,7 +214,7 @@ PLANTED = {
     "a retry discards": misread(scenarios.RETRY, lambda _, *rest: (scenarios.DISCARD, *rest)),
     "discarding retries": misread(scenarios.DISCARD, lambda _, *rest: (scenarios.RETRY, *rest)),
     "a skipped unit runs": Plant(3, rewrite=ignored_skips),
-    # Events and the history.
+    # Bugs in events and in the history.
     "events are empty": replaced(3, "concoord.emit", "lambda old, _: old([])", (Aspect.EVENTS,)),
     "the history lacks arguments": replaced(
         3, "concoord.atomic", "lambda old, it: concoord.unrecorded(old(it))", (Aspect.HISTORY,)

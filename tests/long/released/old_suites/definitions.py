@@ -1,11 +1,11 @@
-"""The rule that drops the old tests which use private names.
+"""Removes the tests of an old release that use private names, since those names may change.
 
-A suite is a set of top-level definitions: imports, constants, helpers, fixtures and tests. One is
-*private* if it has a private name in its text, or needs a private definition. Private definitions
-are left out as a whole, and all others keep their text.
+A test suite is read as a set of top-level *definitions*: imports, constants, helpers, fixtures and
+tests. A definition is *private* if its text contains a private name of ConCoord, or if it needs
+another private definition. Private definitions are removed entirely, and all others stay unchanged.
 
-`python_definitions.py` and `rust_definitions.py` read the definitions, and say which names are
-private. They look only at the old release.
+`python_definitions.py` and `rust_definitions.py` read the definitions, and decide which names are
+private. They look only at the old release, never at this build.
 """
 
 from __future__ import annotations
@@ -20,10 +20,13 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 HARNESS = {"cluster.py", "conftest.py", "needs.py", "processes.rs", "tls_stream.rs"}
-"""These files start replicas and find programs. They are not compared between releases."""
+"""The files that start replicas and find programs.
+
+Differences in these files are ignored when deciding whether two releases have the same test.
+"""
 
 READS_FILES = re.compile(r"__file__|\bROOT\b|CARGO_MANIFEST_DIR|include_(str|bytes)!")
-"""Such code may use other files of its release, such as pages."""
+"""Matches code that may read other files of its release, such as pages of the documentation."""
 
 
 class Name(NamedTuple):
@@ -35,23 +38,23 @@ class Name(NamedTuple):
 
 @dataclass(eq=False)
 class Definition:
-    """A statement or an item. Each name of an import is a definition of its own."""
+    """A top-level Python statement or Rust item. Each imported name is its own definition."""
 
     file: Path
     lines: range
     text: str
     identifiers: set[str]
-    """Those that it defines."""
+    """The names that this definition defines."""
     needs: set[Name] = field(default_factory=set)
     private_name: str | None = None
-    """The first one in its own text."""
+    """The first private name in the definition's own text, if there is one."""
     test: str | None = None
-    """Its name, if it is a test."""
+    """The full name of the test, if this definition is a test."""
     is_import: bool = False
 
 
 class Definitions:
-    """Those of one suite."""
+    """All definitions of one test suite, and the dependencies between them."""
 
     def __init__(self, definitions: Iterable[Definition]) -> None:
         self._all = list(definitions)
@@ -69,13 +72,13 @@ class Definitions:
         return [it.test for it in self._all if it.test and it not in self._private]
 
     def repeated_in(self, later: Definitions, tests: Iterable[str]) -> set[str]:
-        """Return the tests that have the same text and helpers as one of these later ones."""
+        """Return the tests whose text and helpers equal one of `tests` in a later suite."""
         later_texts = later._texts()
         known = {later_texts[test] for test in tests if test in later_texts}
         return {test for test, texts in self._texts().items() if texts in known}
 
     def drop_private(self) -> None:
-        """Blank the lines of the private definitions in the files."""
+        """Replace the private definitions in the files by empty lines, so line numbers stay."""
         for file in {it.file for it in self._private}:
             lines = file.read_text().split("\n")
             for dropped in (it for it in self._private if it.file == file):
@@ -84,9 +87,10 @@ class Definitions:
             file.write_text("\n".join(lines))
 
     def _texts(self) -> dict[str, frozenset[str]]:
-        """Return the text of each public test and of all that it needs, but for the `HARNESS`.
+        """Return for each public test the texts of the test and of all definitions that it needs.
 
-        Tests that may read files of their release are missing: the text says too little of them.
+        Definitions in the `HARNESS` files are omitted. So are tests that may read files of their
+        release, because equal texts don't prove that such tests are the same.
         """
         found = {}
         for test in self._all:

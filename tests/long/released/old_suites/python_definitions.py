@@ -1,12 +1,12 @@
-"""Reads the definitions of a suite in Python.
+"""Splits the Python tests of a release into definitions, as `definitions.py` describes them.
 
-A name is private if it begins with an underscore, and is one of these:
+A name is private if it begins with an underscore, and is one of the following:
 
-- a part of an import from `concoord`, also within a text, such as a script or the worker's module;
+- a part of an import from `concoord`, also inside a string, such as a script or a module name;
 - an attribute, unless it belongs to `self`, to another library, or to a class of the same file.
 
-A definition needs the names and fixtures that it uses, the hosted classes that its texts name, and
-the statements of its file that define nothing.
+A definition depends on the names and fixtures that it uses, on the hosted classes that its strings
+name, and on the statements of its file that define nothing.
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ KEPT_IMPORTS = {
     "concoord._concoord.decode": "it is the public `concoord.decode`",
     "concoord._concoord.IS_PORTABLE": "tests skip what the portable build lacks",
 }
-"""These stay, and so don't count as private."""
+"""Private imports that this build still supports, each with the reason. Old tests may use them."""
 
 OF_NAMED_TUPLES = {"_asdict", "_field_defaults", "_fields", "_make", "_replace"}
 KEPT_ATTRIBUTES = OF_NAMED_TUPLES | {"_class"}
-"""Generated proxies use `_class`, so it stays."""
+"""Underscore attributes that old tests may use. `_class` stays, as generated proxies need it."""
 
 IMPORT_IN_TEXT = re.compile(r"\bfrom (concoord[\w.]*) import ([\w, ]+)")
 PATH_IN_TEXT = re.compile(r"(?<![\w.])concoord(?:\.\w+)+")
 
 EVERYTHING = "*"
-"""Each definition has this identifier, for those who need its whole module."""
+"""A pseudo-name that each definition has. Code that needs a whole module depends on this name."""
 EFFECT = "<effect>"
-"""The identifier of a statement that defines nothing."""
+"""The pseudo-name of a statement that defines nothing, and runs only for its side effect."""
 FOR_ALL_TESTS = "<all tests>"
-"""The identifier of marks, hooks and fixtures that tests get without naming them."""
+"""The pseudo-name of marks, hooks and fixtures that apply to tests which don't ask for them."""
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -54,7 +54,7 @@ def tests_folder(root: Path) -> Path:
 
 
 def read(root: Path) -> Definitions:
-    """Read the tests of a release, and all that they need. One has the name `FILE::NAME`."""
+    """Read the tests of a release, and all that they need. Each test is named `FILE::NAME`."""
     folder, definitions = tests_folder(root), []
     search_path = [folder, folder / "classes"]
     files = sorted([*folder.rglob("test_*.py"), *root.glob("examples/**/test_*.py")])
@@ -99,7 +99,8 @@ class _File:
         definition.needs = set(self._imported_names(single))
         definition.private_name = next(self._private_names(single), None)
         if definition.private_name and identifier == "concoord":
-            # `import concoord._host` must not taint the public names of the package.
+            # `import concoord._host` also binds `concoord`. Don't let that make every use of the
+            # package's public names private.
             definition.identifiers = set()
         return definition
 
@@ -197,7 +198,7 @@ def _text(node: ast.AST) -> str:
 
 
 def _paths(node: ast.AST) -> Iterator[str]:
-    """Yield the dotted paths that an import or a text names."""
+    """Yield the dotted paths that an import statement or a string constant names."""
     if isinstance(node, ast.Import):
         yield from (alias.name for alias in node.names)
     yield from (dotted for _, dotted in _imports(node))

@@ -1,7 +1,7 @@
-"""Reads the definitions of the integration tests in Rust.
+"""Splits the Rust integration tests of a release into definitions. See `definitions.py`.
 
-A path is private if it begins with a crate of ConCoord other than the `PUBLIC_CRATES`, or with an
-item that these have hidden from their documentation. An `impl` is a part of its type.
+A path is private if it begins with a ConCoord crate other than the `PUBLIC_CRATES`, or with an item
+that a public crate marks `#[doc(hidden)]`. An `impl` block counts as part of its type.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ KEPT = {
     "concoord_etcd::Responses": "its streams",
     "concoord_etcd::ClientError": "its errors",
 }
-"""What begins with these paths stays, and so does not count as private."""
+"""Paths of private crates that this build still supports, each with its purpose.
+
+Old tests may use everything that begins with one of these paths.
+"""
 
 COMMENT_OR_LITERAL = re.compile(
     r"""//[^\n]*|/\*.*?\*/|\bb?r(\#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'""", re.DOTALL
@@ -44,14 +47,14 @@ class Item(NamedTuple):
     lines: range
     text: str
     code: str
-    """The text without comments and literals."""
+    """The item's text, with comments and literals replaced by spaces."""
     keyword: str
     head: str
     """What follows the keyword, up to the body."""
 
 
 def read(root: Path) -> Definitions:
-    """Read the tests of a release. One has the name `CRATE/MODULE.rs::NAME`."""
+    """Read the tests of a release. Each test is named `CRATE/MODULE.rs::NAME`."""
     hidden, definitions = _hidden_paths(root), []
     for crate in TESTED_CRATES:
         folder = root / "crates" / crate / "tests/it"
@@ -96,7 +99,7 @@ class _File:
         definition.private_name = next(filter(self._is_private, paths), None)
 
     def _name(self, path: str) -> Name:
-        """Return the definition in this program with which a path begins."""
+        """Return the top-level name in this test program to which the start of a path refers."""
         first, *rest = path.split("::")
         if first not in {"crate", "super"} or not rest:
             return Name(self._file, first)
@@ -135,7 +138,7 @@ def _hidden_paths(root: Path) -> set[str]:
 
 
 def _items(source: str) -> Iterator[Item]:
-    """Split a file that rustfmt has formatted."""
+    """Split a Rust file into its top-level items. The file must be formatted by rustfmt."""
     code = COMMENT_OR_LITERAL.sub(lambda it: re.sub(r"[^\n]", " ", it[0]), source)
     text_lines, code_lines = source.split("\n"), code.split("\n")
     start = depth = 0
