@@ -43,7 +43,12 @@ def iterate(proxy: Any) -> Iterator[Any]:
                 raise NoSuchMethodError(message) from None
             raise
     if cls is None or declared(cls, "__iter__") is not MISSING:
-        show([f"the loop uses the indexes of {type(proxy).__name__}, and not its own order"])
+        warning = (
+            f"this loop reads the items at the indexes of {type(proxy).__name__} (0, 1, 2, ...), "
+            "because the cluster did not run its __iter__ or the result was too large. The order "
+            "may differ. __iter__ needs a token with --attributes, and release 2.3 on all replicas"
+        )
+        show([warning])
     return _by_index(proxy)
 
 

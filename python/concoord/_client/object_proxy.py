@@ -173,8 +173,9 @@ def explained(error: NoSuchMethodError, cls: type, method: str) -> NoSuchMethodE
     if ":" not in method or method not in str(error):
         return error
     return NoSuchMethodError(
-        f"clients can't use {cls.__name__}.{Facet.of(method).name}: it is internal or an alias "
-        "of an unrecorded method, the cluster has other code, or not all replicas have release 2.3"
+        f"clients can't use {cls.__name__}.{Facet.of(method).name}. Possible reasons: it is marked "
+        "@concoord.internal; it is another name for a method marked @concoord.unrecorded; the "
+        "cluster runs another version of the class; or a replica is older than release 2.3"
     )
 
 

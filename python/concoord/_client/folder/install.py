@@ -41,8 +41,9 @@ def install(opening: Opening, classes: Sequence[str]) -> None:
     path = opening.folder.path
     if opening.is_shared:
         warn(
-            f"another program has {path} open, so it keeps its running code, without your version "
-            f"of {', '.join(differences)}. End the others, or run `concoord upgrade -b {path}`"
+            f"another program has {path} open, so the folder keeps its running code, without your "
+            f"version of {', '.join(differences)}. To install your version, stop the other "
+            f"programs and start this one again, or run `concoord upgrade -b {path}`"
         )
         return
     named = [*classes, *READY_MADE] if classes else differences
@@ -56,7 +57,8 @@ def install(opening: Opening, classes: Sequence[str]) -> None:
         reason = reason.replace(opening.folder.address, str(path))
         raise FolderError(
             f"the classes can't be installed in {path}: {reason}\n"
-            f"For options, run `concoord upgrade -b {path} {' '.join(classes)} ...`."
+            "If the upgrade needs options, run it yourself: "
+            f"`concoord upgrade -b {path} {' '.join(classes)} ...`."
         )
     for line in output.notes.splitlines():
         if line.startswith(("Warning: ", "The data before")):
@@ -74,7 +76,10 @@ def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
             if _imported(old) is _imported(new) is not None:
                 options += ["--rename", f"{old}={new}"]
             elif old.rpartition(".")[2] == new.rpartition(".")[2]:
-                warn(f"{new} is a new class, so it lacks the objects of {old}")
+                warn(
+                    f"{new} is installed as a new class, and lacks the objects of {old}, which "
+                    "has the same name in another module"
+                )
     return options
 
 

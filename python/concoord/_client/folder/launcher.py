@@ -41,9 +41,9 @@ _REASON = re.compile(rb"^concoord: ", re.MULTILINE)
 
 _REPLICA_ADVICE = "give the replica another --python."
 _FOLDER_ADVICE = (
-    "install it again. To move on from there, run `concoord snapshot save FILE -b FOLDER`. Then "
-    "change the versions, and run `concoord snapshot restore FILE -o MODULE --data-dir FOLDER "
-    "--replace --no-serve`."
+    "install it again. To switch to other versions after that, save a backup with `concoord "
+    "snapshot save FILE -b FOLDER`, install the other versions, and run `concoord snapshot restore "
+    "FILE -o MODULE --data-dir FOLDER --replace --no-serve`."
 )
 
 _FOR_OTHER_SERVICES = ("CONCOORD_KEY_FILE", "NOTIFY_SOCKET")
@@ -92,7 +92,8 @@ class Launcher:
             # try again.
             if _REASON.search(logged):
                 break
-        reason = shown(_REASON.sub(b"", logged or b"")).strip() or "its replica is killed each time"
+        reason = shown(_REASON.sub(b"", logged or b"")).strip()
+        reason = reason or f"its replica was killed during each of {_STARTS_MAX} attempts to start"
         reason = reason.replace(_REPLICA_ADVICE, _FOLDER_ADVICE)
         raise FolderError(f"{self._folder.path} can't be opened: {reason}")
 

@@ -226,7 +226,10 @@ class _Presence:
                 self._console.show_news()
                 self._launcher.start_replica_if_none()
             except (FolderError, OSError) as error:
-                sys.stderr.write(f"concoord: {self.folder.path} is not served: {error}\n")
+                sys.stderr.write(
+                    f"concoord: can't keep the replica of {self.folder.path} running, and will "
+                    f"try again in {_RETRY_SECONDS} seconds: {error}\n"
+                )
                 self._has_left.wait(_RETRY_SECONDS)
 
     def _wait_for_end(self) -> None:
