@@ -182,8 +182,8 @@ def _known_secrets(program: Program, cls: type) -> Iterator[Finding]:
     for node in program.reached():
         if draws_known_secret(program, node, has_default=not is_explicit(cls)):
             problem = (
-                "note: this value is the same in every cluster if it is drawn in an import, or for "
-                "the default object of the first class"
+                "note: this value is the same in every cluster, and so is not secret, if it is "
+                "generated during an import or in the constructor of the default object"
             )
             yield from _report(program, node, "secret", problem)
 

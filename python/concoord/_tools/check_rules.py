@@ -48,7 +48,7 @@ REMEDIES = {
     "guard": "Make the change in another method, or in a timer.",
     "pickle": f"Store plain data, or omit the value with both {SNAPSHOT} and {RESTORE}.",
     "constructor": "Fix this error. The constructor must work without arguments.",
-    "secret": "Draw it in a method, such as the first one that needs it.",
+    "secret": "Generate the value in a method, for example when it is first needed.",
     "keys": "If its steps need job.step_key, use a Schedule, or a key from your own data.",
     "lost": "Use concoord.call_when_lost, which costs other objects nothing.",
     "decimal": "Use `with decimal.localcontext()`, or set the context at the top of the module.",

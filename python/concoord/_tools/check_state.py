@@ -59,7 +59,8 @@ def _check_address(program: Program, node: ast.AST) -> Iterator[Fault]:
     cls = _class_of(program, value)
     if cls and function in METHODS_OF and _inherits(cls, *METHODS_OF[function], "__format__"):
         problem = (
-            f"{function}() of a {cls.__name__} has its address, which differs between replicas"
+            f"{function}() of a {cls.__name__} depends on the object's memory address, which "
+            "differs between replicas"
         )
         yield "address", problem
 
@@ -70,7 +71,8 @@ def _check_order(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
     for cls in _classes_in_set(program, node, name):
         if _inherits(cls, "__hash__"):
             problem = (
-                f"self.{name} is a set of {cls.__name__} objects, in the order of their addresses"
+                f"self.{name} is a set of {cls.__name__} objects, whose order depends on their "
+                "memory addresses and so differs between replicas"
             )
             yield "order", problem
 
@@ -131,13 +133,18 @@ def _check_copy(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
     depth = _deepest_change(program, node, name)
     value = value_of(program, statement.value or node)
     if depth > 0 and isinstance(_global(program, value), MUTABLE):
-        yield "copy", f"self.{name} changes, but is {ast.unparse(value)}, which objects share"
+        problem = (
+            f"the class changes self.{name}, but that is the global {ast.unparse(value)}, which "
+            "all objects share"
+        )
+        yield "copy", problem
     for source in _copied_by(program, value) if depth > 1 else ():
         copied = _global(program, source)
         parts = copied.values() if isinstance(copied, dict) else copied
         if isinstance(copied, MUTABLE) and any(isinstance(it, MUTABLE) for it in parts):
             problem = (
-                f"parts of self.{name} change, but objects share those of {ast.unparse(source)}"
+                f"the class changes values inside self.{name}, but that is only a shallow copy of "
+                f"the global {ast.unparse(source)}, so all objects share these values"
             )
             yield "copy", problem
 

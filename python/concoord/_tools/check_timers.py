@@ -33,7 +33,7 @@ def unstable_jobs(program: Program) -> Iterator[tuple[ast.AST, str]]:
         if call in of_later_timers:
             yield call, "its timer is set by a timer"
         elif any(_varies(program, it) for it in values):
-            yield call, "its id or arguments have the time or a random value"
+            yield call, "its id or arguments contain the time or a random value"
 
 
 def _calls_of_timers(program: Program, code: Iterable[ast.AST]) -> set[ast.Call]:
