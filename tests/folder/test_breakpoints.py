@@ -63,7 +63,7 @@ def test_breakpoint_without_a_terminal_is_ignored_with_a_warning(project: Projec
 
 
 def test_time_at_a_breakpoint_counts_towards_no_limit(project: Project, monkeypatch) -> None:
-    """The method's time limit is 1 s, and it stays at the prompt for a 3 s timeout elsewhere."""
+    """The time limit is 1 s. The method stays at the prompt while a second call waits for 3 s."""
     project.write("shop.py", STOPPING)
     console = project.folder / "console"
     monkeypatch.setenv("CONCOORD_CONSOLE", str(console))

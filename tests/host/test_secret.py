@@ -1,4 +1,4 @@
-"""The random numbers of methods depend on a secret of the cluster, so nobody can predict them."""
+"""The random numbers of hosted methods depend on a secret that each cluster generates."""
 
 import os
 

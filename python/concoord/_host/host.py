@@ -182,7 +182,7 @@ class Host:
         return {name: methods for name, methods in found.items() if methods != set()}
 
     def activate(self, running: Running) -> None:
-        """Make this driver the one that `concoord.get`, `concoord.emit` and the like call."""
+        """Make `concoord.get`, `concoord.emit` and similar functions call this driver."""
         scope.current = scope.running = running
 
     def follow_rules(self, secret: bytes) -> None:

@@ -190,7 +190,10 @@ class ObjectWaits:
         """Replace these waits by a copy of `state`. The state itself is not changed."""
         parked, timers, owned, lost, last_number, *failed = state or ({}, [], {}, {}, 0)
         self._failed: list[tuple[Timer, str]] = failed
-        """The failed timers, each with its error. `due` is the time of the failure since 1970."""
+        """The failed timers, each with its error.
+
+        `due` is the time of the failure, in milliseconds since 1970.
+        """
         self.parked: dict[tuple[int, int], Parked] = parked.copy()
         self.pending: list[Timer] = timers.copy()
         """The pending timers in order: first the `call_later` timers, then the `call_at` timers."""

@@ -163,7 +163,7 @@ UNUSED_RULES |= {"has_indexes", "adapts_values", "checks_timers"}
 """No scenario of version 2 has an index, or changes a model or the parameters of a timer."""
 
 USED_RULES_OF_VERSION_4 = [
-    "contains_load_failures",  # a removal also has a step for loading, which the log may skip
+    "contains_load_failures",  # a removal first loads its object, and the log may skip that
     "repeats_jobs_of_timers",  # the jobs of timers have other step keys
     "sends_common_values",  # an `OrderedDict` is a valid result instead of an error
     "has_facets",  # a generator method runs instead of being refused

@@ -66,9 +66,9 @@ def find(
 ) -> list[Row]:
     """Search an index in an atomic or read-only method, as `Session.find` does for a client.
 
-    It returns at most 1,000 rows, and raises `TooLargeError` if the search asks for more and more
-    exist. Indexes are updated when a method ends, so an object whose method is still running is
-    found under its earlier key.
+    It returns at most 1,000 rows, and raises `TooLargeError` if the result would be longer.
+    Indexes are updated when a method ends, so an object whose method is still running is found
+    under its earlier key.
     """
     check_type("index", index, Index, AN_INDEX)
     search = _search_of(
