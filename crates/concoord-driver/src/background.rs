@@ -1,9 +1,9 @@
 //! The work for which no client waits.
 //!
 //! `timers` fires the timers that are due. `session_ends` releases what an ended session has held.
-//! Both run the user's code through `timer_calls`. `cascades` removes the children of a removed
-//! object. `maintenance` runs the steps in which the replica asks for such work. `version2` has the
-//! different rules of cluster version 2.
+//! Both modules run the user's code through `timer_calls`. `cascades` removes the children of a
+//! removed object. `maintenance` runs the steps in which the replica asks for any of this work.
+//! `version2` has the rules that differ in cluster version 2.
 
 pub(crate) mod cascades;
 pub(crate) mod maintenance;

@@ -1,8 +1,13 @@
 //! Removes the children of removed objects.
 //!
-//! That happens after the work of a step, when nothing can be undone any more. A step removes a limited
-//! number, so other calls don't wait long. The header of the parent's class keeps each unfinished cascade,
-//! and the steps that fire timers continue it. Children go depth first, so few cascades are open at a time.
+//! An index can declare that its objects (the *children*) refer to a *parent* object, and are
+//! removed with that parent. The removal of the children of one parent is a *cascade*.
+//!
+//! Cascades run after a step has done its own work, when nothing can be undone any more. One step
+//! removes only a limited number of children, so that other calls don't wait long. An unfinished
+//! cascade is stored in the header of the parent's class, and the steps that fire timers continue
+//! it. The descendants of a child are removed before the next child, so few cascades are unfinished
+//! at a time.
 
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -17,13 +22,15 @@ use crate::runner::duties::Kind;
 use crate::runner::steps::{self, Seed};
 use crate::runner::unit::{Access, Unit};
 
-/// A step removes at most so many children, with their own children.
+/// One step removes at most this many objects in cascades, counting children and further
+/// descendants.
 const REMOVED_MAX: usize = 250;
 
-/// A child with a hook counts as so many.
+/// A child whose class has the hook `__concoord_removing__` counts as this many objects towards
+/// [`REMOVED_MAX`].
 const HOOK_WEIGHT: usize = 10;
 
-/// The work of one step.
+/// Runs cascades during one step, and counts how many more objects that step may remove.
 pub(crate) struct Cascades<'a, 'py> {
     py: Python<'py>,
     runner: &'a Runner,
@@ -35,7 +42,7 @@ impl<'a, 'py> Cascades<'a, 'py> {
         Self { py, runner, left: REMOVED_MAX }
     }
 
-    /// Begins with the objects that were just removed.
+    /// Starts to remove the children of the objects that the running step has just removed.
     pub(crate) fn begin_new(&mut self) -> PyResult<()> {
         for parent in self.runner.new_cascades().take_parents() {
             self.remove_children(&parent)?;
@@ -43,7 +50,7 @@ impl<'a, 'py> Cascades<'a, 'py> {
         Ok(())
     }
 
-    /// Continues those that earlier steps have left.
+    /// Continues the cascades that earlier steps have left unfinished.
     pub(crate) fn resume(&mut self) -> PyResult<()> {
         let objects = self.runner.objects();
         while self.left > 0
@@ -54,12 +61,13 @@ impl<'a, 'py> Cascades<'a, 'py> {
         Ok(())
     }
 
-    /// Ends the cascade of a parent, or uses up the share of this step.
+    /// Removes the children of `parent`, until none is left or the step has reached
+    /// [`REMOVED_MAX`].
     fn remove_children(&mut self, parent: &Key) -> PyResult<()> {
         let objects = self.runner.objects();
         let headers = objects.headers();
         let Some(cascade) = headers.cascade(parent) else { return Ok(()) };
-        // An undo may have brought the parent back.
+        // The removal of the parent may have been undone. Its children must then stay.
         if objects.exists(parent) {
             headers.end_cascade(parent);
             return Ok(());
@@ -67,7 +75,8 @@ impl<'a, 'py> Cascades<'a, 'py> {
         let own_name = Cascade::root_for(parent);
         let root = cascade.root.as_ref().unwrap_or(&own_name);
         let is_root = cascade.root.is_none();
-        // Its name stays taken until the cascades of its descendants have ended, too.
+        // The root is the object whose removal has started the cascades. Its name can't be reused
+        // until all its descendants are gone, so finish the cascades of the descendants first.
         while is_root
             && cascade.has_begun
             && self.left > 0
@@ -93,7 +102,8 @@ impl<'a, 'py> Cascades<'a, 'py> {
             headers.change_cascade(parent, |it| it.has_begun = true);
             objects.fetch(&Vec::from_iter(children.iter().map(|child| child.key.clone())));
             for child in children {
-                // The hook of another child may have moved or removed this one.
+                // The hook of an earlier child may have removed this child, or given it another
+                // parent.
                 if self.left > 0 && child.is_listed(objects) {
                     self.remove(&child.key, cascade.is_erasure)?;
                     headers.change_cascade(&child.key, |it| it.root = Some(root.clone()));
@@ -108,7 +118,8 @@ impl<'a, 'py> Cascades<'a, 'py> {
         timer_calls::load_for_removal(py, runner, child);
         let has_hook = child.class.has(py, REMOVING_HOOK);
         if runner.objects().find(py, child).is_unloadable() {
-            // Its removal searches the whole table.
+            // Removing an object that can't be loaded searches the whole table of its class. That
+            // is slow, so this step removes no further child.
             self.left = 0;
         }
         self.left = self.left.saturating_sub(if has_hook { HOOK_WEIGHT } else { 1 });
@@ -122,7 +133,8 @@ impl<'a, 'py> Cascades<'a, 'py> {
         Ok(())
     }
 
-    /// Whatever the hook raises is only reported.
+    /// Calls `__concoord_removing__` of a child. An exception of the hook is reported, and does not
+    /// prevent the removal.
     fn call_hook(&self, child: &Key) -> PyResult<()> {
         let Self { py, runner, .. } = *self;
         steps::reseed(py, runner, &Seed::Removal(child))?;

@@ -1,4 +1,5 @@
-//! Runs the steps that no client has asked for.
+//! Runs the steps that are not calls of clients, such as firing timers, ending a session, or
+//! cancelling a parked call.
 
 use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::message::HostedStep;
@@ -83,7 +84,8 @@ impl Maintenance<'_, '_> {
         Ok(())
     }
 
-    /// Ends the calls that are parked at the objects of a class that is removed.
+    /// Ends all calls that are parked at objects of `class` with `ObjectRemovedError`, because the
+    /// class is being removed.
     fn end_parked_calls(
         &self,
         codec: &dyn Codec,
@@ -94,7 +96,8 @@ impl Maintenance<'_, '_> {
         let indexes = runner.objects().wait_indexes();
         for key in indexes.session_keys(py, class, SESSION, b"", usize::MAX)? {
             let Split { numbers: [session, sequence], name } = keys::split(&key);
-            // This key stands for what the session owns.
+            // A key with the sequence number 0 is not a parked call. It only says that the session
+            // owns a lock or has a `call_when_lost` in the object.
             if sequence == 0 {
                 continue;
             }

@@ -1,12 +1,14 @@
-//! Ends the parked calls and locks of a session that has ended, and calls the hooks: the *sweep*.
+//! Cleans up after a session has ended: ends its parked calls, releases its locks, and calls the
+//! hooks of the objects. This cleanup is called the *sweep*.
 //!
-//! It may concern any number of objects, so a step does only part of it. Before a call changes an
-//! object, the sweep of that object is done. A read-only call may still see the earlier state. The headers
-//! of the classes have what remains to be done.
+//! A sweep may concern any number of objects, so one step does only a part of it. The header of
+//! each class records the work that remains. Before a call changes an object, the sweep of that one
+//! object is completed. A read-only call may still see the state from before the sweep.
 //!
-//! An index names the objects at which a session waits, owns a lock, or has a `call_when_lost`, so
-//! only these are loaded. `__concoord_lost__` needs a walk over all objects of its class; sessions
-//! that end during one walk share the next one. Locks are released before hooks are called.
+//! An index lists the objects in which a session waits, owns a lock, or has a `call_when_lost`, so
+//! the sweep loads only the listed objects. The hook `__concoord_lost__` is different: it must be
+//! called on every object of its class, in a *walk* over all of them. If several sessions end
+//! during one walk, the next walk serves all of them. Locks are released before hooks are called.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use crate::objects::sweep::{Sweep, Walk};
 use crate::runner::Runner;
 use crate::runner::steps::{self, Seed};
 
-/// One step tells at most this many objects of a class that a session has ended.
+/// One step cleans up after an ended session in at most this many objects of a class.
 const SWEPT_MAX: usize = 500;
 
 #[derive(Clone)]
@@ -33,15 +35,17 @@ pub(crate) struct SessionEnds {
     runner: Arc<Runner>,
 }
 
-/// What the end of a session does with the work that is left for earlier sessions.
+/// Says whether the step that ends a session also continues the unfinished cleanup for sessions
+/// that ended earlier.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum EarlierWork {
     Continue,
-    /// It is left to [`SessionEnds::resume`], and so is all work that would include it.
+    /// The earlier cleanup is left to [`SessionEnds::resume`]. So is any cleanup for the new
+    /// session that would run a part of the earlier cleanup.
     Leave,
 }
 
-/// An object that the index of sessions names.
+/// An object in which a session waits or owns something, with the index keys that say so.
 struct Concerned {
     key: Key,
     in_index: Vec<Bytes>,
@@ -52,7 +56,8 @@ impl SessionEnds {
         Self { runner }
     }
 
-    /// Begins the sweep for a session.
+    /// Begins the cleanup for a session that has just ended. Later steps do what does not fit into
+    /// this step.
     pub(super) fn end(&self, py: Python<'_>, session: u64, earlier: EarlierWork) -> PyResult<()> {
         for class in &self.runner.objects().classes().as_loaded {
             let must_wait = earlier == EarlierWork::Leave && self.has_ending(class);
@@ -73,7 +78,8 @@ impl SessionEnds {
         Ok(())
     }
 
-    /// Takes the place of [`SessionEnds::end`], at which workers have crashed.
+    /// Only records that a session needs its cleanup, and leaves the work to later steps. This
+    /// replaces [`SessionEnds::end`] if that step has crashed workers and is skipped.
     pub(super) fn end_later(&self, session: u64) {
         for class in &self.runner.objects().classes().as_loaded {
             self.sweep(class, |sweep| sweep.add_ending(session));
@@ -81,7 +87,8 @@ impl SessionEnds {
         self.add_pending(session);
     }
 
-    /// Returns the class in which the sweep continues. Locks come before hooks.
+    /// Returns the next class that has cleanup left for ended sessions. Classes with locks to
+    /// release come before classes that only have hooks to call.
     pub(super) fn next_class(&self) -> Option<&Arc<Class>> {
         let all = self.runner.objects().classes().by_name.iter();
         let ending = all.filter(|class| self.has_ending(class));
@@ -89,7 +96,7 @@ impl SessionEnds {
         ending.chain(pending).find(|class| self.may_load(class))
     }
 
-    /// Does the next part of the sweep in that class.
+    /// Does the next part of the cleanup for ended sessions in `class`.
     pub(super) fn resume(&self, py: Python<'_>, class: &Arc<Class>) -> PyResult<()> {
         let Some(session) = self.sweep(class, |sweep| sweep.ending().first().copied()) else {
             return self.walk(py, class);
@@ -100,7 +107,8 @@ impl SessionEnds {
         Ok(())
     }
 
-    /// Cancels a parked call. Returns false if it no longer waits.
+    /// Finds the object at which a call is parked, and cancels the call. Returns false if the call
+    /// is no longer parked.
     pub(super) fn cancel(&self, py: Python<'_>, id: CallId) -> PyResult<bool> {
         let call = ParkedCall { session: id.session.0, sequence: id.sequence };
         for class in &self.runner.objects().classes().as_loaded {
@@ -118,10 +126,11 @@ impl SessionEnds {
         Ok(false)
     }
 
-    /// Does the sweep of one object. Nothing may run on an object that still has calls or locks of an
-    /// ended session.
+    /// Ends the parked calls and releases the locks that ended sessions still have in one object.
+    /// This must happen before any method or timer changes the object.
     pub(crate) fn release_ended(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
-        // What the object has missed waits until it can be loaded.
+        // The object has failed to load before, and still does. Its cleanup waits until it can be
+        // loaded.
         if self.runner.objects().is_set_aside(key) && self.runner.change(py, key)?.is_unloadable() {
             return Ok(());
         }
@@ -132,7 +141,8 @@ impl SessionEnds {
         Ok(())
     }
 
-    /// Whether [`SessionEnds::release_ended`] has anything to do.
+    /// Whether an ended session still has a parked call, a lock or a `call_when_lost` in this
+    /// object.
     pub(super) fn has_ended_at(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
         for session in self.ending(&key.class) {
             if self.concerns(py, key, session)? {
@@ -142,7 +152,8 @@ impl SessionEnds {
         Ok(false)
     }
 
-    /// Calls `__concoord_lost__` of an object for the sessions that it has not seen end.
+    /// Calls `__concoord_lost__` of an object once for each ended session that the object has not
+    /// been told about yet.
     pub(crate) fn call_lost_hook(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         let runner = &self.runner;
         if self.sweep(&key.class, |sweep| sweep.pending_count()) == 0 {
@@ -168,13 +179,15 @@ impl SessionEnds {
     }
 
     fn add_pending(&self, session: u64) {
-        // A replaced hook still finishes what was pending at an upgrade.
+        // If an upgrade has replaced the hook of a class, the class gets no further sessions. It
+        // only finishes the hook calls that were pending at the upgrade.
         for class in self.hooked().filter(|class| class.lost_hook_replacement.is_none()) {
             self.sweep(class, |sweep| sweep.add_pending(session));
         }
     }
 
-    /// Returns false if the call is not parked at that object.
+    /// Cancels a parked call in one object, and calls the object's `__concoord_cancelled__`.
+    /// Returns false if the call is not parked there.
     fn cancel_at(&self, py: Python<'_>, key: &Key, call: ParkedCall) -> PyResult<bool> {
         let runner = &self.runner;
         let ParkedCall { session, sequence } = call;
@@ -197,7 +210,8 @@ impl SessionEnds {
         Ok(true)
     }
 
-    /// Returns the objects of the first keys in the index that begin with these numbers.
+    /// Looks up objects in the index of sessions. `numbers` is a session, or a session and the
+    /// sequence number of a call. Reads at most [`SWEPT_MAX`] index keys.
     fn concerned(
         &self,
         py: Python<'_>,
@@ -218,13 +232,15 @@ impl SessionEnds {
             .collect())
     }
 
-    /// Ends a session in its next objects of a class. Returns whether none is left.
+    /// Cleans up after `session` in the next batch of objects of `class`. Returns true if no such
+    /// object is left.
     fn end_in_class(&self, py: Python<'_>, class: &Arc<Class>, session: u64) -> PyResult<bool> {
         let concerned = self.concerned(py, class, &[session])?;
         let objects: Vec<_> = concerned.iter().map(|object| object.key.clone()).collect();
         self.runner.objects().fetch(&objects);
-        // A session that has just ended comes after those in `ending`. One in `ending` must not run
-        // the work of later ones, which may crash workers.
+        // Sessions are cleaned up in the order in which they ended. A session that is not in the
+        // queue `ending` has just ended, so the queued sessions go first. A queued session must not
+        // run the cleanup of later sessions, because that may crash workers.
         let is_latest = self.sweep(class, |sweep| !sweep.ending().contains(&session));
         for Concerned { key, in_index } in &concerned {
             if !self.may_load(class) {
@@ -245,7 +261,8 @@ impl SessionEnds {
         Ok(found < SWEPT_MAX)
     }
 
-    /// Cancels the calls whose clients gave up while the object was set aside.
+    /// Cancels the parked calls whose clients gave up at a time when the object could not be
+    /// loaded.
     fn cancel_missed(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         for call in self.sweep(&key.class, |sweep| sweep.set_aside().take_cancelled(&key.name)) {
             self.cancel_at(py, key, call)?;
@@ -264,13 +281,14 @@ impl SessionEnds {
         })?;
         if self.sweep(&key.class, |sweep| sweep.muted()) != Some(session) {
             for call in waits.lost_calls(py, session)? {
-                // An earlier call may have cancelled this one.
+                // An earlier call in this loop may have cancelled this `call_when_lost`.
                 if waits.stop_timer(py, call.number)? {
                     timer_calls::fire(&self.runner, key, call, Some(session))?;
                 }
             }
         }
-        // A call that sets itself again must not keep the session from ending.
+        // One of these calls may have used `call_when_lost` again for the same session. Drop such
+        // new calls, or the cleanup would never end.
         for call in waits.lost_calls(py, session)? {
             waits.stop_timer(py, call.number)?;
         }
@@ -281,7 +299,8 @@ impl SessionEnds {
         self.runner.objects().find(py, key).ask(py, |waits| waits.concerns(py, session))
     }
 
-    /// Calls `__concoord_lost__` of the next objects of a class.
+    /// Calls `__concoord_lost__` on the next batch of objects of a class, and records where the
+    /// following batch begins.
     fn walk(&self, py: Python<'_>, class: &Arc<Class>) -> PyResult<()> {
         let walk = self.sweep(class, |sweep| sweep.walk());
         let names = self.runner.objects().names(class, "", &walk.next_key, SWEPT_MAX);
@@ -298,7 +317,8 @@ impl SessionEnds {
             let set_aside_before = count_set_aside();
             self.release_ended(py, key)?;
             self.call_lost_hook(py, key)?;
-            // An inner call has taken an object back, so the walk begins again.
+            // An inner call of the hook has loaded an object that had failed to load before. That
+            // object has missed hook calls, so the walk over the class starts again.
             if count_set_aside() < set_aside_before {
                 return Ok(());
             }

@@ -1,7 +1,9 @@
-//! Runs the units for which no client waits: timers, and the hooks for sessions.
+//! Calls the methods for which no client waits: timers, and the hooks for ended sessions and
+//! cancelled calls.
 //!
-//! From version 3 on, one that raises or is skipped stays with its object as a *failed timer*. One is
-//! postponed if its method is blocked, or if it calls a blocked one and is wholly undone.
+//! From cluster version 3 on, a call that raises or is skipped is kept in its object as a *failed
+//! timer*, which an operator can retry or delete. A call is postponed if its method is blocked. It
+//! is also postponed if its method has called a blocked method, and all its changes were undone.
 
 use std::sync::Arc;
 
@@ -25,17 +27,19 @@ use crate::runner::duties::Kind;
 use crate::runner::steps::{self, Seed};
 use crate::runner::unit::{Access, Cause, Done, Unit};
 
-/// A timer of a blocked method is tried again after this time.
+/// If the method of a timer is blocked, the timer is tried again after this many milliseconds.
 const POSTPONED_MS: u64 = 30_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loaded {
     Ready,
-    /// Loading it has failed, or has hung or crashed workers.
+    /// The object has failed to load, or loading it has hung or crashed workers. Timers and hooks
+    /// leave it out for now.
     SetAside,
 }
 
-/// Loads an object for a timer or a hook. If it is set aside, it loses the keys that are `due`.
+/// Loads an object for a timer or a hook. If that fails, the object is *set aside*: the index keys
+/// in `due` are deleted, so that the object does not hold up the timers and hooks of other objects.
 pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) -> PyResult<Loaded> {
     let objects = runner.objects();
     if runner.rules().contains_failures && !objects.is_set_aside(key) {
@@ -60,14 +64,16 @@ pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) ->
     Ok(Loaded::SetAside)
 }
 
-/// Loads an object that is about to be removed. If the log skips that, the removal does without it.
+/// Loads an object that is about to be removed. If the cluster has agreed to skip this loading,
+/// because it hangs or crashes workers, the object is removed without being loaded.
 pub(crate) fn load_for_removal(py: Python<'_>, runner: &Runner, key: &Key) {
     if runner.rules().contains_load_failures && load_as_unit(py, runner, key).is_none() {
         runner.objects().give_up_loading(py, key);
     }
 }
 
-/// Returns `None` if the log skips the unit.
+/// Loads an object under a time limit of its own. Returns `None` if the cluster has agreed to skip
+/// this loading.
 fn load_as_unit(py: Python<'_>, runner: &Runner, key: &Key) -> Option<Arc<Object>> {
     let access = Access::Only(Mode::Isolated);
     let unit = Unit { method: LOAD, ..Unit::new(py, Kind::Loading, key, access) };
@@ -75,7 +81,8 @@ fn load_as_unit(py: Python<'_>, runner: &Runner, key: &Key) -> Option<Arc<Object
     found.ok().map(|Done(object)| object)
 }
 
-/// Makes the call of a timer, or with a session that of `call_when_lost`.
+/// Calls the method of a timer. If `session` is given, `timer` is a call that `call_when_lost` has
+/// set for that session.
 pub(super) fn fire(
     runner: &Runner,
     key: &Key,
@@ -86,7 +93,8 @@ pub(super) fn fire(
     call(runner, key, timer, session)
 }
 
-/// Calls a hook like a timer. It gets a number only if its object keeps it.
+/// Calls a hook in the same way as a timer. The call gets a timer number only if it fails or is
+/// postponed, and so must be stored in its object.
 pub(crate) fn call_hook(
     runner: &Runner,
     key: &Key,
@@ -113,13 +121,14 @@ struct TimerCall<'a, 'py> {
     object: Arc<Object>,
     timer: Timer<'py>,
     session: Option<u64>,
-    /// Whether the method could change the arguments that a retry needs.
+    /// Whether any argument is mutable. The method could then change it, but a retry needs the
+    /// original value.
     has_mutable_arguments: bool,
 }
 
-/// A call that its object should keep as a failed timer.
+/// A call of a timer or hook that has raised. Its object should store it as a failed timer.
 struct Failed<'py> {
-    /// `None` if its arguments could not be restored.
+    /// The call to store; `None` if its original arguments could not be restored.
     timer: Option<Timer<'py>>,
     error: String,
 }
@@ -173,7 +182,8 @@ impl<'py> TimerCall<'_, 'py> {
         methods::wake_calls(py, runner, method_ends::run(py, runner, frame, atomicity, call))
     }
 
-    /// A running timer is no longer in its object's waits, so the before image would miss its arguments.
+    /// Makes an undo of the method also restore the timer's arguments. A running timer is no longer
+    /// stored in its object, so the savepoint's copy of the object would not include them.
     fn let_undo_restore_arguments(&self) -> PyResult<()> {
         if self.has_mutable_arguments {
             let Timer { args, kwargs, .. } = &self.timer;
@@ -185,7 +195,8 @@ impl<'py> TimerCall<'_, 'py> {
         Ok(())
     }
 
-    /// Returns the timer with the arguments that an undo has left; `None` if these can't be pickled.
+    /// Returns the timer for a retry, with its arguments as they are after any undo. Returns `None`
+    /// if the arguments can't be pickled, so that no undo could restore them.
     fn restored_timer(&self) -> PyResult<Option<Timer<'py>>> {
         if !self.has_mutable_arguments {
             return Ok(Some(self.timer.clone()));
@@ -195,7 +206,9 @@ impl<'py> TimerCall<'_, 'py> {
         Ok(Some(Timer { args, kwargs, ..self.timer.clone() }))
     }
 
-    /// Postpones the call, or logs its failure.
+    /// Handles an exception of the method: postpones the call if a blocked method was the cause,
+    /// and otherwise logs the failure. Returns the call if its object should keep it as a failed
+    /// timer.
     fn handle_exception(&self, error: &PyErr) -> PyResult<Option<Failed<'py>>> {
         let Self { py, runner, .. } = *self;
         let restored = self.restored_timer()?;
@@ -203,7 +216,7 @@ impl<'py> TimerCall<'_, 'py> {
             && let Some(timer) = &restored
             && self.is_wholly_atomic()?
         {
-            // All of it was undone, so it can run again.
+            // The method was undone completely, so it is safe to run it again later.
             self.postpone(timer.clone())?;
             return Ok(None);
         }
@@ -232,8 +245,9 @@ impl<'py> TimerCall<'_, 'py> {
         self.keep(Timer { due: self.runner.context().time_ms(), ..timer }, Some(error))
     }
 
-    /// Whether a checkpoint could save the arguments. That runs their code, which may crash even if the
-    /// timer was skipped. So it is a unit, too.
+    /// Whether a checkpoint could pickle the arguments of a failed timer. Pickling may run code of
+    /// the user, which can crash the worker even if the timer itself was skipped. So this check is
+    /// a unit of its own, which the cluster can skip too.
     fn can_be_saved(&self, instance: &Any<'py>, timer: &Timer<'py>) -> bool {
         let py = self.py;
         let Key { class, name } = &self.object.key;
@@ -247,7 +261,9 @@ impl<'py> TimerCall<'_, 'py> {
         checked.is_ok()
     }
 
-    /// Mutable arguments take a place even without a check, so later units always have the same places.
+    /// Reserves the place (the position within the step) that the check of mutable arguments would
+    /// have taken. Later units of the step then have the same places, whether or not the timer has
+    /// failed.
     fn omit_argument_check(&self) {
         if self.has_mutable_arguments {
             self.runner.activity().omit_place();
@@ -263,7 +279,8 @@ impl<'py> TimerCall<'_, 'py> {
         self.keep(Timer { due: self.runner.context().clock_ms() + POSTPONED_MS, ..timer }, None)
     }
 
-    /// Gives the call back to its object: as a failed timer if it has an error, or else as a pending one.
+    /// Stores the call in its object again: as a failed timer if `error` is given, and otherwise as
+    /// a pending timer.
     fn keep(&self, mut timer: Timer<'py>, error: Option<String>) -> PyResult<()> {
         let Self { py, runner, ref object, .. } = *self;
         let objects = runner.objects();

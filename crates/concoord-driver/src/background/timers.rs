@@ -1,14 +1,17 @@
 //! Fires the timers that are due at the beginning of a log entry.
 //!
-//! Any number may be due at once, so an entry fires only some. The leader fires the others in turns,
-//! and until then entries fire none. Before a call changes an object, the
-//! rest of its own are fired. A read-only call may still see the earlier state.
+//! Any number of timers may be due at once, so an entry fires only a few. The leader then proposes
+//! further entries, called *turns*, that fire the rest. Until the rest has fired, ordinary entries
+//! fire no timers at their beginning. But before a call changes an object, all overdue timers of
+//! that object fire. A read-only call may still see the state from before these timers.
 //!
-//! A timer of `call_later` follows log time, and one of `call_at` wall clock time. Each entry has both.
-//! The leader waits only for log time, so it is told to look at the wall clock now and then.
+//! A timer of `call_later` follows log time, and a timer of `call_at` follows wall clock time. Each
+//! entry contains both times. The leader can only wait for a log time. So for a timer of `call_at`,
+//! the worker asks for an entry now and then, and checks the wall clock time in it.
 //!
-//! The most overdue timer fires first, and those of one object and time fire in the order of their
-//! creation. A timer that is set during an entry fires with a later one, even after 0 seconds.
+//! The most overdue timer fires first. Timers of one object that are due at the same time fire in
+//! the order of their creation. A timer never fires in the entry that has set it, even if its delay
+//! is 0.
 
 use std::sync::Arc;
 
@@ -27,14 +30,17 @@ use crate::runner::Runner;
 /// At most this many timers fire at the beginning of an entry.
 const TIMERS_MAX: u32 = 8;
 
-/// The limits of a wait for the wall clock. That may stand still, or jump after an outage.
+/// While a timer of `call_at` is pending, the worker asks for an entry at intervals between these
+/// two limits. It can't just wait once, because the wall clock may stand still, or jump after an
+/// outage.
 const CHECK_MS_MIN: i64 = 10;
 const CHECK_MS_MAX: i64 = 10_000;
 
 pub(crate) struct Timers {
     runner: Arc<Runner>,
     session_ends: SessionEnds,
-    /// Whether the running entry has left due timers. The header tells the next entry, from version 3 on.
+    /// Whether some due timers were left unfired at the beginning of the running entry. From
+    /// cluster version 3 on, the next entry learns this from a stored header.
     has_left_timers: Exclusive<bool>,
 }
 
@@ -43,13 +49,16 @@ impl Timers {
         Self { runner, session_ends, has_left_timers: Exclusive::default() }
     }
 
-    /// Fires the timers of an entry. If its first step `is_skipped`, loading their objects may be the cause.
+    /// Fires the first due timers at the beginning of an entry. Fires none if earlier entries have
+    /// left overdue timers. Also fires none if the entry's first step `is_skipped`, because loading
+    /// the timers' objects may be what has crashed the workers.
     pub(crate) fn begin_entry(&self, py: Python<'_>, is_skipped: bool) -> PyResult<()> {
         let must_wait = is_skipped || self.runner.objects().headers().has_overdue();
         self.take_turn(py, if must_wait { 0 } else { TIMERS_MAX })
     }
 
-    /// Fires at most `count` timers.
+    /// Fires at most `count` due timers, the most overdue first. Records whether due timers are
+    /// left.
     pub(super) fn take_turn(&self, py: Python<'_>, count: u32) -> PyResult<()> {
         let mut first = self.most_overdue(py)?;
         for _ in 0..count {
@@ -70,10 +79,12 @@ impl Timers {
         self.has_left_timers.with(|own| *own = has_left_timers);
     }
 
-    /// Releases the ended sessions of an object, and fires its timers that the entry has left.
+    /// Prepares an object for a change: releases what ended sessions hold in it, and fires its due
+    /// timers that were left unfired at the beginning of the entry.
     pub(crate) fn fire_overdue(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         let objects = self.runner.objects();
-        // The entry has not looked at the timers of an object that it must not load.
+        // The beginning of the entry ignores the timers of objects whose loading is blocked or has
+        // failed. So such an object may have overdue timers in any case.
         let is_left_out = objects.headers().is_blocked(key, LOAD) || objects.is_set_aside(key);
         let may_have_overdue = is_left_out || self.has_left_timers();
         self.session_ends.release_ended(py, key)?;
@@ -83,19 +94,20 @@ impl Timers {
         Ok(())
     }
 
-    /// Fires all due timers of an object. If it has none, the object is only read.
+    /// Fires all due timers of an object. If no timer is due, the object does not count as changed.
     pub(crate) fn fire_all_due(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         while self.due_timer(py, key)?.is_some() && self.fire_first(py, key)? {}
         Ok(())
     }
 
-    /// Fires the first timer of an object, if that is due. Returns whether it was.
+    /// Fires the earliest timer of an object, if that timer is due. Returns whether a timer has
+    /// fired.
     pub(super) fn fire_first(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
         self.session_ends.release_ended(py, key)?;
         let object = self.runner.change(py, key)?;
         let Some(timer) = self.due_timer(py, key)? else { return Ok(false) };
-        // A timer never fires with the entry that has set it. Otherwise a method that calls itself
-        // after 0 seconds would never end.
+        // A timer never fires in the entry that has set it. Otherwise a method that schedules
+        // itself with a delay of 0 would keep that entry from ever ending.
         if timer.number > object.last_old_timer() {
             return Ok(false);
         }
@@ -104,11 +116,13 @@ impl Timers {
         Ok(true)
     }
 
-    /// Returns the log time at which the worker needs the next entry.
+    /// Returns the log time at which the leader should propose the next entry, so that timers fire
+    /// or the cleanup for ended sessions continues.
     pub(crate) fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
         let now = self.runner.context().clock_ms();
         let must_sweep = self.session_ends.next_class().is_some();
-        // The leader proposes one entry for each time that it is told.
+        // Work is left, so ask for an entry at once. The leader proposes only one entry for each
+        // time that the worker reports, so the time must be later than the present one.
         if must_sweep || (self.has_left_timers() && self.most_overdue(py)?.is_some()) {
             return Ok(Some(now + 1));
         }
@@ -122,7 +136,7 @@ impl Timers {
         Ok(times.min())
     }
 
-    /// Returns the timer that must fire next, if that is due.
+    /// Returns the most overdue timer of all objects; `None` if no timer is due.
     pub(super) fn most_overdue(&self, py: Python<'_>) -> PyResult<Option<FirstTimer>> {
         let mut due = self.firsts(py)?;
         due.retain(|timer| self.remaining_ms(timer.due) <= 0);
@@ -133,7 +147,7 @@ impl Timers {
         }))
     }
 
-    /// Returns the timer of an object that must fire next, if that is due.
+    /// Returns the most overdue timer of one object; `None` if none of its timers is due.
     pub(super) fn due_timer<'py>(
         &self,
         py: Python<'py>,
@@ -157,7 +171,8 @@ impl Timers {
         due.wrapping_sub(now).cast_signed()
     }
 
-    /// Returns the first timer of each class and clock, unless its object must not be loaded.
+    /// Returns the earliest timer for each class and each of the two clocks. Leaves out a timer if
+    /// the loading of its object is blocked.
     fn firsts(&self, py: Python<'_>) -> PyResult<Vec<FirstTimer>> {
         let objects = self.runner.objects();
         let mut firsts = Vec::new();

@@ -1,11 +1,14 @@
-//! How cluster version 2 fires timers, and finds out whether a timer or the sweep crashes workers.
+//! How cluster version 2 fires timers, and how it finds out whether workers crash in a timer or in
+//! the *sweep* (the cleanup for ended sessions).
 //!
-//! That version skips only whole steps. But timers fire before the first step of an entry, so each
-//! skip of such a step counts as a *failure* of the first timer that is due. A skipped `Wake` also
-//! counts as a failure of the sweep. After a failure of a timer, the next entry fires timers and does
-//! not sweep, so only one of the two collects further failures. Three in a row drop the work.
+//! Version 2 can only skip whole steps, not single timers. Timers fire before the first step of an
+//! entry. So if that step is skipped, this counts as a *failure* of the first timer that is due. A
+//! skipped `Wake` step also counts as a failure of the sweep. After a timer has failed, the next
+//! entry fires timers but does not sweep, so that only the real cause collects further failures.
+//! After three failures in a row, the timer or that part of the sweep is dropped.
 //!
-//! `LocalObjects` fires its timers in this way, too, since no leader gives them turns.
+//! `LocalObjects` also fires its timers in this way, because it has no leader that would propose
+//! further entries for the remaining timers.
 
 use std::sync::Arc;
 
@@ -21,12 +24,14 @@ use crate::python::cells::Exclusive;
 use crate::python::host::Timer;
 use crate::runner::Runner;
 
-/// At most this many timers fire at the beginning of an entry. The others wait for the next one.
+/// At most this many timers fire at the beginning of an entry. Further due timers wait for the next
+/// entry.
 const TIMERS_MAX: u32 = 500;
 
 pub(crate) struct Version2 {
     runner: Arc<Runner>,
-    /// Whether a timer of the running entry has failed before, so that the sweep must not run beside it.
+    /// Whether the running entry retries a timer that is suspected of crashing workers. The cleanup
+    /// for ended sessions must then wait, so that another crash has only one possible cause.
     defers_sweep: Exclusive<bool>,
 }
 
@@ -35,13 +40,15 @@ impl Version2 {
         Self { runner, defers_sweep: Exclusive::default() }
     }
 
-    /// Begins an entry of a later version, which counts no failures.
+    /// Clears the counts of failures. Each entry of cluster version 3 or later calls this, since
+    /// those versions don't use the counts.
     pub(crate) fn reset(&self) {
         self.failures(|counts| *counts = FailureCounts::default());
         self.defers_sweep.with(|defers| *defers = false);
     }
 
-    /// Fires the timers of an entry. If its first step `is_skipped`, counts a failure instead.
+    /// Fires the due timers at the beginning of an entry. If the entry's first step `is_skipped`,
+    /// fires none, and counts a failure of the first due timer.
     pub(crate) fn begin_entry(
         &self,
         py: Python<'_>,
@@ -56,7 +63,8 @@ impl Version2 {
             && counts != FailureCounts::default()
             && session_ends.has_ended_at(py, &timer.key)?
         {
-            // The sweep of its object would run first, so a crash could be charged to the wrong code.
+            // Firing this timer would first clean up after ended sessions in its object. A crash
+            // could then be blamed on the wrong code, so the timer waits.
             first = None;
             is_left = !is_skipped;
         }
@@ -87,7 +95,8 @@ impl Version2 {
         self.defers_sweep.with(|defers| *defers)
     }
 
-    /// After a failure of the sweep, the work for earlier sessions might crash the end of another one.
+    /// Decides whether the end of a session also continues the cleanup for earlier sessions. If
+    /// that cleanup has crashed workers, it is left out, because it could crash this step too.
     pub(super) fn earlier_work(&self) -> EarlierWork {
         if self.failures(|counts| counts.has_sweep_failed()) {
             EarlierWork::Leave
@@ -100,7 +109,8 @@ impl Version2 {
         self.failures(FailureCounts::reset_sweep);
     }
 
-    /// Takes the place of the next part of the sweep, at which workers have crashed.
+    /// Counts a skipped step as a failure of the cleanup for ended sessions. After [`FAILURES_MAX`]
+    /// failures in a row, drops the next part of that cleanup.
     pub(super) fn count_sweep_failure(
         &self,
         py: Python<'_>,
@@ -142,7 +152,8 @@ impl Version2 {
 
 enum Dropped {
     LostHooks,
-    /// The locks of that session are still released.
+    /// Only the calls that `call_when_lost` has set for a session are dropped. The session's locks
+    /// are still released.
     LostCalls,
     SessionEnd,
 }
