@@ -1,9 +1,13 @@
-//! Shows the replica which unit is running, and knows the units that the log skips.
+//! Shows the replica which unit is running, and knows which units the cluster has agreed to skip.
 //!
-//! The worker writes a *mark* into memory that it shares with the replica. The replica enforces the
-//! time limit from there, and knows the unit at which a worker has crashed. Each timer, hook and saved
-//! object takes the next *place* of its step or checkpoint. Places are the same on all replicas, so a
-//! verdict names a unit by its place.
+//! The worker writes a *mark*, which describes the running unit, into a page of memory that it
+//! shares with the replica. The replica reads the mark to enforce the time limit, and to learn in
+//! which unit a worker has crashed.
+//!
+//! The timers and hooks of a step are numbered in the order in which they run, and so are the
+//! objects that a checkpoint saves. That number is the *place* of the unit. Places are the same on
+//! all replicas. So a *verdict*, the log entry that makes all replicas skip a unit, names the unit
+//! by its place.
 
 mod run_times;
 
@@ -26,19 +30,21 @@ pub(crate) struct Activity(Exclusive<State>);
 
 #[derive(Default)]
 struct State {
-    /// `None` if no replica observes this driver.
+    /// The memory that is shared with the replica; `None` if no replica observes this driver.
     page: Option<SharedPage>,
     mark: Mark,
-    /// Whether the page shows the mark. It does not while the worker is idle.
+    /// Whether the shared page currently contains `mark`. The page is empty while the worker is
+    /// idle.
     is_marked: bool,
     encoded: Vec<u8>,
-    /// When the running unit began; `None` if it is not measured.
+    /// When the running unit began; `None` if its run time is not measured.
     start: Option<Instant>,
-    /// What runs between the units.
+    /// The kind of work that the mark shows while no unit is running: a step, or the saving for a
+    /// checkpoint.
     between: UnitKind,
-    /// How many places the running step or checkpoint has had.
+    /// How many timers, hooks or saved objects the running step or checkpoint has numbered so far.
     places: u32,
-    /// By the numbers of their steps and checkpoints.
+    /// The units that the cluster has agreed to skip, by the number of their step or checkpoint.
     skipped: BTreeMap<u64, Vec<SkippedUnit>>,
     times: RunTimes,
 }
@@ -51,7 +57,8 @@ impl Activity {
         });
     }
 
-    /// Notes the verdicts on a step or checkpoint that is yet to run.
+    /// Notes which units must be skipped in the step or checkpoint with this number, which has not
+    /// run yet.
     pub(crate) fn skip(&self, number: u64, units: Vec<SkippedUnit>) {
         self.0.with(|state| {
             state.skipped = state.skipped.split_off(&state.mark.number);
@@ -59,7 +66,8 @@ impl Activity {
         });
     }
 
-    /// Begins a step or a read, unless that has begun with its request.
+    /// Shows the replica that a step or a read is running. Does nothing if it is shown already: the
+    /// first step of a request is shown as soon as the request arrives.
     pub(crate) fn begin_step(&self, call: &HostedCall) {
         self.0.with(|state| {
             if state.mark.number == call.number {
@@ -79,12 +87,14 @@ impl Activity {
         self.0.with(|state| state.begin_request(number, None, UnitKind::Saving));
     }
 
-    /// Marks the call of a client as running, so that it also answers for loading its objects.
+    /// Shows the replica that a client's call is running, before its method begins. A crash while
+    /// its objects are loaded is then blamed on this call.
     pub(crate) fn mark_call(&self, call: &MethodCall) {
         self.0.with(|state| state.mark_call(call));
     }
 
-    /// Marks and measures the call of a client. It continues the time limit of its step or read.
+    /// Shows the replica that a client's call is running, and starts to measure its run time. The
+    /// time limit does not restart: the call shares the limit of its step or read.
     pub(crate) fn begin_call(&self, call: &MethodCall) {
         self.0.with(|state| {
             state.mark_call(call);
@@ -92,7 +102,8 @@ impl Activity {
         });
     }
 
-    /// Marks and measures a unit at the next place, with a new time limit.
+    /// Shows the replica that a timer, a hook or the saving of an object is running, and starts to
+    /// measure its run time. The unit gets the next place in its step, and a new time limit.
     pub(crate) fn begin_next(&self, kind: UnitKind, key: &Key, method: &str) {
         self.0.with(|state| {
             state.mark_next(kind, key, method);
@@ -100,17 +111,19 @@ impl Activity {
         });
     }
 
-    /// Marks a unit at the next place, with a new time limit. It does not count as a run of its method.
+    /// As [`Activity::begin_next`], but the unit's run time is not added to the statistics of its
+    /// method.
     pub(crate) fn begin_next_unmeasured(&self, kind: UnitKind, key: &Key, method: &str) {
         self.0.with(|state| state.mark_next(kind, key, method));
     }
 
-    /// Leaves the next place unused.
+    /// Skips one number in the numbering of the step's units, for a unit that does not need to run.
     pub(crate) fn omit_place(&self) {
         self.0.with(|state| state.places += 1);
     }
 
-    /// Ends the running unit. A call stays marked for the rest of its step.
+    /// Ends the running unit, and records its run time. After a client's call, the replica still
+    /// sees that call as running until the step ends.
     pub(crate) fn end_unit(&self) {
         self.0.with(|state| {
             if let Some(start) = state.start.take()
@@ -124,7 +137,7 @@ impl Activity {
         });
     }
 
-    /// Returns the verdict on the present place, if the log skips it.
+    /// Returns the cluster's decision to skip the running unit; `None` if the unit may run.
     pub(crate) fn verdict(&self) -> Option<SkippedUnit> {
         self.0.with(|state| {
             let of_step = state.skipped.get(&state.mark.number)?;
@@ -132,7 +145,7 @@ impl Activity {
         })
     }
 
-    /// Whether the log skips a timer or hook of the running step.
+    /// Whether the cluster has agreed to skip any timer or hook of the running step.
     pub(crate) fn has_skips(&self) -> bool {
         self.0.with(|state| {
             let of_step = state.skipped.get(&state.mark.number);
@@ -141,8 +154,9 @@ impl Activity {
         })
     }
 
-    /// Loads an object. Another worker may have that in its cache, so the time does not count towards the
-    /// limit of the running unit.
+    /// Runs `load`, which loads an object. The time for this does not count towards the limit of
+    /// the running unit, because other workers may have the object in their cache and need no time
+    /// at all.
     pub(crate) fn while_loading<T>(&self, load: impl FnOnce() -> T) -> T {
         let was_loading = self.0.with(|state| state.set_loading(true));
         let start = Instant::now();
@@ -156,7 +170,8 @@ impl Activity {
         loaded
     }
 
-    /// Shows that work on many objects advances.
+    /// Restarts the time limit. Long work on many objects calls this after each object, so that the
+    /// replica does not take it for a hang.
     pub(crate) fn restart_limit(&self) {
         self.0.with(State::restart_limit);
     }
@@ -175,7 +190,8 @@ impl Activity {
         });
     }
 
-    /// Notes how long it took to copy an object for its undo.
+    /// Notes how long a savepoint took to copy an object. The next report to the replica names the
+    /// object if that was slow.
     pub(crate) fn add_undo(&self, key: &Key, time: Duration) {
         self.0.with(|state| {
             if state.page.is_some() {
@@ -184,12 +200,13 @@ impl Activity {
         });
     }
 
-    /// Whether the replica lacks a report on some request.
+    /// Whether the worker has done work that it has not yet reported to the replica.
     pub(crate) fn has_report(&self) -> bool {
         self.0.with(|state| state.page.is_some() && state.times.has_report())
     }
 
-    /// Returns a report in the middle of a request, if that takes long.
+    /// Returns a report for the replica in the middle of a request, if the request has run for
+    /// longer than [`REPORT_INTERVAL`].
     pub(crate) fn take_interim_report(&self) -> Option<WorkerReport> {
         self.0.with(|state| {
             state.page.as_ref()?;
@@ -243,7 +260,7 @@ impl State {
         copy_cut(method, &mut unit.method);
     }
 
-    /// Returns whether the worker was loading before.
+    /// Shows the replica whether the worker is loading an object. Returns the previous value.
     fn set_loading(&mut self, is_loading: bool) -> bool {
         let was_loading = std::mem::replace(&mut self.mark.is_loading, is_loading);
         if self.is_marked {
@@ -266,7 +283,8 @@ impl State {
     }
 }
 
-/// Copies a name without allocating. A timer may have a name of any length.
+/// Copies at most `NAME_BYTES_MAX` bytes of a name into an existing buffer, to avoid an allocation.
+/// The limit is needed because the method name of a timer may have any length.
 fn copy_cut(name: &str, to: &mut String) {
     let (kept, _) = name.split_at(name.floor_char_boundary(NAME_BYTES_MAX));
     to.clear();

@@ -1,4 +1,4 @@
-//! The hosted classes with their methods, and the keys of their objects.
+//! The hosted classes with their methods and indexes, and [`Key`], which identifies an object.
 
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) const CANCELLED_HOOK: &str = "__concoord_cancelled__";
 pub(crate) const REMOVING_HOOK: &str = "__concoord_removing__";
 pub(crate) const HOLDERS_HOOK: &str = "__concoord_holders__";
 
-/// See `Method` in `_host/code/classes.py`.
+/// A method of a hosted class. `Method` in `_host/code/classes.py` describes the fields.
 #[derive(FromPyObject)]
 pub(crate) struct Method {
     pub(crate) name: String,
@@ -31,7 +31,8 @@ pub(crate) struct Method {
 }
 
 impl Method {
-    /// Whether a call can't change the object: the method only reads, or is refused.
+    /// Whether a call of this method can't change its object: the method is read-only, or all its
+    /// calls are refused.
     pub(crate) const fn changes_nothing(&self) -> bool {
         self.is_read_only || self.refusal.is_some()
     }
@@ -46,11 +47,13 @@ pub(crate) struct Index {
     pub(crate) python: KeyReader,
 }
 
-/// Says that the first attribute of an index names a *parent* of its object.
+/// Declares that the first attribute of an index holds the name of another object, the *parent*.
+/// The indexed object is then a *child* of that parent.
 #[derive(FromPyObject)]
 pub(crate) struct Reference {
     pub(crate) parent_class: String,
-    /// Whether children go with their parent. Otherwise they prevent its removal.
+    /// If true, removing a parent also removes its children. If false, a parent can't be removed
+    /// while it has children.
     pub(crate) cascades: bool,
 }
 
@@ -66,16 +69,17 @@ impl Index {
     }
 }
 
-/// A [`HostedClass`], with the attributes that the driver needs.
+/// A hosted class: the Python object [`HostedClass`], and copies of its attributes that the driver
+/// needs.
 pub(crate) struct Class {
-    /// Its position among the classes.
+    /// The position of this class in [`Classes::as_loaded`].
     pub(crate) number: usize,
     pub(crate) name: String,
     pub(crate) cls: Py<PyAny>,
     methods: HashMap<String, Arc<Method>>,
     pub(crate) indexes: Vec<Index>,
     pub(crate) is_explicit: bool,
-    /// The highest number of its migrations, or 0.
+    /// The highest number among the numbered migrations of this class; 0 if it has none.
     pub(crate) last_migration: u64,
     pub(crate) has_lost_hook: bool,
     pub(crate) lost_hook_replacement: Option<String>,
@@ -114,12 +118,15 @@ impl Class {
         self.cls.bind(py).hasattr(hook).unwrap_or(false)
     }
 
-    /// Returns a method, or what stands for a [`Facet`].
+    /// Returns the method with this name. The name may also denote a [`Facet`]: an attribute, a
+    /// property, an operator or the like, which the class's interface does not list. The result is
+    /// then a method that accesses it.
     pub(crate) fn method(&self, py: Python<'_>, name: &str) -> Option<Arc<Method>> {
         if Facet::of(name).is_none() {
             return self.methods.get(name).cloned();
         }
-        // This runs no code of the class, and so can fail only for lack of memory or stack.
+        // This lookup runs no code of the user's class, so it can fail only for lack of memory or
+        // stack.
         let facet = self.python.facet(py, name);
         let facet = facet.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()??;
         facet.extract().ok().map(Arc::new)
@@ -134,7 +141,7 @@ impl Class {
     }
 }
 
-/// The class and the name of an object.
+/// Identifies an object by its class and its name.
 #[derive(Clone)]
 pub(crate) struct Key {
     pub(crate) class: Arc<Class>,
@@ -173,7 +180,8 @@ impl Hash for Key {
 pub(crate) struct Classes {
     pub(crate) as_loaded: Vec<Arc<Class>>,
     pub(crate) by_name: Vec<Arc<Class>>,
-    /// Whether any method gets its `Command`. If not, none could ever wake a parked call.
+    /// Whether any method of any class has the parameter `_concoord_command`. A method needs that
+    /// to identify a call. So without it, no parked call could ever be woken.
     pub(crate) can_wake: bool,
 }
 
@@ -187,7 +195,8 @@ impl Classes {
         Ok(Self { as_loaded, by_name, can_wake })
     }
 
-    /// An upgrade may have removed the class of a read that was under way.
+    /// Returns the class with this name, or a `KeyError`. The class can be missing if an upgrade
+    /// has removed it while a read was under way.
     pub(crate) fn named(&self, name: &str) -> PyResult<&Arc<Class>> {
         let at = self.by_name.binary_search_by(|class| class.name.as_str().cmp(name)).ok();
         at.and_then(|at| self.by_name.get(at)).ok_or_else(|| PyKeyError::new_err(name.to_owned()))

@@ -1,4 +1,5 @@
-//! The stack of frames: whose code is running, for whom, and what it may do.
+//! The stack of frames. Each running unit has a *frame*, which says whose code is running, for
+//! which caller, and what the code may do.
 
 use std::sync::Arc;
 
@@ -19,40 +20,47 @@ pub(crate) enum Mode {
     /// A read-only method runs. It may read other objects.
     Read,
     Change(Arc<Object>),
-    /// The constructor runs. It can't use other objects, or emit.
+    /// The constructor runs. It may change its own object, but can't use other objects or emit
+    /// events.
     Construct(Arc<Object>),
-    /// An object is shown, or a hook answers a question on it. It may read only its own items.
+    /// An object is shown to a client, or a hook answers a question about the object. The code may
+    /// read the items of the object's own `SortedDict`s, but no other object.
     Inspect,
-    /// The code gets nothing from the driver. An object is loaded so, for example, since replicas do
-    /// that at different moments.
+    /// The code can use neither other objects nor the items of a `SortedDict`. For example, objects
+    /// are loaded in this mode, because replicas load them at different moments and must get the
+    /// same result.
     Isolated,
 }
 
-/// The call of a client.
+/// The client call on whose behalf a frame runs.
 pub(crate) struct Caller {
     pub(crate) id: CallId,
     pub(crate) thread: u64,
     pub(crate) method: String,
     pub(crate) origin: EncodedOrigin,
-    /// False while a quota refuses new objects.
+    /// Whether the call may create objects. It may not while the cluster is above a quota.
     pub(crate) may_create: bool,
 }
 
-/// How the code in a frame was reached.
+/// How the code in a frame was reached: from which client, and through how many inner calls.
 #[derive(Clone, Default)]
 pub(crate) struct Route {
-    /// `None` in a timer or in the hook for a session, and in their inner calls.
+    /// The client's call. It is `None` in a timer, in the hook for an ended session, and in their
+    /// inner calls.
     pub(crate) caller: Option<Arc<Caller>>,
-    /// Whether methods get the `Command` of the caller. Without it, they can't park the call.
+    /// Whether a method can get the `Command` object that identifies the client's call. A method
+    /// needs that object to park the call.
     pub(crate) has_command: bool,
-    /// How many inner calls lead to the frame.
+    /// How deeply this frame is nested in inner calls; 0 for a client's call or a timer.
     pub(crate) depth: usize,
-    /// The name as a method has passed it to `concoord.get`, if that is of a subclass of `str`.
+    /// The object's name exactly as the calling method passed it to `concoord.get`. It is set only
+    /// if the name is an instance of a subclass of `str`.
     pub(crate) given_name: Option<Arc<Py<PyAny>>>,
 }
 
 impl Route {
-    /// Fails if the caller's release or token can't get this encoded result.
+    /// Fails if the client must not get this encoded result, because its release is too old for a
+    /// value in it, or its token lacks the right to read that value.
     pub(crate) fn check_may_get(&self, result: &[u8]) -> PyResult<()> {
         let lack = self.caller.as_ref().and_then(|caller| caller.origin.lack());
         let refusal = lack.and_then(|lack| lack.refusal(result));
@@ -64,14 +72,18 @@ pub(crate) struct Frame {
     pub(crate) key: Key,
     pub(crate) mode: Mode,
     pub(crate) route: Route,
-    /// The pairs of key and value that methods refer to, by the keys of their records. Only the
-    /// outermost frame of an object has any.
+    /// The *open items*: the items of the object's `SortedDict`s whose values the running methods
+    /// may still change in place. The dict maps the key of an item's record to the pair of its key
+    /// and value. Only the outermost frame of an object uses this field.
     open_items: Slot<PyDict>,
-    /// The open items that are not in that dict for now.
+    /// Open items to which no method refers any more. They were moved here from `open_items`, so
+    /// that savepoints need not copy them.
     shelf: Exclusive<Shelf>,
-    /// Whether the outermost method of the object is atomic, until [`Frame::begin_atomic`].
+    /// Whether the outermost running method of the object is atomic. [`Frame::begin_atomic`] takes
+    /// this value, and leaves `Plain`.
     atomicity: Exclusive<Atomicity>,
-    /// Whether its code may have made changes that an exception does not undo.
+    /// Whether the frame's code may have made changes that would remain if it raised an exception
+    /// now.
     keeps_changes: Exclusive<bool>,
 }
 
@@ -88,7 +100,7 @@ impl Frame {
         }
     }
 
-    /// Returns the name of its object.
+    /// Returns the name of the frame's object, as a Python value.
     pub(crate) fn name<'py>(&self, py: Python<'py>) -> Any<'py> {
         match &self.route.given_name {
             Some(name) => name.bind(py).clone(),
@@ -96,7 +108,7 @@ impl Frame {
         }
     }
 
-    /// Returns the object that its code may change.
+    /// Returns the object that the frame's code may change; `None` if the code may only read.
     pub(crate) const fn changed(&self) -> Option<&Arc<Object>> {
         match &self.mode {
             Mode::Change(object) | Mode::Construct(object) => Some(object),
@@ -104,7 +116,7 @@ impl Frame {
         }
     }
 
-    /// Returns the call that its code may park.
+    /// Returns the client's call, if the frame's code is allowed to park that call.
     pub(crate) fn command(&self) -> Option<&Caller> {
         if !self.route.has_command || self.changed().is_none() {
             return None;
@@ -120,19 +132,21 @@ impl Frame {
         self.keeps_changes.with(|own| *own = keeps);
     }
 
-    /// Begins the outermost method of its object.
+    /// Notes whether the outermost method of the frame's object, which is about to run, is atomic.
     pub(crate) fn begin_method(&self, atomicity: Atomicity) {
         self.atomicity.with(|own| *own = atomicity);
     }
 
-    /// Begins an atomic method. Returns [`Atomicity::Plain`] unless it is the outermost one of its
-    /// object.
+    /// Call this when an atomic method begins. Returns the value that [`Frame::begin_method`] has
+    /// noted if this is the outermost atomic method of the object, and [`Atomicity::Plain`] for a
+    /// nested one.
     pub(crate) fn begin_atomic(&self) -> Atomicity {
         self.atomicity.with(std::mem::take)
     }
 }
 
-/// The right to enter a frame in which code may use its object. The runner has the only one.
+/// The only way to enter a frame in which code may use its object. Only the runner has an
+/// `Entrance`, so no other module can run such code without the runner's checks.
 #[derive(Default)]
 pub(crate) struct Entrance(Arc<Frames>);
 
@@ -151,8 +165,9 @@ impl Entrance {
 pub(crate) struct Frames(Exclusive<Vec<Arc<Frame>>>);
 
 impl Frames {
-    /// Loads, pickles or drops a part of an object. The hooks that this runs get nothing from the
-    /// driver, whichever frame is around them.
+    /// Runs `code`, which loads, pickles or drops a part of an object, in a frame of
+    /// [`Mode::Isolated`]. User code that this triggers, such as `__setstate__`, then can't use the
+    /// rights of a surrounding method.
     pub(crate) fn isolate<T>(&self, key: &Key, code: impl FnOnce() -> T) -> T {
         self.enter(Frame::new(key, Mode::Isolated, Route::default()), |_| code())
     }
@@ -179,7 +194,7 @@ impl Frames {
         self.0.with(|stack| stack.last().cloned())
     }
 
-    /// Whether no frame around this one is of the same object.
+    /// Whether `frame` is the outermost frame of its object on the stack.
     pub(crate) fn is_outermost(&self, frame: &Frame) -> bool {
         self.0.with(|stack| {
             let outermost = stack.iter().find(|other| other.key == frame.key);
@@ -187,7 +202,7 @@ impl Frames {
         })
     }
 
-    /// Whether a method that may change this object has not ended.
+    /// Whether any frame on the stack runs a method that may change this object.
     pub(crate) fn is_changing(&self, key: &Key) -> bool {
         self.0.with(|stack| stack.iter().any(|it| it.changed().is_some() && it.key == *key))
     }
@@ -204,7 +219,8 @@ impl Frames {
         self.outermost(key)?.open_items.replace(new)
     }
 
-    /// Returns `None` if no method of the object is running.
+    /// Passes the object's [`Shelf`] to `code`. Returns `None` if no method of the object is
+    /// running.
     pub(crate) fn with_shelf<T>(
         &self,
         key: &Key,

@@ -1,4 +1,5 @@
-//! An object in memory, or the absence of one.
+//! One hosted object in memory. An [`Object`] without an instance stands for an object that does
+//! not exist.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,50 +18,59 @@ use crate::python::host::{Any, ObjectWaits};
 pub(crate) struct Object {
     pub(crate) key: Key,
     instance: Slot,
-    /// Its parked calls, timers and owned locks; empty until it first needs them.
+    /// The object's *waits*: its parked calls, its timers, and the locks in it that sessions own.
+    /// The slot is empty until the object first needs one of these.
     waits: Slot,
-    /// See [`TimerArguments::list`].
+    /// The arguments of the object's running timer: see [`TimerArguments::list`].
     timer_arguments: Slot<PyList>,
-    /// Whether it has a record that can't be loaded. Its instance is then Python's `None`.
+    /// Whether the object has a record that can't be loaded. `instance` is then Python's `None`.
     is_unloadable: AtomicBool,
     state: Exclusive<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// For how many of the sessions that its header counts `__concoord_lost__` was called.
+    /// The header of the class counts the sessions that have ended. This is the count up to which
+    /// this object has had its calls of `__concoord_lost__`.
     sessions_seen: u64,
     extra_records: ExtraRecords,
-    /// The index of the last entry that has changed it.
+    /// The index of the last log entry that has changed the object.
     version: u64,
     size: RecordSize,
-    /// The last entry that has changed it, as this worker counts them.
+    /// The last entry that has changed the object. This is the worker's own count of entries, not a
+    /// log index.
     entry: u64,
-    /// The number of its last timer before that entry.
+    /// The number of the last timer that the object had set before `entry`. Timers with higher
+    /// numbers were set in that entry, and must not fire in it.
     last_old_timer: u64,
-    /// See [`TimerArguments::depth`].
+    /// For the arguments of the object's running timer: see [`TimerArguments::depth`].
     timer_depth: usize,
-    /// The keys that point to it in the index of timers.
+    /// The keys that the index of timers currently has for this object.
     timer_keys: BTreeSet<Vec<u8>>,
-    /// The keys that point to it in the indexes of sessions.
+    /// The keys that the indexes of sessions currently have for this object.
     session_keys: BTreeSet<Vec<u8>>,
-    /// The message for its calls, if it can't be loaded.
+    /// If the object can't be loaded: the error message that its calls get.
     load_failure: String,
 }
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RecordSize {
-    /// 0 if the object has no record.
+    /// The size of the object's record; 0 if the object has no record.
     pub(crate) bytes: usize,
-    /// Whether the object stays in memory as it is, while a forked process saves it.
+    /// Whether the object is *large*. A forked process saves such an object, and the worker keeps
+    /// the instance instead of loading it again from the new record.
     pub(crate) is_large: bool,
 }
 
-/// The arguments of the timer that is running. An undo of the whole timer restores them for a retry.
+/// The arguments of the timer that is running. If the timer's whole method is undone, the undo also
+/// restores these arguments, so that a retry gets the original values.
 pub(crate) struct TimerArguments<'py> {
-    /// `[args, kwargs]`. The undo replaces what it can't restore in place.
+    /// The list `[args, kwargs]`. If an undo can't restore an argument in place, it puts a copy
+    /// into this list.
     pub(crate) list: Bound<'py, PyList>,
-    /// 1 if the method is wholly atomic, and otherwise 0. The savepoint for indexes doesn't count.
+    /// The deepest nesting of atomic methods at which an undo still covers the timer's whole
+    /// method: 1 if that method is wholly atomic, and otherwise 0. The savepoint that protects
+    /// indexes is not counted.
     pub(crate) depth: usize,
 }
 
@@ -76,7 +86,8 @@ impl Object {
         })
     }
 
-    /// Returns what stands for an object whose record can't be loaded. It can only be removed.
+    /// Returns a placeholder for an object whose record can't be loaded. Calls of the object raise
+    /// `reason`, but the object can still be removed.
     pub(crate) fn unloadable(py: Python<'_>, key: &Key, reason: &str) -> Arc<Self> {
         let object = Self::absent(key.clone());
         let message = format!("{} can't be loaded: {reason}", key.described(py));
@@ -84,7 +95,8 @@ impl Object {
         object.is_unloadable.store(true, Ordering::Relaxed);
         object.state.with(|state| {
             state.load_failure = message;
-            // It has a record, of which nothing is in memory.
+            // A size above 0 says that the object has a record. The true size does not matter,
+            // since nothing of the record is in memory.
             state.size.bytes = 1;
         });
         object
@@ -94,7 +106,7 @@ impl Object {
         self.is_unloadable.load(Ordering::Relaxed)
     }
 
-    /// Raises the reason if the object can't be loaded.
+    /// Fails with `ObjectCrashedError`, which has the reason, if the object can't be loaded.
     pub(crate) fn check_loaded(&self) -> PyResult<()> {
         if !self.is_unloadable() {
             return Ok(());
@@ -110,7 +122,8 @@ impl Object {
         self.instance.get(py)
     }
 
-    /// Replaces the instance, for `Objects::replace`. That also counts the objects.
+    /// Replaces the instance. To create or remove an object, use `Objects::replace`, which also
+    /// updates the number of objects in the class.
     pub(crate) fn set_instance(&self, instance: Option<Py<PyAny>>) {
         self.is_unloadable.store(false, Ordering::Relaxed);
         self.instance.replace(instance);
@@ -120,7 +133,8 @@ impl Object {
         self.waits.is_set()
     }
 
-    /// Returns its waits to read them. Only the runner hands them out for a change.
+    /// Returns the object's parked calls, timers and locks, for reading. To change them, use
+    /// `Runner::waits`, which also collects the calls that the change wakes.
     pub(crate) fn waits(&self, py: Python<'_>) -> Option<ObjectWaits> {
         self.waits.get(py).map(|waits| ObjectWaits(waits.unbind()))
     }
@@ -129,7 +143,8 @@ impl Object {
         self.waits.replace(waits.map(|waits| waits.0));
     }
 
-    /// Asks its waits. Without any, the answer is the default.
+    /// Passes the object's waits (its parked calls, timers and locks) to `question`. If the object
+    /// has none, returns the default value of `T`.
     pub(crate) fn ask<T: Default>(
         &self,
         py: Python<'_>,
@@ -141,7 +156,7 @@ impl Object {
         }
     }
 
-    /// Returns what its record must contain; `None` if it does not exist.
+    /// Returns everything that belongs in the object's record; `None` if the object does not exist.
     pub(crate) fn contents<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, Contents>>> {
         let Some(instance) = self.instance(py) else { return Ok(None) };
         let extra_records = self.with_extra_records(|extra| extra.clone()).into_dict(py)?;
@@ -206,12 +221,14 @@ impl Object {
         self.state.with(|state| state.size = size);
     }
 
-    /// Makes the next checkpoint save it like a small object.
+    /// Makes the next checkpoint save the object like a small one: in the worker itself, not in a
+    /// forked process.
     pub(crate) fn unset_large(&self) {
         self.state.with(|state| state.size.is_large = false);
     }
 
-    /// Notes that an entry changes it. Returns the entry of the change before.
+    /// Notes that the running entry changes the object. `entry` is the worker's count of entries,
+    /// and `index` is the log index. Returns the count at the previous change.
     pub(crate) fn note_change(&self, entry: u64, index: u64) -> u64 {
         self.state.with(|state| {
             if state.entry != entry {
@@ -229,7 +246,8 @@ impl Object {
         self.state.with(|state| state.last_old_timer = number);
     }
 
-    /// Returns the arguments of the running timer, unless they are scalars or can't be pickled.
+    /// Returns the arguments of the object's running timer, so that a savepoint can copy them.
+    /// Returns `None` if no timer runs, or if its arguments are all scalars or can't be pickled.
     pub(crate) fn timer_arguments<'py>(&self, py: Python<'py>) -> Option<TimerArguments<'py>> {
         let list = self.timer_arguments.get(py)?;
         Some(TimerArguments { list, depth: self.state.with(|state| state.timer_depth) })

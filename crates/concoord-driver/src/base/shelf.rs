@@ -1,4 +1,5 @@
-//! Keeps the open items that are [put away](crate::runner::unused_items).
+//! Holds the items of a `SortedDict` that a running method has fetched, but no longer refers to.
+//! Savepoints don't copy the items on this *shelf*: see [`crate::runner::unused_items`].
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -6,15 +7,16 @@ use pyo3::prelude::*;
 
 #[derive(Default)]
 pub(crate) struct Shelf {
-    /// By the keys of their records.
+    /// The items on the shelf, by the keys of their records.
     items: HashMap<Bytes, Shelved>,
-    /// These keys in the order of their numbers, also of the items that were taken out.
+    /// The record keys of all items that were put on the shelf, in that order. A key stays here
+    /// when its item is taken out.
     order: Vec<Bytes>,
 }
 
 pub(crate) struct Shelved {
     pub(crate) pair: Py<PyAny>,
-    /// How many items were put away before it.
+    /// How many items were put on the shelf before this item.
     pub(crate) number: usize,
 }
 
@@ -23,7 +25,7 @@ impl Shelf {
         self.order.len()
     }
 
-    /// The item must not be on the shelf.
+    /// Puts an item on the shelf. The shelf must not have an item with this key already.
     pub(crate) fn put(&mut self, key: Bytes, pair: Py<PyAny>) {
         self.items.insert(key.clone(), Shelved { pair, number: self.order.len() });
         self.order.push(key);
@@ -33,7 +35,7 @@ impl Shelf {
         self.items.remove(key)
     }
 
-    /// Returns keys in their order.
+    /// Returns the sorted keys of the items on the shelf whose keys begin with `prefix`.
     pub(crate) fn keys_with(&self, prefix: &[u8]) -> Vec<Bytes> {
         let mut keys =
             Vec::from_iter(self.items.keys().filter(|it| it.starts_with(prefix)).cloned());
@@ -41,7 +43,7 @@ impl Shelf {
         keys
     }
 
-    /// Takes the items from this number on.
+    /// Removes and returns the items whose [`Shelved::number`] is at least `number`.
     pub(crate) fn take_from(&mut self, number: usize) -> Vec<Shelved> {
         let later = self.order.split_off(number.min(self.order.len()));
         later.iter().filter_map(|key| self.items.remove(key)).collect()

@@ -14,20 +14,24 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// A report names at most this many slow units.
 const SLOW_MAX: usize = 16;
 
-/// The undo and the saving of an object are slow from this fraction of the time of a slow unit on.
+/// Copying an object for an undo, or saving it, counts as slow if it takes longer than the
+/// threshold for a slow unit divided by this number.
 const OBJECT_DIVISOR: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct RunTimes {
     slow_unit: Duration,
-    /// The times since the last report, by class and method.
+    /// The run times of methods since the last report, by class name and method name.
     methods: HashMap<String, HashMap<String, RunTime>>,
     report: WorkerReport,
-    /// The start of the busy time that is not reported yet.
+    /// Since when the worker has been busy without counting that time in a report; `None` while it
+    /// is idle.
     busy_since: Option<Instant>,
-    /// Whether that time goes into steps.
+    /// Whether the worker is busy with steps of the log, rather than with reads or checkpoints.
     is_stepping: bool,
-    /// The part of that time in which objects were loaded. It depends on the cache, and so on the reads.
+    /// How much of the time since `busy_since` went into loading objects. This is not reported as
+    /// time for steps, because it depends on the cache, and so on the reads that this replica has
+    /// served.
     loading: Duration,
 }
 
