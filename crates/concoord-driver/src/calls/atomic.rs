@@ -1,4 +1,5 @@
-//! Runs an atomic method, within the unit that has called it.
+//! Runs a method that has the decorator `concoord.atomic`. The method is not a unit of its own: it
+//! runs in the frame of the unit that has called it.
 
 use concoord_convert::value::encode_with_errors;
 use concoord_protocol::limits::RESULT_BYTES_MAX;
@@ -10,14 +11,15 @@ use crate::python::errors::{Signal, TooLargeError, runtime_error};
 use crate::python::host::Any;
 use crate::runner::{Runner, undo, unused_items};
 
-/// Calls the `function` behind an atomic `method`, and undoes its effects if it fails.
+/// Calls `function`, the body of the atomic `method`, and undoes its effects if it fails.
 pub(super) fn run<'py>(
     runner: &Runner,
     method: &Any<'py>,
     function: impl FnOnce() -> PyResult<Any<'py>>,
 ) -> PyResult<Any<'py>> {
     let py = method.py();
-    // Without a frame, its object is not part of the state.
+    // Without a frame, the instance is an ordinary Python object outside of the replicated state,
+    // so nothing is undone.
     let Some(frame) = runner.frames().top() else { return function() };
     let Some(object) = frame.changed() else { return function() };
     runner.host().check_stack(py)?;
@@ -46,7 +48,8 @@ pub(super) fn run<'py>(
         method_ends::end_atomic(py, runner, object, atomicity)?;
         result
     });
-    // Its changes are kept, even if a decorator around it raises later.
+    // The atomic method has not failed. So if this call has created the object, the object stays,
+    // even if an outer decorator raises later.
     if matches!(frame.mode, Mode::Change(_)) && !Signal::Failure.is_in(py, &result) {
         runner.savepoints().take_tentative(&frame.key);
     }
@@ -59,7 +62,8 @@ fn is_called_by_client(frame: &Frame, method: &Any<'_>) -> bool {
     called.is_some_and(|called| called.attribute.is(method))
 }
 
-/// Fails if the call can't be parked, while it can still be undone.
+/// Fails if the method wants to park a call that can't be parked. This is checked here, because the
+/// method can still be undone.
 fn check_can_wait(runner: &Runner, frame: &Frame, method: &Any<'_>) -> PyResult<()> {
     let is_clients_call = frame.command().is_some() && frame.route.depth == 0;
     if is_clients_call && runner.objects().classes().can_wake && runner.removals().is_empty() {
@@ -69,7 +73,8 @@ fn check_can_wait(runner: &Runner, frame: &Frame, method: &Any<'_>) -> PyResult<
     runtime_error(format!("{name} would wait, but no method could wake this call"))
 }
 
-/// Fails if the client can't get a result, while its call can still be undone.
+/// Fails if `result` can't be sent to the client. This is checked here, because the method can
+/// still be undone.
 fn check_result(frame: &Frame, result: &Any<'_>) -> PyResult<()> {
     if result.is_none() {
         return Ok(());

@@ -1,9 +1,11 @@
 //! Runs the call of a client, from its encoded arguments to its outcome.
 //!
-//! If a hosted object guards the call, that object first runs its overdue timers, and the hooks for
-//! ended sessions. A read could not do that, so a guarded read goes through the log. Then
-//! `__concoord_guards__` decides. It only reads, and can't use other objects, whose timers might be
-//! overdue.
+//! A call may have a *guard*: it then runs only while a fencing token of another object is valid.
+//! If that other object is hosted, it first runs its overdue timers and its hooks for ended
+//! sessions, since these may invalidate the token. Such changes need the log, so even a read goes
+//! through the log if it has such a guard. The object's method `__concoord_guards__` then decides
+//! whether the token is valid. That method can only read its own object, because other objects
+//! might still have overdue timers.
 
 use std::sync::Arc;
 
@@ -39,7 +41,7 @@ pub(crate) struct ClientCall<'a, 'py> {
     pub(crate) call: &'a MethodCall,
 }
 
-/// How a method has ended.
+/// The result or the exception of a method, before it is encoded for the client.
 struct Returned<'py> {
     result: PyResult<Any<'py>>,
     /// Whether the client wants the result in plain JSON.
@@ -47,12 +49,13 @@ struct Returned<'py> {
 }
 
 impl<'a, 'py> ClientCall<'a, 'py> {
-    /// Runs a call that is a step of its own.
+    /// Runs a call that is a whole step, rather than a part of a transaction.
     pub(crate) fn run(&self, step: &HostedStep, key: &Key) -> Reply {
         self.run_as(Kind::Call, step, key, self.access(key))
     }
 
-    /// Runs a step or a call of a transaction.
+    /// Runs a call as a unit of the given `kind`. The call is a whole step, or a part of a
+    /// transaction.
     pub(super) fn run_as(&self, kind: Kind, step: &HostedStep, key: &Key, access: Access) -> Reply {
         let may_create = !matches!(step, HostedStep::WithoutCreation(..));
         let unit = self.unit(kind, key, access, may_create);
@@ -60,7 +63,9 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         reply.unwrap_or_else(|failure| self.fail(failure))
     }
 
-    /// The log contains a read if that acknowledges replies. Its object then counts as changed, too.
+    /// Decides whether the method of a logged call may change its object. A call of a read-only
+    /// method can be in the log too, for example if it acknowledges earlier replies. Its object
+    /// then counts as changed, although the method can only read it.
     pub(super) fn access(&self, key: &Key) -> Access {
         let method = key.class.public_method(self.py, &self.call.method);
         if method.is_some_and(|it| it.changes_nothing()) {
@@ -77,7 +82,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             return self.search(&key);
         }
         self.run_read(&key, |frame| {
-            // The read may have been sent before an upgrade.
+            // The method may be missing or no longer read-only, if the client sent the read before
+            // an upgrade.
             self.read_if_possible(frame)?.ok_or_else(|| Failure::no_such_method(self.call))
         })
     }
@@ -103,7 +109,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         }
     }
 
-    /// The code of a call in the log.
+    /// Does the work of a logged call, inside of its frame: removes the object, or calls a method
+    /// or an operation.
     fn perform(&self, step: &HostedStep, frame: &Frame) -> Result<Reply, Failure> {
         if let HostedStep::WithoutCreation(_, refusal) = step
             && !self.runner.objects().exists(&frame.key)
@@ -125,11 +132,13 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         self.end_or_park(frame, returned)
     }
 
-    /// Runs an operation, or a method that may change its object.
+    /// Runs a method that may change its object, or an operation such as creating or restoring the
+    /// object.
     fn call_changing(&self, frame: &Frame, object: &Arc<Object>) -> Result<Returned<'py>, Failure> {
         let Self { py, runner, call, .. } = *self;
         object.check_loaded()?;
-        // Failed timers and the repair of an object came with this rule.
+        // The operations on failed timers and the restoring of an object exist only in cluster
+        // versions that have this rule.
         let has_repairs = runner.rules().contains_failures;
         match Operation::of(&call.method) {
             Some(Operation::Create) => return self.create(frame, object),
@@ -160,7 +169,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         if object.exists() {
             return self.with_arguments(|_| false.into_bound_py_any(self.py));
         }
-        // Programs of release 2.1 get `None`.
+        // Only a class with explicit creation answers `True`. Other classes answer `None`, which
+        // programs of release 2.1 expect.
         let result = if frame.key.class.is_explicit { Some(true) } else { None };
         self.change(frame, Atomicity::Plain, |given| {
             methods::create(self.runner, frame, given)?;
@@ -188,7 +198,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         }
     }
 
-    /// Deletes the failed timers that the arguments name, or makes them due at a log time.
+    /// Ends the failed timers that the call's arguments name. With `retry_at`, they become due
+    /// again at that log time. Without it, they are deleted.
     fn end_failed_timers(
         &self,
         object: &Object,
@@ -201,7 +212,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         })
     }
 
-    /// Passes the arguments to `code`, which may change the object of the frame.
+    /// Decodes the arguments and passes them to `code`, which may change the frame's object.
+    /// Afterwards, writes the object's changed items and updates its indexes.
     fn change(
         &self,
         frame: &Frame,
@@ -219,7 +231,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         })
     }
 
-    /// Passes the arguments to `code`. If they are refused, that does not run, and so creates nothing.
+    /// Decodes the arguments and passes them to `code`. If the arguments are invalid, `code` does
+    /// not run, so such a call creates no object.
     fn with_arguments(
         &self,
         code: impl FnOnce(Arguments<'py>) -> PyResult<Any<'py>>,
@@ -254,7 +267,9 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         Ok(Returned { result, wants_json })
     }
 
-    /// Returns the arguments, with instances of the annotated classes in place of stand-ins.
+    /// Decodes the arguments. An argument of a class that the worker doesn't know is decoded as a
+    /// stand-in. From cluster version 4 on, it is then converted to the class in the parameter's
+    /// annotation.
     fn decoded_arguments(&self) -> Result<Arguments<'py>, Failure> {
         let Self { py, runner, codec, call } = *self;
         let given = codec.arguments(py, call)?;
@@ -275,8 +290,9 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         let Self { py, runner, codec, call } = *self;
         runner.activity().mark_call(call);
         let kwargs = codec.arguments(py, call)?.kwargs;
-        // The search counts as the method that it calls for each row. Otherwise a method that hangs or
-        // crashes would block all searches of its class.
+        // If the search calls a method for each row, report the search under that method's name. If
+        // the method hangs or crashes, only that method is then blocked, and not all searches of
+        // the class.
         let mut counted_as = call.clone();
         if let Some(kwargs) = &kwargs
             && let Ok(Some(called)) = kwargs.get_item("call")
@@ -300,7 +316,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         Ok(outcome)
     }
 
-    /// Returns `None` if the method may change its object.
+    /// Runs the call as a read, and returns its outcome. Returns `None` if the method does not
+    /// exist or may change its object.
     fn read_if_possible(&self, frame: &Frame) -> Result<Option<Outcome>, Failure> {
         let Some(method) = frame.key.class.public_method(self.py, &self.call.method) else {
             return Ok(None);
@@ -317,7 +334,9 @@ impl<'a, 'py> ClientCall<'a, 'py> {
     fn call_read_only(&self, frame: &Frame, method: &Method) -> Result<Returned<'py>, Failure> {
         let Self { py, runner, call, .. } = *self;
         let find = || methods::instance_to_read(py, runner, frame, method);
-        // Invalid JSON arguments are reported before a constructor that fails, and others after it.
+        // Finding the instance may run a constructor, which may fail. If the arguments are invalid
+        // too, the order decides which error the client gets. JSON arguments are checked first, and
+        // other arguments last.
         if is_marked(&call.arguments) {
             return self
                 .with_arguments(|given| methods::call(runner, frame, &find()?, method, given));

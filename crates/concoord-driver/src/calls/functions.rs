@@ -1,4 +1,5 @@
-//! All that Python calls in the driver while a method runs. `_concoord.pyi` describes the methods.
+//! Everything that Python can call in the driver while a method runs. `_concoord.pyi` describes the
+//! methods.
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ impl Running {
         self.runner.frames().top()
     }
 
-    /// Returns the running frame, if it may change its object.
+    /// Returns the running frame. Fails if that frame may not change its object. `function` is the
+    /// name for the error message.
     fn changing(&self, function: &str) -> PyResult<Arc<Frame>> {
         match self.frame().filter(|frame| frame.changed().is_some()) {
             Some(frame) => Ok(frame),
@@ -198,8 +200,9 @@ impl Running {
         self.runner.outbox().add(&frame.key, encoded.as_bytes())
     }
 
-    /// A token is the number of its step, which also grows when an older state is restored. A step may
-    /// issue several, so each class remembers its last one. An undo does not take it back.
+    /// Issues a fencing token. A token is normally the number of its step, which keeps growing even
+    /// if an older state is restored. One step may issue several tokens, so each class also
+    /// remembers its last token, and the next one is greater. An undo does not reset that.
     fn fencing_token(&self) -> PyResult<u64> {
         let frame = self.changing("fencing_token")?;
         let least = self.runner.context().first_token();

@@ -1,7 +1,8 @@
-//! The calls that methods make through `concoord.get`.
+//! Runs *inner calls*: the calls that a method makes on objects that it gets from `concoord.get`.
 //!
-//! An inner call runs no late timers or hooks of its object, as the call of a client would. They could
-//! see a state that the atomic method has only half changed.
+//! Unlike a client's call, an inner call does not first run the late timers and hooks of its
+//! object. Those timers and hooks could see a state that the calling atomic method has only half
+//! changed.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ use crate::runner::duties::Kind;
 use crate::runner::unit::{Access, Cause, Unit};
 use crate::runner::{Runner, undo};
 
-/// What an inner call runs.
+/// The code that an inner call runs: a method, the constructor, or `__concoord_removing__`.
 #[derive(Clone, Copy)]
 enum Callee<'a> {
     Method(&'a Method),
@@ -50,7 +51,7 @@ impl<'a> Callee<'a> {
     }
 }
 
-/// An object that the running method may use. It may be its own.
+/// The object on which the running method makes an inner call. It may be the method's own object.
 pub(super) struct Target<'a, 'py> {
     runner: &'a Runner,
     outer: Arc<Frame>,
@@ -89,7 +90,8 @@ impl<'a, 'py> Target<'a, 'py> {
         self.change(Callee::Method(&method), arguments)
     }
 
-    /// Calls a read-only method for a row of a client's search.
+    /// Calls a read-only method on an object that a client's search has found, to get the value for
+    /// that row.
     pub(super) fn call_for_row(&self, name: &str, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
         match self.key.class.method(arguments.py(), name) {
             Some(method) if method.is_read_only => self.read(Kind::RowCall, &method, arguments),
@@ -97,7 +99,7 @@ impl<'a, 'py> Target<'a, 'py> {
         }
     }
 
-    /// Returns whether the object is new.
+    /// Creates the object, unless it exists. Returns whether it was created.
     pub(super) fn create(&self, arguments: Arguments<'py>) -> PyResult<bool> {
         let py = self.name.py();
         if self.outer.changed().is_none() {
@@ -111,7 +113,8 @@ impl<'a, 'py> Target<'a, 'py> {
         Ok(true)
     }
 
-    /// Returns whether the object existed.
+    /// Removes the object, and returns whether it existed. If one of its methods is running, the
+    /// removal waits until that method has ended.
     pub(super) fn remove(&self) -> PyResult<bool> {
         let py = self.name.py();
         let Self { runner, key, .. } = self;
@@ -132,7 +135,8 @@ impl<'a, 'py> Target<'a, 'py> {
             if !runner.objects().exists(key) {
                 return Ok(true);
             }
-            // The hook may have given it a child.
+            // The hook may have created a child that refers to the object, and so prevents its
+            // removal.
             references::check_removal(py, runner.objects(), key)?;
         }
         runner.take_image(py, &runner.change(py, key)?)?;
@@ -175,7 +179,7 @@ impl<'a, 'py> Target<'a, 'py> {
     }
 }
 
-/// The code of an inner call that may change its object.
+/// Does the work of an inner call that may change its object, inside of the call's frame.
 fn call_changing<'py>(
     runner: &Runner,
     frame: &Frame,
@@ -199,7 +203,8 @@ fn call_changing<'py>(
             }
         }
     };
-    // A method that tries to wait has put its caller into a queue.
+    // An inner call can't wait. But a method that tries to wait has already put its caller into a
+    // queue, so that change must be undone.
     let may_wait = matches!(callee, Callee::Method(method) if method.wants_command);
     let result = method_ends::run(py, runner, frame, callee.atomicity(), || {
         if may_wait { undo::on_signal(py, runner, Signal::Park, object, call) } else { call() }
@@ -213,8 +218,9 @@ fn call_changing<'py>(
     methods::wake_calls(py, runner, result)
 }
 
-/// No lock may go to a call that was cancelled while its object was set aside. The header keeps such
-/// calls, since this change may be undone.
+/// Removes the parked calls that were cancelled at a time when the object could not be loaded, so
+/// that the inner call can't give a lock to one of them. The class's header keeps its list of these
+/// calls, because the inner call may be undone.
 fn drop_cancelled_calls(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
     let Key { class, name } = &object.key;
     let cancelled = runner.objects().headers().sweep(class, |it| it.set_aside().cancelled(name));
@@ -237,12 +243,15 @@ fn drop_cancelled_calls(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -
     Ok(())
 }
 
-/// No lock may go to a session that has ended, even if the sweep has not come here yet.
+/// Ends the parked calls and locks that ended sessions still have in the object. The regular
+/// cleanup may not have reached this object yet, and the inner call must not give a lock to such a
+/// session.
 fn drop_ended_sessions(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
     let ending = runner.objects().headers().sweep(&object.key.class, |it| it.ending().to_vec());
     for session in ending {
         let waits = runner.waits(py, object)?;
-        // With calls of `call_when_lost`, the sweep still comes here, and takes the note.
+        // Record the session's end in the history. If the session has calls of `call_when_lost`
+        // here, the regular cleanup will still reach this object, and records the end then.
         if waits.lost_calls(py, session)?.is_empty() && waits.concerns(py, session)? {
             runner.notes().add_session_end(&object.key, session);
         }
@@ -251,7 +260,7 @@ fn drop_ended_sessions(py: Python<'_>, runner: &Runner, object: &Arc<Object>) ->
     Ok(())
 }
 
-/// Returns the running frame, if its code may use other objects.
+/// Returns the running frame. Fails if the frame's code may not use other objects.
 fn calling_frame(runner: &Runner) -> PyResult<Arc<Frame>> {
     if let Some(frame) = runner.frames().top() {
         match frame.mode {

@@ -1,4 +1,6 @@
-//! When the outermost method of an object ends, its open items are saved and its indexes are updated.
+//! Does the work that follows the outermost method of an object: saves the object's open items, and
+//! updates its indexes. An *open item* is an item of a `SortedDict` whose value the method may have
+//! changed in place.
 //!
 //! | what fails | a plain method | an atomic method |
 //! | --- | --- | --- |
@@ -22,7 +24,9 @@ use crate::runner::savepoints::Owner;
 use crate::runner::undo::Image;
 use crate::runner::{Runner, undo, unused_items};
 
-/// Runs all code that may change the object of the frame that was just entered.
+/// Runs `code`, which may change the object of `frame`. If this is the object's outermost frame,
+/// then saves the changed items of the object and updates its indexes. All code that may change an
+/// object must run through this function.
 pub(crate) fn run<T>(
     py: Python<'_>,
     runner: &Runner,
@@ -41,9 +45,11 @@ pub(crate) fn run<T>(
     }
     let is_refused = Cell::new(false);
     let with_indexes = || {
-        // A wholly atomic method takes an image, which this savepoint then takes over.
+        // If an index refuses the change, the object must be restored from a copy. A wholly atomic
+        // method takes that copy itself, and this savepoint then takes it over.
         let needs_image = atomicity != Atomicity::Whole || !object.exists();
-        // A method must be able to repair an object that can't be pickled.
+        // Run the method even if the object can't be pickled, since the method may be meant to
+        // repair the object.
         let image =
             if needs_image { undo::prepare_any(py, runner, object) } else { Ok(Image::Whole) };
         let result = save_items(py, runner, object, code());
@@ -63,7 +69,8 @@ pub(crate) fn run<T>(
     };
     let result =
         undo::with_savepoint(py, runner, Owner::Indexes, with_indexes, |_| is_refused.get());
-    // The undo may have loaded the object from a pickle.
+    // The undo may have replaced the instance by one that was loaded from a pickle. Its keys may
+    // differ, so update the index entries to match it.
     if is_refused.get()
         && let Some(instance) = object.instance(py)
     {
@@ -82,7 +89,9 @@ fn judge(py: Python<'_>, runner: &Runner, index: &Index, finding: Finding) -> Py
     Ok(())
 }
 
-/// Saves the open items at the end of the outermost method, while that can still be undone.
+/// If an atomic method is the outermost method of its object, saves the items that it may have
+/// changed in place. This happens inside of the method's savepoint, so that a failure still undoes
+/// the method.
 pub(super) fn end_atomic(
     py: Python<'_>,
     runner: &Runner,
@@ -106,7 +115,8 @@ pub(super) fn end_atomic(
     }
 }
 
-/// Saves the open items after a method has ended with this result. Returns the result of its call.
+/// Saves the items that a method may have changed in place, after the method has ended with
+/// `result`. Returns `result`, or the error if an item can't be saved.
 fn save_items<T>(
     py: Python<'_>,
     runner: &Runner,
@@ -116,7 +126,8 @@ fn save_items<T>(
     unused_items::take_all_out(py, runner, &object.key, b"")?;
     let Some(open) = runner.frames().replace_open_items(&object.key, None) else { return result };
     let Err(error) = write_back(runner, object, open.bind(py)) else { return result };
-    // The other changes stay, so the calls that it has taken from a queue must be woken.
+    // The call fails, but the method's other changes remain. So the parked calls that the method
+    // has taken from a queue must still be woken.
     if let Err(signal) = &result
         && Signal::of(py, signal) == Signal::Wake
     {
@@ -125,7 +136,9 @@ fn save_items<T>(
     Err(in_place_of(py, result, partly_run::unsendable(py, runner, error)))
 }
 
-/// Returns the exception of a method whose end has failed. A hook's refusal of a removal must stay one.
+/// Chooses the exception for the caller, if saving items or updating indexes has failed with
+/// `error` after a method ended with `result`. Usually `error` wins. But a `RefusedError`, by which
+/// a hook refuses a removal, must stay the exception.
 fn in_place_of<T>(py: Python<'_>, result: PyResult<T>, error: PyErr) -> PyErr {
     match result {
         Ok(_) => {}

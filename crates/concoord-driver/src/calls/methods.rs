@@ -1,4 +1,5 @@
-//! Calls constructors, methods and the hook for a removal, within a unit of their object.
+//! Calls constructors, methods and the hook `__concoord_removing__`. The caller must already have
+//! entered a frame of the object.
 
 use std::sync::Arc;
 
@@ -40,8 +41,9 @@ pub(super) fn call<'py>(
     deliverable(runner, frame, instance, result)
 }
 
-/// Returns what the caller gets for an iterator, a view, or the object itself. An iterator may run code
-/// of the object, so this is a part of the method.
+/// Converts a method's result into what its caller gets, if the result is an iterator, a view, or
+/// the object itself. Other results stay as they are. Reading an iterator may run code of the
+/// object, so this conversion counts as a part of the method.
 pub(super) fn deliverable<'py>(
     runner: &Runner,
     frame: &Frame,
@@ -63,7 +65,8 @@ pub(super) fn deliverable<'py>(
     runner.host().deliverable(py, instance, &result, is_shared, frame.route.depth > 0)
 }
 
-/// Returns the `Command` of the call that a frame may park.
+/// Returns the Python `Command` that identifies the client's call; `None` if the frame may not park
+/// that call.
 pub(super) fn command<'py>(
     py: Python<'py>,
     runner: &Runner,
@@ -73,7 +76,8 @@ pub(super) fn command<'py>(
     runner.host().command(py, it.id.session.0, it.thread, it.id.sequence, &it.method).map(Some)
 }
 
-/// Returns the instance for a read-only method: a temporary one if the object does not exist.
+/// Returns the instance on which a read-only method runs. If the object does not exist, this
+/// creates a temporary instance, which is not stored.
 pub(super) fn instance_to_read<'py>(
     py: Python<'py>,
     runner: &Runner,
@@ -115,7 +119,7 @@ pub(super) fn create_and_call<'py>(
     result
 }
 
-/// Replaces an object by a new one, for `__concoordinit__`.
+/// Replaces an object by a newly constructed one, for a call of `__concoordinit__`.
 pub(super) fn reset(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) -> PyResult<()> {
     let py = arguments.py();
     let object = changed(frame);
@@ -124,7 +128,8 @@ pub(super) fn reset(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) ->
     } else if frame.key.class.has(py, REMOVING_HOOK) {
         return undo::on_signal(py, runner, Signal::Failure, object, || {
             call_removing_hook(py, runner, frame)?;
-            // A removal that the hook has caused concerns only the old object.
+            // If the hook has asked to remove its object, that meant the old object. The new object
+            // must stay.
             runner.removals().take(&frame.key);
             create(runner, frame, arguments)
         });
@@ -132,14 +137,16 @@ pub(super) fn reset(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) ->
     create(runner, frame, arguments)
 }
 
-/// Creates an object in place of any old one. If the constructor fails, that stays.
+/// Runs the constructor, and replaces any existing instance by the new one. If the constructor
+/// fails, the existing instance stays.
 pub(super) fn create(runner: &Runner, frame: &Frame, arguments: Arguments<'_>) -> PyResult<()> {
     let py = arguments.py();
     let object = changed(frame);
     let last_old = object.waits(py).map(|waits| waits.latest_number(py)).transpose()?;
     let instance = construct(runner, frame, arguments)?;
     if last_old.is_some() {
-        // Calls that wait for built-in objects get the same error.
+        // The calls that are parked at the old object fail. Built-in objects use the same error for
+        // this.
         let error = PyRuntimeError::new_err("it was initialised anew while the call waited");
         runner.waits(py, object)?.forget_object(py, &exception(py, &error), last_old)?;
     }
@@ -166,7 +173,8 @@ fn create_default<'py>(py: Python<'py>, runner: &Runner, frame: &Frame) -> PyRes
     }
 }
 
-/// Runs the constructor. If that fails, its timers are stopped.
+/// Runs the constructor, and returns the new instance. If the constructor fails, the timers that it
+/// has set are stopped.
 fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
     let py = arguments.py();
     let object = changed(frame);
@@ -181,7 +189,8 @@ fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> 
     };
     let created = runner.run(py, unit, |_, given| -> PyResult<_> {
         let instance = given.pass_to(class.cls.bind(py))?;
-        // Only now, since it may set a timer before it stores the function in an attribute.
+        // Check the methods of the new timers only after the constructor has ended. It may set a
+        // timer first, and store the timer's function in an attribute later.
         let timers = object.ask(py, |waits| waits.methods_after(py, last_old))?;
         for TimerMethod { method, is_lost_call } in timers {
             class.python.check_method(py, Some(instance.clone()), name, &method, is_lost_call)?;
@@ -194,7 +203,8 @@ fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> 
     Ok(created?)
 }
 
-/// Removes the object, unless its hook refuses. Returns whether it existed.
+/// Removes the frame's object, unless `__concoord_removing__` or a child prevents that. Returns
+/// whether the object existed.
 pub(crate) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<bool> {
     let key = &frame.key;
     let has_hook = key.class.has(py, REMOVING_HOOK);
@@ -209,24 +219,27 @@ pub(crate) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult
                 frame.set_keeps_changes(!key.class.python.is_wholly_atomic(py, &hook)?);
                 return Err(error);
             }
-            // A broken object must not be able to stay for ever.
+            // Any other exception is only reported, and the removal continues. Otherwise an object
+            // with a broken hook could never be removed.
             runner.outbox().truncate(earlier_events);
             report_failure(runner, key, &PyString::new(py, REMOVING_HOOK), &error)?;
             report_failed_removal(py, runner, key, &error)?;
         }
-        // The hook may have given it a child.
+        // The hook may have created a child that refers to the object, and so prevents its removal.
         frame.set_keeps_changes(true);
         references::check_removal(py, runner.objects(), key)?;
     }
     runner.remove(py, key)
 }
 
-/// Runs the hook as the outermost method of its object.
+/// Runs `__concoord_removing__` as the outermost method of its object, so that items and indexes
+/// are written afterwards.
 pub(crate) fn run_removing_hook(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<()> {
     method_ends::run(py, runner, frame, Atomicity::Plain, || call_removing_hook(py, runner, frame))
 }
 
-/// Tells the caller and the history that an object goes without the work of its hook.
+/// Warns the caller that `__concoord_removing__` has failed or could not run, and that the object
+/// is removed all the same. Also records this in the history.
 fn report_failed_removal(
     py: Python<'_>,
     runner: &Runner,
@@ -254,7 +267,8 @@ fn call_removing_hook(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResul
     result.map(drop)
 }
 
-/// If a method has raised `UnblockingReturn`, wakes the calls and returns its result.
+/// If a method has raised `UnblockingReturn`, wakes the parked calls that it names, and returns the
+/// result that it carries. Any other `result` is returned unchanged.
 pub(crate) fn wake_calls<'py>(
     py: Python<'py>,
     runner: &Runner,
@@ -280,7 +294,8 @@ pub(crate) fn report_failure(
     runner.host().report_failure(py, cls, &key.name, method, &exception(py, error))
 }
 
-/// Refuses the call of an absent object, if its class has only those that were created.
+/// Fails with `NoSuchObjectError` if the class needs explicit creation. Call this before a call
+/// creates its missing object implicitly.
 fn check_implicit(py: Python<'_>, key: &Key) -> PyResult<()> {
     if key.class.is_explicit {
         return Err(NoSuchObjectError::new_err(format!("{} does not exist", key.described(py))));
@@ -288,7 +303,8 @@ fn check_implicit(py: Python<'_>, key: &Key) -> PyResult<()> {
     Ok(())
 }
 
-/// Refuses a generator or a coroutine, whose code a call would not run.
+/// Fails if the method is a generator function or a coroutine function. Calling such a method would
+/// not run its body.
 fn check_runs(method: &Method) -> PyResult<()> {
     match &method.refusal {
         Some(reason) => Err(PyTypeError::new_err(reason.clone())),

@@ -1,6 +1,7 @@
 //! Runs the calls of a transaction within one savepoint.
 //!
-//! They share a time limit. Their random numbers continue, so equal calls get different ones.
+//! The calls share one time limit. They also share one sequence of random numbers, so two equal
+//! calls get different random numbers.
 
 use concoord_protocol::call::Outcome;
 use concoord_protocol::message::{HostedStep, MethodCall};
@@ -18,14 +19,16 @@ use crate::runner::steps::{self, Seed};
 use crate::runner::unit::{Access, Reply};
 use crate::runner::{Runner, undo};
 
-/// Runs a transaction whose objects have no late timers or hooks.
+/// Runs a transaction, and undoes all its calls if one of them fails. The late timers and hooks of
+/// its objects must have run already.
 pub(crate) fn run(
     py: Python<'_>,
     runner: &Runner,
     codec: &dyn Codec,
     step: &HostedStep,
 ) -> PyResult<Outcome> {
-    // Those timers and hooks have had seeds of their own.
+    // Seed the random numbers for this step again. The late timers and hooks that ran just before
+    // have set seeds of their own.
     steps::reseed(py, runner, &Seed::Step(step))?;
     let run_all = || {
         transaction::run(step.parts(), |part| {
@@ -55,7 +58,7 @@ fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
     reply
 }
 
-/// Ends the call before this one, and returns the key of this one's object.
+/// Finishes the previous call of the transaction, and returns the key of the object of `call`.
 fn prepare(py: Python<'_>, runner: &Runner, call: &MethodCall) -> PyResult<Key> {
     runner.activity().mark_call(call);
     let key = runner.objects().classes().key(&call.object)?;
@@ -63,12 +66,14 @@ fn prepare(py: Python<'_>, runner: &Runner, call: &MethodCall) -> PyResult<Key> 
     Ok(key)
 }
 
-/// A read counts as no change, and needs no before image. Nor does the creation of an object that exists.
+/// Decides how a call in a transaction may use its object. A read-only call does not count as a
+/// change, so the savepoint need not copy the object. The same holds for a call that would create
+/// an object that exists already.
 fn access(client_call: &ClientCall<'_, '_>, key: &Key) -> Access {
     let ClientCall { py, runner, call, .. } = *client_call;
     let objects = runner.objects();
     if key.class.has_public_read(client_call.py, &call.method) {
-        // All replicas load the object, even if the call is then refused.
+        // Load the object now, so that all replicas load it even if the call is refused later.
         objects.find(py, key);
         return Access::Only(Mode::Read);
     }
