@@ -1,9 +1,12 @@
-//! Reads and writes the items of a `SortedDict`.
+//! Reads and writes the items of a `SortedDict`, which this crate also calls a *mapping*. Each item
+//! has a record of its own.
 //!
-//! An assignment or a deletion changes the record at once. But a method may also change a value that it
-//! has fetched or assigned. So such items stay *open* until the outermost method of their object ends,
-//! and are then written back. No item stays in memory beyond that, so no result depends on a cache.
-//! Meanwhile an open item may be [put away](crate::runner::unused_items).
+//! An assignment or a deletion changes the item's record at once. But a method may also change a
+//! mutable value in place, after it has fetched or assigned that value. So such an item stays
+//! *open*: it remains in memory until the outermost method of its object ends, and is then written
+//! to its record again. No item stays in memory after that, so no result depends on a cache.
+//!
+//! Savepoints copy the open items, except for [unused ones](crate::runner::unused_items).
 
 use std::sync::Arc;
 
@@ -27,28 +30,33 @@ use crate::python::errors::{TooLargeError, grouped, runtime_error};
 use crate::python::host::Any;
 use crate::runner::{Runner, unused_items};
 
-/// A unit and its inner calls may load, assign and delete at most this many items.
+/// A call, including its inner calls, may load, assign and delete at most this many items of
+/// `SortedDict`s.
 const TOUCHED_MAX: usize = 100_000;
 
-/// Adds a mapping to the running object, and returns its number. `None` if that object can't change.
+/// Adds a new `SortedDict` to the object whose method is running, and returns the number that
+/// identifies it. Returns `None` if the running code may not change an object.
 pub(crate) fn create(runner: &Runner) -> Option<u64> {
     let frame = runner.frames().top()?;
     let object = frame.changed()?;
     let number = runner.objects().unique_number(&frame.key.class, 0);
     object.with_extra_records(|extra| extra.add_mapping(number, Mapping::new(number)));
-    // A forked process could not tell this one which mappings were dropped.
+    // The worker must now save this object itself. Saving finds out which `SortedDict`s the object
+    // no longer has, and a forked process could not report that back.
     object.unset_large();
     Some(number)
 }
 
-/// Saves the open items of an object. One that fails keeps its record. The first error is returned.
+/// Writes the open items of an object to their records. If an item can't be saved, it keeps its old
+/// record, and the other items are still written. Returns the first error.
 pub(crate) fn write_back(
     runner: &Runner,
     object: &Object,
     open: &Bound<'_, PyDict>,
 ) -> PyResult<()> {
     let keys = open.keys();
-    // The order of the dict, and so the first error, depends on which items were put away.
+    // Sort the keys, so that all replicas return the same first error. The order of the dict
+    // depends on which unused items were moved out of it, and that may differ between replicas.
     if runner.rules().puts_items_away {
         keys.sort()?;
     }
@@ -75,7 +83,8 @@ fn write_one_back(
     Ok(())
 }
 
-/// A mapping of the running object, for one operation. `_concoord.pyi` describes the methods.
+/// Gives Python access to one `SortedDict` of the running object, for a single operation.
+/// `_concoord.pyi` describes the methods.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct StoredItems {
     records: RecordRange,
@@ -114,7 +123,8 @@ impl StoredItems {
         self.object.with_extra_records(|all| code(all.mapping(number).expect("it was just found")))
     }
 
-    /// Returns the open items of the object.
+    /// Returns the dict of the object's open items: the items whose values the running method may
+    /// change in place. Creates the dict at its first use.
     fn open<'py>(&self, py: Python<'py>) -> Bound<'py, PyDict> {
         let frames = self.objects().frames();
         if let Some(open) = frames.open_items(py, &self.object.key) {
@@ -151,12 +161,12 @@ impl StoredItems {
         Ok(())
     }
 
-    /// Returns the part of a range of sort keys that may have items.
+    /// Narrows a range of sort keys to the part in which this `SortedDict` may have items.
     fn clamped(&self, start: &[u8], stop: &[u8]) -> KeyRange {
         self.mapping(|mapping| mapping.clamp(&span(start, stop, false)))
     }
 
-    /// Makes sure that an item is not put away.
+    /// Moves an item back into the dict of open items, if it was moved out as unused.
     fn take_out(&self, py: Python<'_>, key: &[u8]) -> PyResult<()> {
         unused_items::take_out(py, self.records.runner(), &self.object.key, key)
     }

@@ -1,4 +1,5 @@
-//! Lets Python read the records with one prefix: the entries of an index, or the items of a mapping.
+//! Lets Python read the records whose keys share a prefix: the entries of one index, or the items
+//! of one `SortedDict`.
 
 use std::sync::Arc;
 
@@ -15,11 +16,12 @@ use crate::objects::{key_kinds, pairs};
 use crate::python::host::Any;
 use crate::runner::Runner;
 
-/// Its methods take and return keys without the prefix. `_concoord.pyi` describes them.
+/// The records whose keys begin with one prefix. The methods for Python take and return keys
+/// without that prefix. `_concoord.pyi` describes these methods.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct RecordRange {
     runner: Arc<Runner>,
-    /// An object of the class that has the records.
+    /// An object of the class whose table has the records.
     owner: Key,
     prefix: Vec<u8>,
 }
@@ -37,7 +39,7 @@ impl RecordRange {
         [&self.prefix, sort_key].concat().into()
     }
 
-    /// Returns the first sort keys in a range of sort keys.
+    /// Returns the first `count` keys in the range `span`, without the prefix, as Python `bytes`.
     pub(super) fn sort_keys<'py>(
         &self,
         py: Python<'py>,
@@ -47,18 +49,20 @@ impl RecordRange {
         self.without_prefix(py, &self.keys(span, count))
     }
 
-    /// As [`Self::sort_keys`], with the prefix.
+    /// Returns the first `count` keys in the range `span`. The results include the prefix, and
+    /// `span` does not.
     pub(super) fn keys(&self, span: &KeyRange, count: usize) -> Vec<Bytes> {
         self.runner.objects().records().keys_in(&self.owner.class.name, &self.range(span), count)
     }
 
-    /// Counts the sort keys in a range, up to `count`.
+    /// Returns how many records have keys in the range `span`. Stops counting at `count`.
     pub(super) fn count_keys(&self, span: &KeyRange, count: usize) -> usize {
         self.runner.objects().records().skip(&self.owner.class.name, &self.range(span), count).count
     }
 
     fn range(&self, span: &KeyRange) -> KeyRange {
-        // The prefix itself may be the key of a head.
+        // Exclude the key that is just the prefix. In a `SortedDict`, that record is not an item:
+        // it names the attribute that holds the `SortedDict`.
         let start = if span.start.is_empty() { &[0] } else { &*span.start };
         KeyRange { start: self.key(start), stop: self.key(&span.stop), is_reverse: span.is_reverse }
     }

@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 
 use super::extra_records::ExtraRecords;
 
-/// `_concoord.pyi` describes the attributes.
+/// Everything that is stored in the record of one object. `_concoord.pyi` describes the attributes.
 #[pyclass(frozen, get_all, module = "concoord._concoord")]
 pub(crate) struct Contents {
     pub(crate) instance: Py<PyAny>,

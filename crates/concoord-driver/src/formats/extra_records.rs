@@ -1,7 +1,9 @@
-//! Lists the records that belong to an object besides its own: entries of indexes, and items. Also
-//! has the number of its last migration.
+//! Lists the records that belong to an object besides its main record: its entries in indexes, and
+//! the items of its `SortedDict`s (*mappings*). The list also has the number of the object's last
+//! migration.
 //!
-//! The object's own record contains this list, so the names of the fields are a stored format.
+//! The object's main record contains this list, so the names of the fields are a stored format and
+//! must not change.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +11,25 @@ use concoord_store::KeyRange;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
-/// Each `SortedDict` of an object, by the number that the value in Python has.
+/// The `SortedDict`s of one object. The key is the number by which the `SortedDict` instance in
+/// Python refers to its data.
 pub(crate) type Mappings = BTreeMap<u64, Mapping>;
 
 #[derive(Clone, Default, FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct ExtraRecords {
-    /// The sort keys of the object's entries, in order and joined, by the name of their index.
+    /// For each index, by its name: the sort keys of the object's entries, sorted and concatenated.
     keys: BTreeMap<String, Vec<u8>>,
     mappings: Mappings,
-    /// The record omits 0, so that of a class without numbered migrations is as in release 2.2.
+    /// The number of the last migration that the object has had. The record omits a 0, so that a
+    /// class without numbered migrations has the same records as in release 2.2.
     #[pyo3(default)]
     pub(crate) migration: u64,
 }
 
 impl ExtraRecords {
-    /// Returns the dict for the record, unless there is nothing to list.
+    /// Converts the list to the dict that the object's record stores. Returns `None` if the list is
+    /// empty.
     pub(crate) fn into_dict(self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         if self.keys.is_empty() && self.mappings.is_empty() && self.migration == 0 {
             return Ok(None);
@@ -70,7 +75,8 @@ impl ExtraRecords {
         self.mappings = mappings;
     }
 
-    /// Follows the object to another table, which has neither its entries nor its heads.
+    /// Call this when the object is copied to another table. That table has no index entries and no
+    /// head records for the object yet, so this forgets them.
     pub(crate) fn change_table(&mut self) {
         self.keys.clear();
         for mapping in self.mappings.values_mut() {
@@ -79,18 +85,22 @@ impl ExtraRecords {
     }
 }
 
-/// What is known of a `SortedDict` without reading its items.
+/// What an object's record says about one of its `SortedDict`s, so that this is known without
+/// reading any item.
 #[derive(Clone, Default, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Mapping {
-    /// The keys of its records contain this. It changes when the mapping is cleared.
+    /// Identifies the records of the items: their keys contain this id. Clearing the `SortedDict`
+    /// gives it a new id.
     id: u64,
     length: u64,
-    /// No item has a sort key outside of `first` and `last`. So appending reads nothing, and taking
-    /// items from one end does not pass over those that were just deleted.
+    /// Bounds for the sort keys of the items: no item is below `first` or above `last`. With these
+    /// bounds, appending an item needs no read of the store. And a scan from either end need not
+    /// pass over the items that were just deleted there.
     first: Vec<u8>,
     last: Vec<u8>,
-    /// The value of its head, if that has a record.
+    /// The value of the *head record*, which names the attribute that holds this `SortedDict`;
+    /// `None` if that record has not been written.
     head: Option<String>,
 }
 
@@ -99,12 +109,14 @@ impl Mapping {
         Self { id, ..Self::default() }
     }
 
-    /// Returns one of which only its head is known, to drop it.
+    /// Describes a stored `SortedDict` of which only the id is known. The result claims to have
+    /// items and a head record, so that dropping it deletes both.
     pub(crate) fn of_head(id: u64) -> Self {
         Self { id, length: 1, head: Some(String::new()), ..Self::default() }
     }
 
-    /// Returns one that has items but no head, to drop it.
+    /// Describes a `SortedDict` that has `length` items and no head record. The result is only good
+    /// for dropping those items.
     pub(crate) fn without_head(id: u64, length: u64) -> Self {
         Self { id, length, ..Self::default() }
     }
@@ -129,7 +141,8 @@ impl Mapping {
         self.head = Some(attribute);
     }
 
-    /// Follows the items to new records, which have no head yet.
+    /// Notes that the items have been copied to records under a new id. No head record exists for
+    /// that id yet.
     pub(crate) fn change_id(&mut self, id: u64) {
         self.id = id;
         self.head = None;
@@ -153,7 +166,7 @@ impl Mapping {
         self.length -= 1;
     }
 
-    /// Returns the part of a range of sort keys that may have items.
+    /// Narrows a range of sort keys to the part between `first` and `last`, where items may be.
     pub(crate) fn clamp(&self, range: &KeyRange) -> KeyRange {
         let end = [&self.last[..], &[0]].concat();
         let mut clamped = range.clone();
@@ -166,7 +179,9 @@ impl Mapping {
         clamped
     }
 
-    /// Moves a bound to the first item that a scan has found, if the scan began at that bound.
+    /// Narrows `first` or `last` after a scan of the range `scanned`, whose first result was
+    /// `found`. If the scan began at or outside of that bound, no item lies between the bound and
+    /// `found`.
     pub(crate) fn tighten(&mut self, scanned: &KeyRange, found: &[u8]) {
         if scanned.is_reverse && *scanned.stop > *self.last {
             self.last = found.into();

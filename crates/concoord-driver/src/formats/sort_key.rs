@@ -1,8 +1,10 @@
-//! Encodes the keys of indexes and of `SortedDict`, so that their bytes sort as Python sorts the values.
+//! Encodes the keys of indexes and of `SortedDict`, so that their bytes sort as Python sorts the
+//! values.
 //!
-//! A *sort key* is a byte for the kind of value, and then a number, a text or further sort keys. Equal
-//! values have the same one. None is the beginning of another, so they can be joined. They are part of
-//! the format of the store. Nothing decodes them: each record has its key as a value, too.
+//! A *sort key* is one byte for the kind of value, followed by a number, a text or further sort
+//! keys. Equal values have the same sort key. No sort key is a prefix of another sort key, so
+//! several can be concatenated without a separator. Sort keys are part of the format of the store.
+//! They are never decoded: each record also contains its key as a Python value.
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -12,7 +14,8 @@ use pyo3::types::{PyBytes, PyInt, PyString, PyTuple};
 const BYTES_MAX: usize = 1024;
 const DEPTH_MAX: usize = 16;
 
-/// `_values/sort_kinds.py` has all kinds.
+/// The first byte of a sort key says which kind of value it encodes. `_values/sort_kinds.py` lists
+/// all kinds.
 const NONE: u8 = 0x08;
 const NUMBER: u8 = 0x10;
 const TEXT: u8 = 0x20;
@@ -22,12 +25,13 @@ const AWARE_DATETIME: u8 = 0x44;
 const UUID: u8 = 0x60;
 const TUPLE: u8 = 0x70;
 
-/// The first byte of a number. A negative one has all its bytes inverted.
+/// The byte after the kind says whether a number is zero, finite or infinite. For a negative
+/// number, this byte and all following ones are inverted.
 const ZERO: u8 = 0x80;
 const FINITE: u8 = 0x81;
 const INFINITE: u8 = 0x82;
 
-/// Ends a text, digits or a tuple.
+/// Marks the end of a text, of the digits of a number, or of a tuple.
 const END: u8 = 0;
 
 /// Returns the sort key of a value.
@@ -37,7 +41,8 @@ pub(crate) fn sort_key(value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
     write(value, 0, &mut key).map(|()| key)
 }
 
-/// Returns the sort keys of the values in an index, one after the other. Only these may be `None`.
+/// Returns the key of an index entry: the concatenated sort keys of the indexed attributes. Unlike
+/// in other keys, an attribute may be `None`.
 #[pyfunction(name = "index_key")]
 pub(crate) fn joined(values: &Bound<'_, PyTuple>) -> PyResult<Vec<u8>> {
     let mut key = Vec::with_capacity(32);
@@ -51,13 +56,14 @@ pub(crate) fn joined(values: &Bound<'_, PyTuple>) -> PyResult<Vec<u8>> {
     Ok(key)
 }
 
-/// Divides these bytes after so many sort keys. Returns `None` if they have fewer.
+/// Splits concatenated sort keys after the first `count` of them. Returns `None` if there are
+/// fewer.
 pub(crate) fn split(bytes: &[u8], count: usize) -> Option<(&[u8], &[u8])> {
     let rest = (0..count).try_fold(bytes, |rest, _| skip(rest))?;
     Some(bytes.split_at(bytes.len() - rest.len()))
 }
 
-/// Divides these bytes into parts of so many sort keys.
+/// Splits concatenated sort keys into chunks of `count` sort keys each.
 pub(crate) fn chunks(mut bytes: &[u8], count: usize) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (chunk, rest) = split(bytes, count)?;
@@ -66,7 +72,8 @@ pub(crate) fn chunks(mut bytes: &[u8], count: usize) -> impl Iterator<Item = &[u
     })
 }
 
-/// Returns false if no value in these sort keys is a `datetime` with a time zone.
+/// A quick test for a `datetime` with a time zone in these sort keys. False means that there is
+/// none. True means only that there may be one.
 pub(crate) fn may_have_zone(bytes: &[u8]) -> bool {
     bytes.contains(&AWARE_DATETIME)
 }
@@ -89,15 +96,17 @@ fn skip(bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Two kinds of values at the place where two keys begin to differ. Python could not compare these keys.
+/// Two keys that first differ in the kind of a value, such as a number and a text. Python could not
+/// compare these keys. The fields are the two bytes for the kinds.
 #[derive(Clone, Copy, IntoPyObject)]
 pub(crate) struct Clash {
     kind: u8,
     stored_kind: u8,
 }
 
-/// Compares a key with the stored ones before and after it. One of these shares the most with it. So
-/// after a clash, no stored key has the same beginning and then the same kind.
+/// Checks whether `key` first differs from the stored keys in the kind of a value. `neighbours` are
+/// the stored keys just before and after `key`. Checking these is enough, because one of them has
+/// the longest common prefix with `key` of all stored keys.
 pub(crate) fn clash(key: &[u8], neighbours: &[&[u8]]) -> Option<Clash> {
     let shared = |other: &[u8]| std::iter::zip(key, other).take_while(|(a, b)| a == b).count();
     let nearest = neighbours.iter().max_by_key(|other| shared(other))?;
@@ -108,13 +117,14 @@ pub(crate) fn clash(key: &[u8], neighbours: &[&[u8]]) -> Option<Clash> {
     if is_kind && are_values { Some(clash) } else { None }
 }
 
-/// Whether another key begins with values of the same kinds as this one has.
+/// Whether the first values in `other` have the same kinds as the values in `key`.
 pub(crate) fn has_kinds_of(other: &[u8], key: &[u8]) -> bool {
     let kinds = |bytes| parts(bytes).map(<[u8]>::first);
     kinds(key).eq(kinds(other).take(parts(key).count()))
 }
 
-/// Returns the rest of a key from each value on, and from the beginning and the end of each tuple.
+/// Returns each suffix of `key` that starts at a value, at the beginning of a tuple, or at the end
+/// of a tuple.
 fn parts(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     let rests = std::iter::successors(Some(key), |rest| match *rest {
         [TUPLE | END, inner @ ..] => Some(inner),
@@ -166,7 +176,8 @@ fn write_bytes(bytes: &[u8], to: &mut Vec<u8>) {
     to.push(END);
 }
 
-/// Takes the text of an `int` or a `Decimal`. Writes its sign, its exponent, and two digits to a byte.
+/// Encodes the text of an `int` or a `Decimal` as its sign, its exponent, and its digits, two in
+/// each byte. Returns `None` if the exponent is out of range.
 fn write_number(text: &str, to: &mut Vec<u8>) -> Option<()> {
     let start = to.len();
     let unsigned = text.trim_start_matches('-');

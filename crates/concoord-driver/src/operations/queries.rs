@@ -1,4 +1,5 @@
-//! Answers the operations that need to know which objects exist, and what is in them.
+//! Answers the queries that list objects or show their contents, such as their state, their holders
+//! and their failed timers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,11 +26,13 @@ use crate::runner::duties::Kind;
 use crate::runner::unit::{Access, Unit};
 
 const NOT_LOADED: &str = "loading the object has crashed the worker or exceeded the time limit";
-/// From cluster version 4 on.
+/// Replaces [`NOT_LOADED`] from cluster version 4 on, where an exception during loading is a
+/// further possible cause.
 const NOT_LOADED_OR_RAISED: &str =
     "loading the object has raised an exception, crashed the worker or exceeded the time limit";
 
-/// A page has at most this many objects with holders or failed timers.
+/// One page of the objects with holders, or of the objects with failed timers, has at most this
+/// many objects.
 const PAGE_OBJECTS: usize = 50;
 
 pub(crate) fn answer(
@@ -75,7 +78,8 @@ pub(crate) fn answer(
     })
 }
 
-/// Shows an object. Returns `None` if it does not exist.
+/// Passes the contents of an object to `show`, in a frame that can only read. Returns `None` if the
+/// object does not exist.
 fn inspect<'py>(
     py: Python<'py>,
     runner: &Runner,
@@ -89,7 +93,7 @@ fn inspect<'py>(
     Ok(Some(runner.run(py, unit, |_, _| show(&contents))?))
 }
 
-/// Adds the numbers of objects to the hosted classes in a list.
+/// Fills in the number of objects for each hosted class in `list`.
 fn with_counts(objects: &Objects, mut list: ClassList) -> ClassList {
     for listed in list.classes.iter_mut().filter(|listed| listed.kind == ClassKind::Hosted) {
         let class = objects.classes().named(&listed.name);
@@ -98,7 +102,7 @@ fn with_counts(objects: &Objects, mut list: ClassList) -> ClassList {
     list
 }
 
-/// Returns the class and the name of at most `count` objects.
+/// Returns a list of at most `count` objects, each as a tuple of its class and its name.
 fn listed_names(objects: &Objects, parts: &[Listed], count: usize) -> Value {
     let entry = |class: &str, name: String| Value::Tuple(vec![class.into(), Value::Str(name)]);
     let mut entries = Vec::new();
@@ -118,7 +122,8 @@ fn listed_names(objects: &Objects, parts: &[Listed], count: usize) -> Value {
     Value::List(entries)
 }
 
-/// Returns the first names with a prefix in a class, or those after a name.
+/// Returns the first `count` names of objects of `class` that begin with `prefix`. With `after`,
+/// the listing starts after that name.
 pub(crate) fn names(
     objects: &Objects,
     class: &str,
@@ -139,7 +144,8 @@ pub(crate) fn path<'py>(py: Python<'py>, part: &StatePart) -> PyResult<Vec<Any<'
     steps.collect()
 }
 
-/// Returns the next objects with failed timers. The reply has the class, name and timers of each.
+/// Returns the next page of objects that have failed timers. Each element is a tuple of the class,
+/// the name and the failed timers.
 fn failed_timers<'py>(
     py: Python<'py>,
     objects: &Objects,
@@ -165,7 +171,7 @@ fn failed_timers<'py>(
     Ok(page)
 }
 
-/// The reply has the number, method, time and error of each.
+/// Returns the failed timers of one object, each as a tuple of its number, method, time and error.
 fn failed_timers_of<'py>(py: Python<'py>, objects: &Objects, key: &Key) -> PyResult<Vec<Any<'py>>> {
     match objects.headers().sweep(&key.class, |sweep| sweep.set_aside().failed_load(&key.name)) {
         Some(FailedLoad { number, time_ms }) => {
@@ -177,7 +183,7 @@ fn failed_timers_of<'py>(py: Python<'py>, objects: &Objects, key: &Key) -> PyRes
     }
 }
 
-/// Describes the next objects that have holders.
+/// Returns the next page of descriptions of objects that have holders, such as the owner of a lock.
 fn held<'py>(
     py: Python<'py>,
     runner: &Runner,
@@ -222,7 +228,8 @@ fn describe_if_held<'py>(
     Ok(inspect(py, runner, key, show)?.filter(|line| !line.is_none()))
 }
 
-/// Returns the next names of objects that may have holders. The first [`PAGE_OBJECTS`] have no gap.
+/// Returns the next names of objects that may have holders. The result merges two indexes, so only
+/// its first [`PAGE_OBJECTS`] names are sure to omit no object between them.
 fn maybe_held(
     py: Python<'_>,
     objects: &Objects,
@@ -244,13 +251,15 @@ fn maybe_held(
     Ok(names)
 }
 
-/// Adds the timers, holders and waiters of an object to its description.
+/// Adds the timers, holders and waiters in `waits` to the description of an object that the replica
+/// has prepared.
 fn merged(described: &Outcome, waits: Outcome) -> Outcome {
     let Some(mut fields) = fields_of(described) else { return waits };
     let Some(added) = fields_of(&waits) else { return waits };
     for (key, value) in added {
         match (fields.iter_mut().find(|(known, _)| *known == key), value) {
-            // The replica has counted the parked calls of watchers.
+            // Add the two counts: the replica has already counted the parked calls of watchers,
+            // which the worker does not know.
             (Some((_, Value::Int(count))), Value::Int(more)) => *count += more,
             (Some((_, known)), value) => *known = value,
             (None, value) => fields.push((key, value)),

@@ -1,8 +1,10 @@
-//! Gives an object the state that it has in a backup. Only operators can request that.
+//! Restores one object to the state that it has in a backup. Only operators can request this.
 //!
-//! A small object takes one call. The parts of a large one are [staged](crate::objects::staging) first.
-//! Objects that need each other's keys of a unique index are staged, too. One transaction then takes
-//! them all out of the indexes, and restores them.
+//! A small object is restored by one call. A large object takes several calls, which first
+//! [store its parts](crate::objects::staging) apart from the object. That is called *staging*.
+//!
+//! Several objects are also staged if one of them needs a key in a unique index that another one
+//! has now. One transaction then removes all these objects from the indexes, and restores them.
 
 use std::sync::Arc;
 
@@ -28,7 +30,8 @@ use crate::runner::Runner;
 const EXPIRED: &str = "the parts of this object have been dropped: try again";
 const LACKS_ITEMS: &str = "the backup lacks items of this object";
 
-/// The key and the record of an item, as the operation sends them.
+/// An item of a `SortedDict` as the operator's client sends it: the key of its record, and the
+/// record's value.
 type SentItem = (PyBackedBytes, PyBackedBytes);
 
 struct NewItem {
@@ -36,7 +39,7 @@ struct NewItem {
     record: Bytes,
 }
 
-/// Returns what a call with these encoded arguments is to do.
+/// Returns which phase of a restore the call with these encoded arguments asks for.
 pub(crate) fn phase(runner: &Runner, arguments: &[u8]) -> Phase {
     if !runner.rules().restores_in_parts {
         return Phase::Whole;
@@ -44,7 +47,8 @@ pub(crate) fn phase(runner: &Runner, arguments: &[u8]) -> Phase {
     Phase::of(&Arguments::decode(arguments).unwrap_or_default())
 }
 
-/// Adds a part to what the restore with this number has sent.
+/// Stores one part of a large object for the restore with the number `restore`. Parts must arrive
+/// in order, and part 0 starts again.
 pub(crate) fn stage(
     runner: &Runner,
     object: &Object,
@@ -63,7 +67,7 @@ pub(crate) fn stage(
     if staging.parts != part {
         return runtime_error(EXPIRED);
     }
-    // All that may fail comes first.
+    // Check all items before writing any, so that an invalid item leaves nothing half written.
     let mut items = Vec::new();
     for (sent_key, record) in &sent_items {
         if let Some(item) = ItemKey::parse(sent_key).filter(|it| !it.sort_key.is_empty()) {
@@ -81,7 +85,8 @@ pub(crate) fn stage(
     Ok(())
 }
 
-/// Takes an object out of its indexes, until a later call of the transaction restores it.
+/// Deletes the index entries of an object, so that another restored object can take its unique
+/// keys. A later call of the same transaction restores the object, with new entries.
 pub(crate) fn unlist(runner: &Runner, object: &Object) -> PyResult<()> {
     if runner.savepoints().depth() == 0 {
         return runtime_error("only a transaction can take an object out of its indexes");
@@ -90,7 +95,8 @@ pub(crate) fn unlist(runner: &Runner, object: &Object) -> PyResult<()> {
     Ok(())
 }
 
-/// Returns whether the object existed. The caller updates its indexes, as after a method.
+/// Restores an object from the record and the items in the arguments of one call. Returns whether
+/// the object existed. The caller must update the object's indexes, as after a method.
 pub(crate) fn restore_whole(
     runner: &Runner,
     object: &Arc<Object>,
@@ -105,7 +111,8 @@ pub(crate) fn restore_whole(
     })
 }
 
-/// As [`restore_whole`], with what the restore with this number has staged.
+/// As [`restore_whole`], but takes the record and the items that earlier calls of the restore with
+/// this number have stored.
 pub(crate) fn restore_staged(
     py: Python<'_>,
     runner: &Runner,
@@ -125,13 +132,16 @@ pub(crate) fn restore_staged(
         if staged.length == mapping.length() { Ok(Vec::new()) } else { runtime_error(LACKS_ITEMS) }
     })?;
     staging.end(objects, key, number);
-    // If the class had no objects meanwhile, a checkpoint has forgotten the types of these items.
+    // If the class had no objects at a checkpoint since the items were stored, its list of types
+    // was emptied then. The list may therefore lack the types in these items.
     objects.forget_types(&key.class);
     Ok(existed)
 }
 
-/// `move_mapping` gives each mapping another id, for which it gets an unused one. It returns the items that
-/// have yet to be written.
+/// Replaces an object by the contents of `record`, and returns whether the object existed.
+///
+/// `move_mapping` is called for each `SortedDict` in the record, with an unused id. It must give
+/// the `SortedDict` a new id, and return the items that still need to be written.
 fn restore(
     py: Python<'_>,
     runner: &Runner,
@@ -142,7 +152,8 @@ fn restore(
     let objects = runner.objects();
     let key = &object.key;
 
-    // All that may fail comes first. An undo would have to pickle the present state, which may be broken.
+    // Do everything that may fail before changing the object. An undo is no alternative: it would
+    // have to pickle the present state, which may be broken.
     references::check_creation(py, objects, key)?;
     let saved = runner.frames().isolate(key, || key.class.format.load(py, &key.name, record))?;
     let saved = saved.get();
@@ -153,7 +164,8 @@ fn restore(
     let mut restored = listed.take_mappings();
     let mut new_items = Vec::new();
     for (number, mapping) in &mut restored {
-        // The items under the old id may still be there, until they are freed.
+        // Each `SortedDict` needs a new id, because the table may still have items under the old id
+        // that wait to be deleted.
         let last = if number & mappings::MIGRATED_BIT == 0 { *number } else { 0 };
         new_items.extend(move_mapping(mapping, objects.unique_number(&key.class, last))?);
     }
@@ -174,7 +186,8 @@ fn restore(
     Ok(existed)
 }
 
-/// Returns the items of a mapping, which the backup has under another head. `sent` is in order.
+/// Selects the items of one `SortedDict` from `sent`, which must be sorted. In the backup, their
+/// keys begin with `old_head`. The returned items have keys for the new id of `mapping`.
 fn move_items(
     py: Python<'_>,
     objects: &Objects,
@@ -197,7 +210,7 @@ fn move_items(
     Ok(items)
 }
 
-/// Loads an item, and saves it again.
+/// Checks an item from a backup by loading it. Returns the item pickled again.
 fn checked_record(py: Python<'_>, objects: &Objects, owner: &Key, sent: &[u8]) -> PyResult<Bytes> {
     let pair = pairs::load(py, objects, owner, sent)?;
     Pair::new(objects, &pair)?.dump(owner)
