@@ -1,9 +1,10 @@
-//! The objects of a worker: `table` has those in memory, and `saver` writes them to their `records`.
+//! The objects of a worker. `table` has the objects in memory, and `saver` writes them to their
+//! `records`.
 //!
-//! Loading an object again changes it: sets get another order, and identical values may become
-//! merely equal. So all replicas save an object at the same entries, and from then on it is what its
-//! record says. A changed object stays in memory until then. Each worker may drop an unchanged one at
-//! any time.
+//! Saving an object and loading it again can change it slightly: a set may get another order, and
+//! two references to one value may become two equal values. So all replicas save an object at the
+//! same log entries, and afterwards use the object as its record describes it. A changed object
+//! stays in memory until it is saved. Each worker may evict an unchanged object at any time.
 
 mod backlog;
 mod changed;

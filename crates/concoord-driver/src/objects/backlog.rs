@@ -1,4 +1,8 @@
-//! Decides when the worker asks for a checkpoint. No result depends on that: the log names them.
+//! Counts the work since the last checkpoint, and decides when the worker asks for the next one. No
+//! result depends on this decision: a checkpoint happens only at a log entry, which is the same for
+//! all replicas.
+//!
+//! A *resident* object is an object with a record above 1 MiB, which the cache never evicts.
 
 use std::time::{Duration, Instant};
 
@@ -10,37 +14,48 @@ use crate::base::classes::Key;
 use crate::base::object::RecordSize;
 use crate::python::cells::Exclusive;
 
-/// More changed objects than this make a checkpoint due, if they take more memory than the cache.
+/// A checkpoint is due if the changed objects need more memory than the cache may take, but only if
+/// more than this many objects have changed.
 const CHANGED_MIN: usize = 16;
 
-/// Resident objects are slow to write, so more must change first: the limits are multiplied by the
-/// MiB of the changed ones, up to this many.
+/// Resident objects (above 1 MiB) are slow to write, so checkpoints should be rarer while they
+/// change. Some limits are therefore multiplied by the total MiB of the changed resident objects.
+/// This is the largest such factor.
 const FACTOR_MAX: usize = 10;
 
-/// More changed resident objects with sets make a checkpoint due, since each prolongs it.
+/// A checkpoint must load a resident object (above 1 MiB) again after saving it, if the object
+/// contains a set or a `SortedDict`. Each such object prolongs the pause, so a checkpoint is due
+/// once more than this many have changed.
 const RELOADED_MAX: usize = 4;
 
-/// Resident objects that a checkpoint has saved don't count for this many times its duration.
-/// Otherwise a few objects in constant use would cause one checkpoint after the other.
+/// After a checkpoint has saved a resident object, the object does not count towards
+/// [`RELOADED_MAX`] for this many times the duration of that checkpoint. Otherwise a few objects in
+/// constant use would cause one checkpoint after the other.
 const REST_FACTOR: u32 = 10;
 
-/// Limits for the records that were written between checkpoints. A large commit writes fewer pages for each record,
-/// but a restart repeats more calls.
+/// A checkpoint is due once this many records, or this many bytes of records, were written since
+/// the last one. Higher limits would make a commit write fewer disk pages per record, but a restart
+/// would repeat more calls.
 const SAVED_MAX: usize = 16_000;
 const SAVED_BYTES_MAX: usize = 16 << 20;
 
-/// A new worker repeats the steps since the last checkpoint. They may take this long, and as long again
-/// for each [`REPLAY_BYTES`] of changed resident objects.
+/// A new worker must repeat all steps since the last checkpoint. So a checkpoint is due once these
+/// steps have run for this long. The limit grows by the same time for each [`REPLAY_BYTES`] of
+/// changed resident objects, which are slow to write.
 const REPLAY_TIME: Duration = Duration::from_millis(750);
 const REPLAY_BYTES: usize = 1 << 20;
 
-/// Quotas see only the store, so commit after this much growth.
+/// A checkpoint is due once the written records have grown or shrunk by this many bytes in total.
+/// Quotas measure only the store, and so would not notice the change before.
 const GROWTH_BYTES_MAX: usize = 1 << 20;
 
-/// The limit for the estimated growth of the objects that are not saved yet.
+/// A checkpoint is due once the objects that are not saved yet have grown by an estimated total of
+/// this many bytes.
 const ESTIMATED_BYTES_MAX: usize = 8 << 20;
 
-/// Checkpoints stay small for this long after an export: an upgrade migrates the last one in its pause.
+/// For this long after the worker has exported records for an upgrade, it asks for checkpoints
+/// earlier. The upgrade must migrate the changes of the last checkpoint while calls are paused, so
+/// that checkpoint should be small.
 const UPGRADE_TIME: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
@@ -53,26 +68,29 @@ struct State {
     last_export: Option<Instant>,
 }
 
-/// What has happened since the last checkpoint.
+/// The work that has accumulated since the last checkpoint.
 #[derive(Default)]
 struct Counts {
     changed: usize,
-    /// What the changed objects that are not resident would take in the cache.
+    /// How much of the cache's limit the changed objects would take. Resident objects are not
+    /// included.
     changed_size: usize,
     resident_bytes: usize,
     reloaded: usize,
     saved: usize,
     saved_bytes: usize,
-    /// The sizes that these records had before.
+    /// The total size that the saved records had before they were overwritten.
     replaced_bytes: usize,
     estimated_growth: usize,
-    /// How long the steps have run.
+    /// The total run time of the steps since the last checkpoint.
     busy: Duration,
-    /// The level at which the worker has last asked for a checkpoint.
+    /// The value of [`Counts::level`] when the worker last asked for a checkpoint. The worker asks
+    /// again only when that value changes.
     asked_at: Option<Level>,
 }
 
-/// How often each count has reached its limit.
+/// A coarse summary of [`Counts`]: most fields are a count divided by its limit. So the summary
+/// changes only after a substantial amount of further work.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Level {
     records: usize,
@@ -82,11 +100,12 @@ struct Level {
     memory: usize,
 }
 
-/// What the other parts of the table add to the decision.
+/// Figures from other parts of the object table, which also decide whether a checkpoint is due.
 pub(super) struct Surroundings {
-    /// How many of the changed objects may yet be saved early.
+    /// How many of the changed objects may still be saved before the next checkpoint, by an early
+    /// save.
     pub(super) recent: usize,
-    /// By how much the number of all objects has changed.
+    /// By how much the number of objects has changed since the last checkpoint.
     pub(super) count_change: usize,
     pub(super) cache_limit: usize,
 }
@@ -134,7 +153,8 @@ impl Backlog {
         self.0.with(|state| state.last_export = Some(Instant::now()));
     }
 
-    /// Notes that a checkpoint, which began at `start`, has saved these resident objects.
+    /// Resets the counts after a checkpoint that began at `start`. `resident` lists the resident
+    /// objects that the checkpoint has saved: see [`REST_FACTOR`].
     pub(super) fn clear(&self, start: Instant, resident: Vec<Key>) {
         let now = Instant::now();
         let rest_end = now + REST_FACTOR * (now - start);
@@ -153,7 +173,8 @@ impl Backlog {
             if !counts.is_checkpoint_due(surroundings, is_upgrading) {
                 return false;
             }
-            // A checkpoint may crash workers, so ask again only after further changes.
+            // A checkpoint that crashes workers does not reset the counts. So don't ask again at
+            // once, but only after substantial further changes.
             let level = counts.level(surroundings.cache_limit);
             counts.asked_at.replace(level) != Some(level)
         })
@@ -186,7 +207,8 @@ impl Counts {
             || self.saved_bytes.abs_diff(self.replaced_bytes) >= factor * GROWTH_BYTES_MAX
     }
 
-    /// Returns how many times [`REPLAY_TIME`] the steps have run.
+    /// Returns the run time of the steps since the last checkpoint, in whole multiples of
+    /// [`REPLAY_TIME`].
     fn replays(&self) -> usize {
         self.busy.div_duration_f32(REPLAY_TIME) as usize
     }

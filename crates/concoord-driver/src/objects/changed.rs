@@ -1,6 +1,9 @@
-//! Keeps the changed objects until they are saved, and decides when some are saved early.
+//! Keeps the changed objects until they are saved, and decides when an *early save* is due. An
+//! early save pickles small changed objects between two checkpoints, so that the next checkpoint
+//! has less to do.
 //!
-//! All replicas count the same entries and objects here, so they save early at the same entries.
+//! All replicas count the same entries and objects here, so they all save early at the same
+//! entries.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -13,17 +16,21 @@ use crate::base::classes::{Class, Key};
 use crate::base::object::Object;
 use crate::python::cells::Exclusive;
 
-/// At most about this many changed objects are saved at once. Calls wait meanwhile.
+/// An early save is due once this many objects have changed. Calls wait while objects are saved, so
+/// this limits the pause.
 pub(super) const CHANGED_MAX: usize = 1000;
 
-/// If calls rarely return to an object, this many are saved at once, while the processor's cache has
-/// them. This is a rule of the cluster version.
+/// If calls rarely change the same object twice, an early save is due after only this many objects,
+/// while they are still in the processor's cache. All replicas must agree on this number, so only a
+/// new cluster version may change it.
 const SCATTERED_MAX: usize = 32;
 
-/// "Rarely" is less than once for this many objects. This is a rule of the cluster version.
+/// [`SCATTERED_MAX`] applies if there was less than one repeated change per this many changed
+/// objects. All replicas must agree on this number, so only a new cluster version may change it.
 const OBJECTS_PER_REUSE: usize = 8;
 
-/// At most one of this many changed objects is measured before it is saved.
+/// To estimate how much the changed objects have grown, the worker measures at most one in this
+/// many of them.
 const OBJECTS_PER_SAMPLE: usize = 8;
 
 #[derive(Default)]
@@ -32,30 +39,34 @@ pub(super) struct Changed(Exclusive<State>);
 #[derive(Default)]
 struct State {
     all: IndexMap<Key, Arc<Object>, RandomState>,
-    /// Those that steps have changed since objects were last saved.
+    /// The objects that steps have changed since the last early save or checkpoint.
     recent: Vec<Arc<Object>>,
-    /// How many of the recent ones a sample has stood for.
+    /// How many objects at the beginning of `recent` are already covered by a [`Sample`].
     sampled: usize,
-    /// How often a further entry has changed a recent one.
+    /// How often an object in `recent` was changed again by a later entry.
     reuses: usize,
-    /// Whether the last save was an early one, and its objects had few reuses.
+    /// Whether the last save was an early save whose objects were rarely changed twice.
+    /// [`SCATTERED_MAX`] then applies to the next one.
     is_scattered: bool,
-    /// The running entry, as this worker counts them.
+    /// The number of the running entry in this worker's own count of entries. This is not a log
+    /// index.
     entry: u64,
-    /// The last entry before objects were last saved, in the same count.
+    /// The value that `entry` had at the last early save or checkpoint.
     saved_entry: u64,
     /// The index of the running entry in the log.
     index: u64,
 }
 
-/// One object that stands for several that were changed.
+/// One changed object whose growth is measured, to estimate the growth of `stands_for` changed
+/// objects.
 pub(super) struct Sample {
     pub(super) object: Arc<Object>,
     pub(super) stands_for: usize,
 }
 
 impl Changed {
-    /// Returns the index of the running entry; 0 after a checkpoint.
+    /// Returns the log index of the running entry. After a checkpoint, it is 0 until the next entry
+    /// begins.
     pub(super) fn index(&self) -> u64 {
         self.0.with(|state| state.index)
     }
@@ -77,7 +88,7 @@ impl Changed {
         })
     }
 
-    /// Keeps an object, unless one with its key is here.
+    /// Adds an object to the changed objects, unless an object with the same key is among them.
     pub(super) fn add(&self, object: &Arc<Object>) {
         self.0.with(|state| {
             state.all.entry(object.key.clone()).or_insert_with(|| Arc::clone(object));
@@ -88,7 +99,8 @@ impl Changed {
         self.0.with(|state| state.all.swap_remove(key));
     }
 
-    /// Notes that the running entry changes an object. Returns whether that is its first change of it.
+    /// Notes that the running entry changes an object. Returns true if this entry has not changed
+    /// the object before.
     pub(super) fn note_change(&self, object: &Arc<Object>) -> bool {
         self.0.with(|state| {
             let last_change = object.note_change(state.entry, state.index);
@@ -115,7 +127,8 @@ impl Changed {
         })
     }
 
-    /// Begins an early save.
+    /// Begins an early save: returns the objects that have changed since the last save, and resets
+    /// the counts.
     pub(super) fn take_recent(&self) -> Vec<Arc<Object>> {
         self.0.with(|state| {
             state.is_scattered = state.reuses * OBJECTS_PER_REUSE < state.recent.len();
@@ -126,11 +139,13 @@ impl Changed {
         })
     }
 
-    /// Begins a checkpoint.
+    /// Begins a checkpoint: removes and returns all changed objects.
     pub(super) fn take_all(&self) -> impl Iterator<Item = Arc<Object>> + use<> {
         self.take_recent();
         let all = self.0.with(|state| {
-            // A replica that starts from this checkpoint does not know what came before it.
+            // Reset what influences the next early save. A replica that starts from this checkpoint
+            // knows nothing of earlier entries, and must still save at the same entries as this
+            // one.
             state.is_scattered = false;
             state.index = 0;
             std::mem::take(&mut state.all)
@@ -138,7 +153,8 @@ impl Changed {
         all.into_values()
     }
 
-    /// Picks one of the objects that have become recent since the last sample, if there are enough.
+    /// Picks a random object among those that have changed since the last sample. Returns `None` if
+    /// fewer than [`OBJECTS_PER_SAMPLE`] have changed.
     pub(super) fn take_sample(&self) -> Option<Sample> {
         self.0.with(|state| {
             let new = state.recent.get(state.sampled..)?;

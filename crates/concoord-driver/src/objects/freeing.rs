@@ -1,4 +1,6 @@
-//! Deletes the items of dropped mappings, a part at a time.
+//! Deletes the items of each `SortedDict` that was cleared or is no longer part of an object. A
+//! *tombstone* record marks such a dropped `SortedDict`. It may have millions of items, so each log
+//! entry deletes only some.
 
 use std::sync::Arc;
 
@@ -7,14 +9,16 @@ use super::staging;
 use super::table::Objects;
 use crate::base::classes::Class;
 
-/// A log entry frees at most this many items of a class, in at most this many mappings.
+/// For each class, one log entry deletes at most this many items, from at most this many dropped
+/// `SortedDict`s.
 const FREED_ITEMS_MAX: usize = 1000;
 const FREED_MAPPINGS_MAX: usize = 100;
 
-/// The next part follows after this log time, so that the store keeps up.
+/// The log time between two batches of deleted items. The pause lets the store keep up.
 const PAUSE_MS: u64 = 20;
 
-/// Frees the next items of dropped mappings, if it is time for that.
+/// Deletes the next batch of items of dropped `SortedDict`s, in each class where that is due. Also
+/// drops the expired parts of unfinished restores.
 pub(crate) fn free_due(objects: &Objects, clock_ms: u64) {
     for class in &objects.classes().by_name {
         if objects.headers().frees_at_ms(class).is_some_and(|due| due <= clock_ms) {
@@ -26,7 +30,8 @@ pub(crate) fn free_due(objects: &Objects, clock_ms: u64) {
     }
 }
 
-/// Returns whether more may be left. The value of a tombstone is the key at which to continue.
+/// Deletes one batch of items in a class, and returns whether more may be left. The tombstone
+/// record of each dropped `SortedDict` holds the key at which the deletion continues.
 fn free_next(objects: &Objects, class: &Arc<Class>) -> bool {
     let records = objects.records();
     let tombstones = records.keys(&class.name, DROPPED, b"", FREED_MAPPINGS_MAX);

@@ -1,4 +1,5 @@
-//! What a worker knows about all objects of a class. Each class has one record for that.
+//! The *header* of a class: data that concerns all its objects, such as their number, the blocked
+//! methods, and unfinished background work. Each class has one record for its header.
 
 use std::collections::BTreeMap;
 
@@ -15,43 +16,54 @@ use crate::base::classes::{Class, Classes, Key};
 use crate::python::cells::Exclusive;
 use crate::python::host::Host;
 
-/// `_host/state/headers.py` converts it to its record and back.
+/// The data about all objects of one class. `_host/state/headers.py` converts a header to its
+/// record and back.
 #[derive(Clone, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Header {
-    /// The number of objects.
+    /// The number of objects of the class.
     count: u64,
     sweep: Sweep,
     /// The last fencing token that an object of the class has issued.
     last_token: u64,
-    /// The last number that a timer or a mapping of the class has got, from version 3 on.
+    /// The last number that a timer or a `SortedDict` of this class was given. It is used from
+    /// cluster version 3 on.
     last_number: u64,
     blocks: Vec<BlockedMethod>,
-    /// The log time at which the next items of dropped mappings are freed.
+    /// The log time at which the next batch of items of dropped `SortedDict`s is deleted; `None` if
+    /// there is nothing to delete.
     frees_at_ms: Option<u64>,
-    /// Whether an entry has left due timers of any class. Only the first header uses it.
+    /// Whether the last entry has left due timers unfired, in any class. This concerns the whole
+    /// worker, so only the header of the class whose name sorts first stores it.
     has_overdue: bool,
-    /// The counts of the whole worker. Only the first header uses them.
+    /// How often timers and the cleanup for ended sessions have crashed workers. Only cluster
+    /// version 2 counts this. It concerns the whole worker, so only the header of the class whose
+    /// name sorts first stores it.
     failures: FailureCounts,
-    /// The removed objects that may still have children, by their names.
+    /// The unfinished cascades, by the name of the removed object of this class whose children are
+    /// still being removed.
     cascades: BTreeMap<String, Cascade>,
-    /// Whether an object was removed without an erasure while the class had a cascading reference.
+    /// Whether an object of this class was ever removed without being erased, while the class had a
+    /// cascading reference to a parent. A later erasure of the parent can't find that object, and
+    /// so warns.
     has_unerased_removals: bool,
 }
 
-/// The removal of the children of an object.
+/// The state of a *cascade*: the removal of the children of one removed object.
 #[derive(Clone, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Cascade {
     pub(crate) is_erasure: bool,
-    /// Whether a child has gone.
+    /// Whether at least one child has been removed.
     pub(crate) has_begun: bool,
-    /// The class and the name of the ancestor whose cascade has caused this one.
+    /// The class and the name of the ancestor whose removal has led to this cascade; `None` if the
+    /// parent was removed directly.
     pub(crate) root: Option<String>,
 }
 
 impl Cascade {
-    /// Returns the `root` of the cascades that the removal of this object causes.
+    /// Returns the text that identifies `ancestor` in the field `root` of the cascades of its
+    /// descendants.
     pub(crate) fn root_for(ancestor: &Key) -> String {
         format!("{} {}", ancestor.class.name, ancestor.name)
     }
@@ -61,7 +73,8 @@ impl Cascade {
 #[pyo3(from_item_all)]
 struct BlockedMethod {
     method: String,
-    /// The object; `None` for all objects of the class.
+    /// The name of the object whose method is blocked; `None` if the method is blocked for all
+    /// objects of the class.
     name: Option<String>,
 }
 
@@ -73,7 +86,8 @@ impl Header {
         }
     }
 
-    /// Returns the record; `None` if a new header needs none.
+    /// Encodes the header as a record. Returns `None` if the header has only default values, and so
+    /// needs no record.
     fn dump(self, py: Python<'_>, host: &Host) -> PyResult<Option<Bytes>> {
         if self == Self::default() {
             return Ok(None);
@@ -83,9 +97,10 @@ impl Header {
 }
 
 pub(crate) struct Headers {
-    /// By the numbers of their classes.
+    /// The header of each class, at the position of the class's number.
     all: Exclusive<Vec<Tracked>>,
-    /// The number of the class whose name sorts first.
+    /// The number of the class whose name sorts first. Its header also stores the data that
+    /// concerns the whole worker.
     first: usize,
 }
 
@@ -109,7 +124,8 @@ impl Headers {
             let header = Header::load(py, host, record.as_deref())?;
             all.push(Tracked { current: header.clone(), saved: header });
         }
-        // A worker without classes needs a first header, too. That one is never stored.
+        // A worker without classes still needs a header for the data that concerns the whole
+        // worker. This header is never stored.
         if all.is_empty() {
             all.push(Tracked::default());
         }
@@ -129,7 +145,8 @@ impl Headers {
         Ok(())
     }
 
-    /// Writes the record of a header, if that has changed since the last checkpoint.
+    /// Writes the header of `class` to its record, if the header has changed since the last
+    /// checkpoint.
     pub(super) fn save(
         &self,
         py: Python<'_>,
@@ -150,9 +167,11 @@ impl Headers {
         Ok(())
     }
 
-    /// Continues with the header of a class from before a migration.
+    /// During an upgrade, gives `class` the header that it had under the old code. The number of
+    /// objects and the counts of failures keep their new values.
     pub(crate) fn take_over(&self, class: &Class, mut old: Header) {
-        // The migration has loaded the objects that were set aside, and the new table has all their keys.
+        // No object stays set aside as unloadable: the migration has loaded every object, and has
+        // written all its keys to the new table.
         old.sweep.take_all_back();
         if !class.has_lost_hook {
             old.sweep.drop_pending();
@@ -172,7 +191,8 @@ impl Headers {
         self.of(class, |header| header.count -= 1);
     }
 
-    /// Returns by how much the numbers of objects differ from those of the last checkpoint.
+    /// Returns by how much the number of objects has changed since the last checkpoint, summed over
+    /// all classes.
     pub(super) fn count_change(&self) -> u64 {
         self.all.with(|all| all.iter().map(|it| it.current.count.abs_diff(it.saved.count)).sum())
     }
@@ -181,7 +201,8 @@ impl Headers {
         self.of(class, |header| code(&mut header.sweep))
     }
 
-    /// Issues a fencing token of at least `least`.
+    /// Issues the next fencing token of a class. It is greater than the class's last token, and not
+    /// less than `least`.
     pub(crate) fn next_token(&self, class: &Class, least: u64) -> u64 {
         self.of(class, |header| {
             header.last_token = least.max(header.last_token + 1);
@@ -189,7 +210,8 @@ impl Headers {
         })
     }
 
-    /// Issues a number for a timer or a mapping. It is greater than `floor`, and new in all classes.
+    /// Issues a number for a timer or a `SortedDict`. The number is greater than `floor`, and
+    /// greater than the last number of every class.
     pub(super) fn next_number(&self, class: &Class, floor: u64) -> u64 {
         let last = self.all.with(|all| all.iter().map(|it| it.current.last_number).max());
         let number = floor.max(last.unwrap_or(0)) + 1;
@@ -216,7 +238,7 @@ impl Headers {
         })
     }
 
-    /// Returns the log time at which the next items of any class are freed.
+    /// Returns the earliest log time at which any class must delete items of dropped `SortedDict`s.
     pub(crate) fn next_free_at_ms(&self) -> Option<u64> {
         self.all.with(|all| all.iter().filter_map(|it| it.current.frees_at_ms).min())
     }
@@ -233,7 +255,7 @@ impl Headers {
         self.of(&parent.class, |header| header.cascades.get(&*parent.name).cloned())
     }
 
-    /// Returns the first parent whose cascade is wanted.
+    /// Returns the first removed object whose unfinished cascade satisfies `is_wanted`.
     pub(crate) fn find_cascade(
         &self,
         classes: &Classes,
@@ -247,19 +269,22 @@ impl Headers {
         })
     }
 
-    /// No savepoint undoes this. So a cascade does nothing if its parent exists.
+    /// Records that the children of `parent` must be removed. Savepoints don't undo this record. If
+    /// the parent's removal is undone, the cascade later finds that the parent exists, and does
+    /// nothing.
     pub(crate) fn begin_cascade(&self, parent: &Key) {
         self.of(&parent.class, |header| {
             header.cascades.entry(parent.name.to_string()).or_default();
         });
     }
 
-    /// Changes the cascade of a parent, if there is one.
+    /// Applies `change` to the unfinished cascade of `parent`, if there is one.
     pub(crate) fn change_cascade(&self, parent: &Key, change: impl FnOnce(&mut Cascade) + Send) {
         self.of(&parent.class, |header| header.cascades.get_mut(&*parent.name).map(change));
     }
 
-    /// Makes erasures of the cascades that an earlier removal of this object has caused.
+    /// Turns the unfinished cascades that an earlier removal of `ancestor` has caused into
+    /// erasures. The remaining descendants are then erased too.
     pub(crate) fn erase_below(&self, ancestor: &Key) {
         let root = Some(Cascade::root_for(ancestor));
         self.all.with(|all| {
@@ -277,7 +302,9 @@ impl Headers {
         self.of(class, |header| header.has_unerased_removals)
     }
 
-    /// No savepoint undoes this, and nothing ends it: the history may keep a removed object for ever.
+    /// Records that an object of `class` was removed without being erased. Savepoints don't undo
+    /// this flag, and nothing ever clears it, because the history may keep the removed object's
+    /// data for ever.
     pub(super) fn note_unerased_removal(&self, class: &Class) {
         self.of(class, |header| header.has_unerased_removals = true);
     }

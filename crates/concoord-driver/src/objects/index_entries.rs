@@ -1,7 +1,7 @@
-//! Keeps the indexes that a class declares in step with its objects.
+//! Updates the entries of a class's indexes when its objects change.
 //!
-//! Each object remembers the sort keys of its entries. So these are found again, whatever has become of
-//! its attributes.
+//! Each object stores the sort keys of its present entries. So the old entries can always be found
+//! and deleted, however the object's attributes have changed since.
 
 use bytes::Bytes;
 use pyo3::IntoPyObjectExt;
@@ -17,15 +17,18 @@ use crate::formats::sort_key;
 use crate::python::errors::{DuplicateError, exception, exit_if_out_of_memory};
 use crate::python::host::Any;
 
-/// What the caller of [`update`] must judge.
+/// Something that [`update`] has found about a new index entry. The caller of `update` decides
+/// whether it is an error.
 pub(crate) enum Finding {
-    /// Another object has the same key in a unique index. This is the common beginning of their entries.
+    /// Another object has the same key in a unique index. The value is the prefix that the record
+    /// keys of both entries share: everything but the object's name.
     TakenKey(Bytes),
-    /// The object now names this one.
+    /// The object now refers to this parent, to which it did not refer before.
     NewParent(Key),
 }
 
-/// Gives an object the entries that its attributes call for, unless `judge` refuses a finding.
+/// Updates the index entries of an object to match its attributes. Calls `judge` for each duplicate
+/// key and each new parent, and stops if `judge` returns an error.
 pub(crate) fn update(
     py: Python<'_>,
     objects: &Objects,
@@ -64,15 +67,19 @@ pub(crate) fn update(
     Ok(())
 }
 
-/// Whether the entries of an object are those of this copy of it, or need not be.
+/// Whether `copy`, which was loaded from the object's pickle, needs the same index entries as the
+/// object has now. Always true before cluster version 4, which does not update the entries for such
+/// a copy.
 pub(crate) fn agree(objects: &Objects, object: &Object, copy: &Any<'_>) -> bool {
     let mut indexes = object.key.class.indexes.iter();
     !objects.rules().indexes_copies
         || indexes.all(|index| Change::to(object, index, Entry::valid(index, copy)).is_none())
 }
 
-/// Gives an object the entries of the copy that takes its place. Its class has made that copy while it
-/// was loaded, so no call could be refused: an invalid key is left out, and a taken one is shared.
+/// Updates the index entries of an object to match `copy`, which was loaded from a pickle and
+/// replaces the instance. Loading may have changed the keys, but there is no call that could be
+/// refused for that. So an invalid key gives no entries, and a duplicate key is stored with a
+/// warning.
 pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) -> PyResult<()> {
     let py = copy.py();
     let key = &object.key;
@@ -96,8 +103,9 @@ pub(crate) fn follow_copy(objects: &Objects, object: &Object, copy: &Any<'_>) ->
     Ok(())
 }
 
-/// Fails if other objects have keys of unique indexes that this instance would need in the place of the
-/// object's. The error lists their names as `owners`.
+/// Checks that `instance` could replace the object without a duplicate key in a unique index. If
+/// not, fails with a `DuplicateError` whose attribute `owners` names the objects that have those
+/// keys.
 pub(crate) fn check_free(objects: &Objects, object: &Object, instance: &Any<'_>) -> PyResult<()> {
     let py = instance.py();
     let class = &object.key.class;
@@ -122,7 +130,7 @@ pub(crate) fn check_free(objects: &Objects, object: &Object, instance: &Any<'_>)
     Err(error)
 }
 
-/// Returns the error for a key that another object has.
+/// Returns the `DuplicateError` for a key that another object already has in the unique `index`.
 pub(crate) fn duplicate(py: Python<'_>, index: &Index) -> PyResult<PyErr> {
     let error =
         DuplicateError::new_err(format!("another object has this key in {}", index.python.0));
@@ -130,7 +138,7 @@ pub(crate) fn duplicate(py: Python<'_>, index: &Index) -> PyResult<PyErr> {
     Ok(error)
 }
 
-/// Deletes all entries of an object.
+/// Deletes the entries of an object from all indexes of its class.
 pub(crate) fn delete(objects: &Objects, object: &Object) {
     for index in &object.key.class.indexes {
         if let Some(change) = Change::to(object, index, Vec::new()) {
@@ -139,20 +147,22 @@ pub(crate) fn delete(objects: &Objects, object: &Object) {
     }
 }
 
-/// Returns the first names of the objects whose entries differ only in those names.
+/// Returns the names of the first `count` objects that have one key in an index. `common` is the
+/// record key of their entries, without the object's name at its end.
 pub(crate) fn names(objects: &Objects, class: &Class, common: &[u8], count: usize) -> Vec<String> {
     let found = objects.records().keys(&class.name, common, b"", count);
     found.iter().map(|key| String::from_utf8_lossy(&key.slice(common.len()..)).into()).collect()
 }
 
-/// What an index says about an object.
+/// One entry of an object in an index: the values of the indexed attributes, and their encoding.
 struct Entry<'py> {
     values: Bound<'py, PyTuple>,
     sort_key: Vec<u8>,
 }
 
 impl<'py> Entry<'py> {
-    /// Returns the entries of an instance in order. Of equal keys, the first one counts.
+    /// Returns the entries that an instance needs in an index, sorted by key. If several have equal
+    /// keys, only the first is kept.
     fn all_of(index: &Index, instance: &Any<'py>) -> PyResult<Vec<Self>> {
         let mut entries = Vec::new();
         for values in index.python.read(instance.py(), instance)? {
@@ -163,14 +173,15 @@ impl<'py> Entry<'py> {
         Ok(entries)
     }
 
-    /// Returns none if a key is invalid.
+    /// As [`Entry::all_of`], but returns an empty list instead of an error if any key is invalid.
     fn valid(index: &Index, instance: &Any<'py>) -> Vec<Self> {
         let entries = Self::all_of(index, instance);
         entries.inspect_err(|error| exit_if_out_of_memory(instance.py(), error)).unwrap_or_default()
     }
 }
 
-/// The entries that an object has in an index, and those that it must have. Both are in order.
+/// The entries that an object has in one index (`old`), and the entries that it needs there
+/// (`new`). Both lists are sorted.
 struct Change<'a, 'py> {
     object: &'a Object,
     index: &'a Index,
@@ -179,7 +190,8 @@ struct Change<'a, 'py> {
 }
 
 impl<'a, 'py> Change<'a, 'py> {
-    /// Returns `None` if the object has just these entries.
+    /// Compares the object's present entries in `index` with `new`. Returns `None` if they are the
+    /// same.
     fn to(object: &'a Object, index: &'a Index, new: Vec<Entry<'py>>) -> Option<Self> {
         let joined = joined_keys(&new);
         let name = &index.name;
@@ -219,7 +231,7 @@ impl<'a, 'py> Change<'a, 'py> {
 
     fn add_new(&self, objects: &Objects) -> PyResult<()> {
         let owner = &self.object.key;
-        // All that may fail comes first.
+        // Pickle all entries before writing any, so that an error leaves no entry half added.
         let mut records = Vec::new();
         for Entry { values, sort_key } in self.added() {
             let pair = (&*owner.name, values).into_bound_py_any(values.py())?;
@@ -246,7 +258,8 @@ fn joined_keys(entries: &[Entry<'_>]) -> Vec<u8> {
     joined
 }
 
-/// Returns the common beginning of the entries, if a unique index has this key already.
+/// Checks whether a unique index already has the key of `entry`. If so, returns the record key of
+/// the existing entry, without the object's name at its end.
 fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> Option<Bytes> {
     if !index.is_unique {
         return None;
@@ -258,7 +271,8 @@ fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> 
     if !sort_key::may_have_zone(&entry.sort_key) {
         return None;
     }
-    // Another object may have got the same local time under older rules of the zone.
+    // The key may contain a time with a zone. Another object may have stored the same local time
+    // when the zone had other rules, and so under another sort key.
     let py = entry.values.py();
     let earlier = index.python.earlier_sort_keys(py, &entry.values);
     let earlier = earlier.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()?;
@@ -270,7 +284,8 @@ fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> 
     })
 }
 
-/// Returns the sort key that the values of a stored entry have under the present rules of their zones.
+/// Encodes the values of a stored entry again, and returns the sort key that they have now. It
+/// differs from the stored sort key if the rules of a time zone have changed.
 fn sort_key_now(py: Python<'_>, objects: &Objects, key: &Key, stored: Bytes) -> Option<Vec<u8>> {
     let record = objects.records().get(&key.class, stored)?;
     let pair = pairs::load(py, objects, key, &record.value).ok()?;
@@ -289,8 +304,9 @@ fn warn_of_kind(objects: &Objects, class: &Class, index: &Index, new: &Entry<'_>
     }
 }
 
-/// Whether a stored entry has the same values as the new one. Then no method has changed them: the
-/// host has new rules for the zone of a `datetime`.
+/// Whether the object already has an entry with the same values as `new`, under another sort key.
+/// In that case no method has changed the key. Only its encoding has changed, because the host has
+/// new rules for the time zone of a `datetime`.
 fn has_only_moved(objects: &Objects, change: &Change<'_, '_>, new: &Entry<'_>) -> bool {
     if !objects.rules().survives_zone_changes || !sort_key::may_have_zone(&new.sort_key) {
         return false;
@@ -302,7 +318,8 @@ fn has_only_moved(objects: &Objects, change: &Change<'_, '_>, new: &Entry<'_>) -
     })
 }
 
-/// Returns the sort key for the values of an object. An error names the index.
+/// Returns the sort key for the values of an object's indexed attributes. If a value is invalid,
+/// the error message names the index.
 fn sort_key_in(index: &Index, values: &Bound<'_, PyTuple>) -> PyResult<Vec<u8>> {
     let py = values.py();
     match sort_key::joined(values) {

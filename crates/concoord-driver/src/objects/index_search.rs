@@ -1,9 +1,13 @@
-//! Runs a search on the keys of an index. It reads no record, and Python gets only the keys of a page.
+//! Runs a search on an index. The search reads only the keys of the entries, not their values, and
+//! Python gets only the keys of one page of results.
 //!
-//! A search has *ranges*, whose prefixes are the values of the first attributes. The ranges are merged by
-//! the *rest* of each key: the further attributes, and the name. Equal rests are one object, and count once.
+//! A search covers one or more *ranges* of keys. All keys of a range share a prefix, which encodes
+//! the values that the search gives for the first attributes. The *rest* of a key is what follows
+//! that prefix: the remaining attributes, and the object's name. The ranges are merged in the order
+//! of these rests. Equal rests in several ranges belong to the same object, and give only one row.
 //!
-//! What counts as visited depends on no cache, so all replicas refuse the same searches.
+//! A search *visits* each key that it merges or looks up, and the number of visited keys is
+//! limited. That number does not depend on any cache, so all replicas refuse the same searches.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -22,22 +26,26 @@ use crate::base::classes::{Class, Index};
 use crate::formats::sort_key;
 use crate::python::errors::{TooLargeError, grouped};
 
-/// A request may skip, merge and test so many keys.
+/// One request may examine at most this many keys while it merges ranges and applies filters.
 const VISITED_MAX: usize = 250_000;
 
-/// Keys are read and tested in ever larger batches, up to this size.
+/// A search reads and filters keys in batches. The batches start small, and grow up to this many
+/// keys.
 const BATCH_MAX: usize = 1024;
 
-/// A batch looks up at most so many keys for a filter.
+/// For each batch of entries, a filter looks up at most this many keys in its own index.
 const LOOKUPS_MAX: usize = 16_384;
 
-/// A filter with more values lists its objects, unless that would cost more than the lookups.
+/// A filter that accepts at most this many values looks up each entry in its own index, if it can.
+/// A filter with more values first collects the names of all matching objects, unless that would
+/// cost more than the lookups.
 const FEW_VALUES: usize = 8;
 
-/// No sort key and no name begins with this byte.
+/// A byte that sorts after every sort key and every name, because none of them begins with it.
 const END: &[u8] = &[u8::MAX];
 
-/// See `Plan` in `_host/runtime/search_plans.py`.
+/// Everything that selects and orders the rows of a search. `Plan` in
+/// `_host/runtime/search_plans.py` describes the fields.
 #[derive(FromPyObject)]
 pub(crate) struct Plan {
     index_name: String,
@@ -64,29 +72,29 @@ struct Filter {
     positions: Option<Vec<usize>>,
 }
 
-/// The first rows of a search.
+/// The result of counting the rows of a search, up to a limit.
 #[derive(Default)]
 pub(crate) struct Counted {
     pub(crate) count: usize,
-    /// The key after which more may follow.
+    /// If the count has stopped early: the key after which further rows may follow.
     pub(crate) next: Option<Bytes>,
 }
 
-/// Why a merge has ended.
+/// Why [`Search::merge`] has stopped.
 enum End {
-    /// It has the wanted rows, or all.
+    /// The merge has found as many rows as were wanted, or no further row exists.
     Complete,
-    /// It may visit no keys after this one.
+    /// The merge has examined [`VISITED_MAX`] keys. The value is the last key that it has examined.
     Limit(Bytes),
 }
 
-/// One request.
+/// The state of one request for the rows of a search, or for their number.
 pub(crate) struct Search<'a> {
     records: &'a Records,
     class: &'a Class,
     index: &'a Index,
     plan: &'a Plan,
-    /// What is left of each range.
+    /// The part of each range of keys that the search has yet to read.
     sources: Vec<Source>,
     visited: usize,
 }
@@ -109,7 +117,7 @@ impl<'a> Search<'a> {
         Ok(Self { records, class, index, plan, sources, visited: 0 })
     }
 
-    /// Returns the keys of at most `count` rows, after the first `offset`.
+    /// Skips the first `offset` rows, and returns the index keys of the next `count` rows at most.
     pub(crate) fn rows(mut self, offset: usize, count: usize) -> PyResult<Vec<Bytes>> {
         let table = &self.class.name;
         if let [Source { range, .. }] = &mut *self.sources
@@ -131,7 +139,8 @@ impl<'a> Search<'a> {
         if let End::Limit(_) = end { Err(too_many()) } else { Ok(rows) }
     }
 
-    /// Counts at most `count` rows. It also ends at the limit of visited keys.
+    /// Counts the rows, but stops at `count` rows, or after examining [`VISITED_MAX`] keys. If it
+    /// stops early, the result says where to continue.
     pub(crate) fn count(mut self, count: usize) -> PyResult<Counted> {
         let table = &self.class.name;
         if self.plan.takes_each_key() && !self.plan.may_repeat {
@@ -162,7 +171,8 @@ impl<'a> Search<'a> {
         Ok(counted)
     }
 
-    /// Passes the keys of the first rows to `take`.
+    /// Merges the ranges, applies the filters, and passes the key of each row to `take`, until
+    /// `wanted` rows are found.
     fn merge(&mut self, mut wanted: usize, mut take: impl FnMut(Bytes)) -> PyResult<End> {
         let plan = self.plan;
         let tests = plan.filters.iter().map(|filter| self.prepare(filter, wanted));
@@ -206,7 +216,7 @@ impl<'a> Search<'a> {
         Ok(End::Complete)
     }
 
-    /// Counts the keys of all ranges, but no more than `most`.
+    /// Returns the total number of keys in all ranges. Stops counting at `most`.
     fn keys_up_to(&self, most: usize) -> usize {
         let mut total = 0;
         for Source { range, .. } in &self.sources {
@@ -289,12 +299,15 @@ impl Plan {
         self.filters.is_empty() && !self.is_distinct
     }
 
-    /// Returns the part of a rest that only one row may have.
+    /// Returns the part of a key that must differ between any two rows. `rest` is the key without
+    /// the prefix of its range. The result is all of `rest`, or only its first attribute in a
+    /// search for distinct values.
     fn identity<'k>(&self, rest: &'k [u8]) -> &'k [u8] {
         if self.is_distinct { sort_key::chunks(rest, 1).next().unwrap_or(rest) } else { rest }
     }
 
-    /// Returns the rest after which the rows with other identities follow.
+    /// Returns the position after which the search must continue to skip all further keys with this
+    /// `identity`, which is a result of [`Plan::identity`].
     fn past(&self, identity: &[u8]) -> Vec<u8> {
         if self.is_distinct && !self.is_reverse {
             [identity, END].concat()
@@ -303,7 +316,8 @@ impl Plan {
         }
     }
 
-    /// Returns the rest after which a search continues, given the key in its cursor.
+    /// Returns the position, within each range, after which a search continues. `key` is the last
+    /// key of the previous page, from the cursor.
     fn passed_rest(&self, key: &[u8]) -> PyResult<Vec<u8>> {
         let Some((_, rest)) = sort_key::split(key, self.given_count) else {
             return Err(PyValueError::new_err("this is no cursor of this search"));
@@ -312,16 +326,18 @@ impl Plan {
     }
 }
 
-/// How a filter decides about an entry.
+/// How a filter (a condition of `where`, on another index) decides whether an entry of the searched
+/// index passes.
 enum Test<'a> {
-    /// The entry has all further attributes of the other index, and so tells the key there.
+    /// Builds the key that the object would have in the filter's index, and looks it up. This works
+    /// only if the searched entry contains all remaining attributes of that index.
     Lookup { index: &'a Index, prefixes: &'a [PyBackedBytes], positions: &'a [usize] },
-    /// The names that the other index has for those values.
+    /// Checks the object's name against this set: the names of all objects that match the filter.
     Among(HashSet<Bytes>),
 }
 
 impl Test<'_> {
-    /// Returns how many keys it looks up for an entry.
+    /// Returns how many keys this test looks up in the filter's index for each searched entry.
     const fn lookups(&self) -> usize {
         if let Self::Lookup { prefixes, .. } = self { prefixes.len() } else { 0 }
     }
@@ -336,7 +352,7 @@ fn too_many() -> PyErr {
 }
 
 struct Source {
-    /// All that precedes the rests of its keys.
+    /// The prefix that all keys in `range` share. The ranges are merged by what follows it.
     prefix: Bytes,
     range: KeyRange,
 }
@@ -354,17 +370,19 @@ impl Entry {
     }
 }
 
-/// A source that has a next key.
+/// A range that is being read, and has at least one key left: `next`.
 struct Stream {
     source: Source,
     next: Entry,
-    /// The keys that were read after that one, the nearest last.
+    /// The keys that were read ahead and come after `next`. They are in reverse order, so `pop`
+    /// returns the following key.
     read: Vec<Bytes>,
-    /// How many to read next; 0 at the end of the range.
+    /// How many keys to read from the store next time; 0 once the end of the range is reached.
     size: usize,
 }
 
-/// The stream whose next key comes first is the greatest.
+/// Orders streams for a `BinaryHeap`, which returns its greatest element first. So the stream whose
+/// next key comes first in the search counts as the greatest.
 impl Ord for Stream {
     fn cmp(&self, other: &Self) -> Ordering {
         let ascending = self.next.rest().cmp(other.next.rest());
@@ -388,7 +406,7 @@ impl PartialEq for Stream {
 impl Eq for Stream {}
 
 impl Stream {
-    /// Moves to the following key. Returns false if there is none.
+    /// Moves `next` to the following key of the range. Returns false if there is none.
     fn advance(&mut self, records: &Records, table: &str) -> bool {
         if self.read.is_empty() && self.size > 0 {
             self.read = records.keys_in(table, &self.source.range, self.size);
@@ -404,7 +422,8 @@ impl Stream {
     }
 }
 
-/// Yields the keys of several ranges in the order of their rests.
+/// Merges several ranges of keys into one sequence, sorted by the part of each key that follows its
+/// range's prefix.
 struct Merger<'a> {
     records: &'a Records,
     table: &'a str,
@@ -425,8 +444,9 @@ impl<'a> Merger<'a> {
         Self { records, table, streams }
     }
 
-    /// Leaves out the further keys whose rests begin with this value. They end at the rest `past`.
-    /// Returns how many it has visited.
+    /// In a search for distinct values, skips the remaining keys that have `value` right after
+    /// their range's prefix. `past` is the position at which such keys end. Returns how many keys
+    /// were examined.
     fn pass(&mut self, value: &[u8], past: &[u8]) -> usize {
         let mut visited = 0;
         while let Some(mut stream) = self.streams.peek_mut()

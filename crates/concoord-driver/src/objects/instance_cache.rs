@@ -10,18 +10,23 @@ use crate::base::classes::Key;
 use crate::base::object::Object;
 use crate::python::cells::Exclusive;
 
-/// An object with a larger record is *resident*: it is never evicted. Without sets, it is *large*.
+/// An object whose record has more bytes than this is *resident*: the cache never evicts it. A
+/// resident object without sets and without a `SortedDict` is also *large*: a forked process saves
+/// it.
 pub(super) const RESIDENT_BYTES: usize = 1 << 20;
 
-/// The estimated memory of an instance: a constant, and a multiple of the size of its record.
+/// The memory of an instance is estimated as `OBJECT_BYTES`, plus `BYTES_FACTOR` times the size of
+/// its record.
 const OBJECT_BYTES: usize = 1500;
 const BYTES_FACTOR: usize = 6;
 
-/// A full collection of garbage visits each instance, while calls wait. So up to the largest default of the
-/// limit, only this many are kept. Further small objects stay in the cache as records.
+/// The cache keeps at most this many instances for each started GiB of its limit. Python's full
+/// garbage collection examines every instance while calls wait, so their number must stay moderate.
+/// Further small objects are cached only as records.
 const INSTANCES_PER_GIB: usize = 130_000;
 
-/// Garbage is collected once the records of dropped instances exceed this size and the cache.
+/// The worker runs Python's garbage collector when the record sizes of the dropped instances add up
+/// to more than this, and to more than the cache's limit.
 const GARBAGE_BYTES_MIN: usize = 32 << 20;
 
 pub(super) struct InstanceCache {
@@ -31,14 +36,15 @@ pub(super) struct InstanceCache {
 
 #[derive(Default)]
 struct State {
-    /// These stay here while they are changed, too.
+    /// The objects that are too big to evict. Unlike other objects, they stay in the cache while
+    /// they have unsaved changes.
     resident: HashMap<Key, Arc<Object>>,
-    /// The one that was unused for the longest time comes first.
+    /// The objects that may be evicted, the least recently used one first.
     evictable: LinkedHashMap<Key, Arc<Object>>,
-    /// How much of the limit the evictable ones take.
+    /// How much of the cache's limit the objects in `evictable` take.
     size: usize,
     dropped_bytes: usize,
-    /// The estimated memory of the resident objects at the last collection.
+    /// The estimated memory of the resident objects at the last garbage collection.
     visited_bytes: usize,
 }
 
@@ -59,7 +65,8 @@ impl InstanceCache {
         }
     }
 
-    /// Returns how much of the limit an object takes.
+    /// Returns how much of the cache's limit an object takes: its estimated memory, or 1 if the
+    /// limit counts objects.
     pub(super) fn size_of(&self, object: &Object) -> usize {
         let bytes = object.size().bytes;
         match self.limit {
@@ -79,7 +86,8 @@ impl InstanceCache {
         self.state.with(|state| state.resident.contains_key(key))
     }
 
-    /// Returns an object that is about to change.
+    /// Returns a cached object that is about to change, and removes it from the cache so that it
+    /// can't be evicted. A resident object is never evicted, and so stays in the cache.
     pub(super) fn take(&self, key: &Key) -> Option<Arc<Object>> {
         self.state.with(|state| {
             let Some(object) = state.evictable.remove(key) else {
@@ -90,7 +98,8 @@ impl InstanceCache {
         })
     }
 
-    /// Keeps an object if it is resident. Returns whether it is.
+    /// Adds an object to the resident objects, which are never evicted, if its record is big
+    /// enough. Returns whether the object is resident.
     pub(super) fn keep_resident(&self, object: &Arc<Object>) -> bool {
         let size = object.size();
         let is_resident = size.is_large || size.bytes > RESIDENT_BYTES;
@@ -100,7 +109,8 @@ impl InstanceCache {
         is_resident
     }
 
-    /// Keeps an object, and evicts others. Cached records take `record_bytes` of the limit.
+    /// Adds an object to the cache, and evicts others to make room. The cache of records shares the
+    /// same limit, and currently takes `record_bytes` of it.
     pub(super) fn keep(&self, object: &Arc<Object>, record_bytes: usize) {
         if self.keep_resident(object) {
             return;
@@ -122,14 +132,15 @@ impl InstanceCache {
         self.state.with(|state| state.evictable.insert(object.key.clone(), Arc::clone(object)));
     }
 
-    /// Drops all objects but the resident ones that are wanted.
+    /// Empties the cache, except for the resident objects that satisfy `is_wanted`.
     pub(super) fn retain(&self, is_wanted: impl Fn(&Key) -> bool) {
         let State { mut resident, .. } = self.state.with(std::mem::take);
         resident.retain(|key, _| is_wanted(key));
         self.state.with(|state| state.resident = resident);
     }
 
-    /// Notes that a changed instance leaves the memory. `bytes` is the size of its record.
+    /// Notes that the instance of a changed object is dropped, and so becomes garbage. `bytes` is
+    /// the size of its record.
     pub(super) fn drop_changed(&self, key: &Key, bytes: usize) {
         self.state.with(|state| {
             state.dropped_bytes += bytes;
@@ -137,11 +148,13 @@ impl InstanceCache {
         });
     }
 
-    /// Returns true whenever garbage must be collected. Only that frees an instance with cycles, and
-    /// Python schedules it by the number of containers, however large their contents are.
+    /// Returns true if the worker should run Python's garbage collector now, and then resets the
+    /// count. Only the collector frees a dropped instance with reference cycles. Python would run
+    /// it too rarely, because Python counts containers and ignores their size.
     pub(super) fn take_collection_due(&self) -> bool {
         self.state.with(|state| {
-            // A collection visits all objects in memory. So wait until as many were dropped.
+            // A collection examines all objects in memory. It is worth that time only when about as
+            // many bytes have been dropped as are still in use.
             let limit = self.limit().max(GARBAGE_BYTES_MIN) + state.visited_bytes;
             if state.dropped_bytes <= limit {
                 return false;

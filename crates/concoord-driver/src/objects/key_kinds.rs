@@ -1,4 +1,5 @@
-//! Finds out whether a key is of another kind than the stored ones, such as a number among texts.
+//! Finds out whether a key has another kind of value than the stored keys, such as a number among
+//! texts.
 
 use bytes::Bytes;
 use concoord_store::KeyRange;
@@ -7,7 +8,8 @@ use super::table::Objects;
 use crate::base::classes::Class;
 use crate::formats::sort_key::{self, Clash};
 
-/// Compares a sort key with those of the records that have this prefix.
+/// Compares the sort key `key` with the stored keys that begin with `prefix`. Returns the two kinds
+/// of values if `key` has another kind than its stored neighbours.
 pub(crate) fn clash(objects: &Objects, class: &Class, prefix: &[u8], key: &[u8]) -> Option<Clash> {
     let first = |start: &[u8], stop: &[u8], is_reverse| {
         let start = Bytes::from([prefix, start].concat());
@@ -20,7 +22,8 @@ pub(crate) fn clash(objects: &Objects, class: &Class, prefix: &[u8], key: &[u8])
     if next.as_ref().is_some_and(|next| sort_key::has_kinds_of(next, key)) {
         return None;
     }
-    // The prefix itself may be the key of a head.
+    // Start after the key that is just the prefix. In a `SortedDict`, that is the head record, not
+    // an item.
     let previous = first(&[0], key, true);
     if previous.as_ref().is_some_and(|previous| sort_key::has_kinds_of(previous, key)) {
         return None;

@@ -1,22 +1,23 @@
-//! The keys in the table of a hosted class.
+//! The keys of the records in the store. Each hosted class has one table, with these kinds of keys.
+//! In the table, *name* is the name of an object.
 //!
 //! | key | record |
 //! | --- | --- |
 //! | `o` name | the object, with its parked calls, timers and owned locks |
-//! | `d` time name | index: its first timer is due then; one for each clock |
-//! | `s` session sequence name | index: this call is parked there, or (0) the session owns something |
-//! | `l` name | index: a session owns one of its locks |
-//! | `c` name | index: it has a pending call of `call_when_lost` |
-//! | `f` name | index: it has failed timers |
-//! | `i` index 0 sort keys name | an entry of an index that the class declares: the name and the key. An object may have several |
-//! | `m` name 255 id | the [head](concoord_protocol::item_key) of a `SortedDict`: its attribute |
-//! | head, sort key | an item: its key and its value |
-//! | `g` head | that mapping was dropped, and has items from this key on |
-//! | `r` `m` name 255 number | the restore with this number has [staged](super::staging) items for that object |
+//! | `d` time name | index: the object's first timer is due at that time; one key for each clock |
+//! | `s` session sequence name | index: this call is parked at the object. Sequence 0 means that the session owns something there |
+//! | `l` name | index: a session owns a lock in the object |
+//! | `c` name | index: the object has a pending call of `call_when_lost` |
+//! | `f` name | index: the object has failed timers |
+//! | `i` index 0 sort keys name | an entry of an index that the class declares. Its value is the name and the key. An object may have several entries |
+//! | `m` name 255 id | the [head](concoord_protocol::item_key) of a `SortedDict`. Its value names the attribute that holds the `SortedDict` |
+//! | head, sort key | an item of that `SortedDict`, with its key and its value |
+//! | `g` head | a tombstone: that `SortedDict` was dropped. Its value is the key from which items remain to be deleted |
+//! | `r` `m` name 255 number | the restore with this number has [staged](super::staging) items for the object |
 //! | `h` | the header of the class |
-//! | `t` | the types in the records of its objects |
+//! | `t` | the list of the types in the records of the class's objects |
 //!
-//! Numbers have eight bytes and are big-endian, so that keys are in their order.
+//! Numbers have eight bytes and are big-endian, so that the keys sort in the order of the numbers.
 
 use bytes::{Buf, Bytes};
 
@@ -35,7 +36,8 @@ pub(crate) const INDEX_ENTRY: &[u8] = b"i";
 pub(crate) const HEADER: &[u8] = b"h";
 pub(crate) const TYPES: &[u8] = concoord_protocol::message::TYPES_KEY;
 
-/// A timer of `call_at` is due at this number plus its milliseconds since 1970.
+/// Timers of both clocks share one index. For a timer of `call_at`, the due time in the index is
+/// this number plus the milliseconds since 1970. Lower due times are log times.
 pub(crate) const WALL_CLOCK: u64 = 1 << 63;
 
 pub(crate) fn join(kind: &[u8], numbers: &[u64], name: &str) -> Vec<u8> {
@@ -64,7 +66,8 @@ pub(crate) fn split_entry<'a>(index: &Index, mut key: &'a [u8]) -> SplitEntry<'a
     SplitEntry { sort_key, name: str::from_utf8(name).expect("a worker has written the name") }
 }
 
-/// What follows the first byte of a key.
+/// The parts of a key after its first byte, which is its kind: `N` numbers, and the name of an
+/// object.
 pub(crate) struct Split<'a, const N: usize> {
     pub(crate) numbers: [u64; N],
     pub(crate) name: &'a str,
@@ -76,12 +79,13 @@ pub(crate) fn split<const N: usize>(mut key: &[u8]) -> Split<'_, N> {
     Split { numbers, name: str::from_utf8(key).expect("a worker has written the name") }
 }
 
-/// Returns the name in a key without numbers.
+/// Returns the object's name from a key that consists only of a kind and a name.
 pub(crate) fn name(key: &[u8]) -> &str {
     split::<0>(key).name
 }
 
-/// Returns the least key that is greater.
+/// Returns the smallest key that is greater than `key`. A scan that starts there continues after
+/// `key`.
 pub(crate) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }

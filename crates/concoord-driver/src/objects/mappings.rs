@@ -1,9 +1,13 @@
-//! The life of a `SortedDict`, from its creation until its items are freed.
+//! The life cycle of a `SortedDict` (a *mapping*), from its creation until its items are deleted.
 //!
-//! 1. A mapping belongs to the object in whose method it is created. The value in Python is only a number.
-//! 2. Whenever the object is saved, each mapping with items gets its [head](item_key). One that is no
-//!    longer part of the state is *dropped*. So is one that is cleared, or whose object is removed.
-//! 3. Dropping replaces the head by a tombstone. Later log entries [free](super::freeing) the items.
+//! 1. A mapping belongs to the object whose method has created it. The `SortedDict` instance in
+//!    Python holds only the number of the mapping.
+//! 2. Whenever the object is saved, each mapping with items gets its [head](item_key): a record
+//!    that names the attribute that holds the mapping. A mapping that is no longer part of the
+//!    object's state is *dropped* then. A mapping is also dropped when it is cleared, or when its
+//!    object is removed.
+//! 3. Dropping a mapping replaces its head by a tombstone record. Later log entries
+//!    [delete](super::freeing) the items.
 
 use concoord_protocol::item_key;
 use pyo3::prelude::*;
@@ -16,10 +20,12 @@ use crate::base::object::Object;
 use crate::formats::extra_records::Mapping;
 use crate::python::host::{Any, Item};
 
-/// Only a migration gives a mapping a number with this bit.
+/// This bit is set in the number of each `SortedDict` that a migration creates, and in no other
+/// number.
 pub(crate) const MIGRATED_BIT: u64 = 1 << 63;
 
-/// Gives an object the mappings that were created for it in memory. They get numbers from `first` on.
+/// Stores the `SortedDict`s in `created`, whose items are so far only in memory, as part of
+/// `object`. They get consecutive numbers, starting at `first`.
 pub(crate) fn adopt(
     objects: &Objects,
     object: &Object,
@@ -41,7 +47,8 @@ pub(crate) fn adopt(
     Ok(())
 }
 
-/// Does step 2 for an object that is about to be saved.
+/// Call this before an object is saved. It drops each `SortedDict` that is no longer part of the
+/// object's state, and writes the head record of each remaining one that has items.
 pub(crate) fn prepare_save(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
     if !object.has_mappings() {
         return Ok(());

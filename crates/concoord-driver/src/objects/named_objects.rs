@@ -1,6 +1,9 @@
-//! Learns which arguments of a method name the objects that it uses, so that those can be read ahead.
+//! Learns which arguments of a method are names of other objects that the method uses. For later
+//! calls of the method, the records of those objects can then be read ahead, together with other
+//! records.
 //!
-//! It learns only from objects that a call had to read by themselves. No result depends on any of this.
+//! This module learns only from objects for which a call needed a separate request to the store. It
+//! only saves time: no result depends on it.
 
 use std::sync::Arc;
 
@@ -12,28 +15,32 @@ use foldhash::HashMap;
 use crate::base::classes::{Class, Key};
 use crate::python::cells::Exclusive;
 
-/// Larger arguments are not searched for names.
+/// If the encoded arguments of a call have more bytes than this, they are not searched for names of
+/// objects.
 const ARGUMENTS_BYTES_MAX: usize = 16 << 10;
 
-/// A method may use only the first of many names.
+/// Only this many items of a list, set or dict argument are taken as names, since the method may
+/// use just the first few.
 const NAMES_MAX: usize = 16;
 
-/// The most that is noted for one method.
+/// At most this many [`Hint`]s are kept for one method.
 const HINTS_MAX: usize = 8;
 
-/// An argument that has named an object of this class: itself, or by one of its items.
+/// Says that the argument at `position` has named an object of `class` in an earlier call. The
+/// argument was the name itself, or a container of names.
 struct Hint {
-    /// The keyword arguments follow the positional ones.
+    /// The position of the argument. Keyword arguments are counted after the positional ones.
     position: usize,
     class: Arc<Class>,
 }
 
-/// The hints by the names of the class and of the method.
+/// The hints of each method, by class name and method name.
 #[derive(Default)]
 pub(crate) struct NamedObjects(Exclusive<HashMap<String, HashMap<String, Vec<Hint>>>>);
 
 impl NamedObjects {
-    /// Notes which arguments of a call name any of these objects.
+    /// Remembers which arguments of `call` are names of objects in `used`, which the call has
+    /// accessed.
     pub(crate) fn learn(&self, call: &MethodCall, used: &[Key]) {
         for (position, argument) in arguments_of(call).into_iter().enumerate() {
             let names = names_in(argument);
@@ -98,7 +105,8 @@ fn names_in(argument: &[u8]) -> Vec<String> {
     }
 }
 
-/// Returns the name that `concoord.get` makes of a value.
+/// Returns the object name that `concoord.get` would make of a value; `None` if the value can't be
+/// a name.
 fn name(value: Value) -> Option<String> {
     if let Value::Str(text) = value {
         Some(text).filter(|text| text.len() <= NAME_BYTES_MAX)

@@ -1,5 +1,6 @@
-//! Loads and writes the record of a plain object. `_host/state/records.py` describes the format, and handles
-//! all other objects.
+//! Loads and writes the record of an object. The driver does this itself if the object's values are
+//! simple enough for `pickling::plain`. `_host/state/records.py` handles all other objects, and
+//! describes the format.
 
 use bytes::Bytes;
 use pyo3::IntoPyObjectExt;
@@ -36,7 +37,8 @@ pub(super) fn load<'py>(
     key.class.format.load(py, &key.name, pickles::for_loading(py, record)?)
 }
 
-/// Returns the record of a data-only object. Fails if its class has changed.
+/// Pickles an object whose state is data-only, which means that it loads without code of a user.
+/// Fails if the instance no longer has the hosted class.
 pub(super) fn dump(contents: &Bound<'_, Contents>, plain: Plain<'_>, key: &Key) -> PyResult<Bytes> {
     let py = contents.py();
     let Contents { instance, waits, sessions_seen, extra_records } = contents.get();
@@ -50,6 +52,7 @@ pub(super) fn dump(contents: &Bound<'_, Contents>, plain: Plain<'_>, key: &Key) 
             return Ok(Bytes::copy_from_slice(&pickled));
         }
     }
-    // The buffer of a pickle may be much larger than its contents.
+    // Copy the bytes, so that the record does not keep the pickler's buffer alive. That buffer may
+    // be much larger than the pickle.
     Ok(Bytes::copy_from_slice(&key.class.format.dump(py, contents)?))
 }

@@ -1,4 +1,6 @@
-//! The value of an item, or of an entry of an index, is the pickle of a pair.
+//! Pickles and loads *pairs*. The record of an item of a `SortedDict` is the pickled pair of its
+//! key and its value. The record of an index entry is the pickled pair of the object's name and its
+//! key.
 
 use bytes::Bytes;
 use pyo3::prelude::*;
@@ -9,14 +11,16 @@ use crate::pickling::parts::{Parts, Wanted};
 use crate::python::errors::exit_if_out_of_memory;
 use crate::python::host::Any;
 
-/// A pair with more values than this is not taken apart.
+/// A pair that contains more values than this is not analyzed. It is then treated as if loading it
+/// could run code of a user.
 const VALUES_MAX: usize = 1 << 18;
 
-/// A pair that is about to be saved.
+/// An item or an index entry that is about to be saved, as a Python tuple of two values.
 pub(crate) struct Pair<'a, 'py> {
     objects: &'a Objects,
     value: &'a Any<'py>,
-    /// `None` unless it is data-only, and so needs no checks.
+    /// The containers and instances in the pair, if the pair is data-only: if its pickle loads
+    /// without code of a user, and so needs no check. Otherwise `None`.
     parts: Option<Parts>,
 }
 
@@ -32,14 +36,15 @@ impl<'a, 'py> Pair<'a, 'py> {
         self.parts.as_ref().is_none_or(|parts| parts.nodes().any(|node| node.layout.is_mutable))
     }
 
-    /// Whether so many references lead to the pair, and no other one to a part that could change it.
+    /// Whether exactly `count` references lead to the pair, and no outside reference leads to a
+    /// mutable part of it. If so, no other code can change the pair.
     pub(crate) fn has_only_references(&self, count: usize) -> PyResult<bool> {
         let py = self.value.py();
         let Some(parts) = &self.parts else { return Ok(false) };
         Ok(parts.has_only_references(py, count) && !parts.have_weak_references(py)?)
     }
 
-    /// Returns a record that can be loaded.
+    /// Pickles the pair, and returns its record. Fails if that record could not be loaded again.
     pub(crate) fn dump(&self, owner: &Key) -> PyResult<Bytes> {
         let Self { objects, value, parts } = self;
         let py = value.py();
@@ -57,7 +62,8 @@ impl<'a, 'py> Pair<'a, 'py> {
     }
 }
 
-/// Loads a pair. All replicas do so in the same units, so an error may be the result of a call.
+/// Loads the pair in a record. All replicas load a pair at the same point of the same call, so an
+/// error here may safely become the result of that call.
 pub(crate) fn load<'py>(
     py: Python<'py>,
     objects: &Objects,

@@ -1,7 +1,9 @@
-//! Gives a running worker other records in place of its own: the leader's, or those of an earlier worker.
+//! Applies a *patch*, which replaces records of a running worker by other records. These come from
+//! the leader, or from an earlier worker of this replica.
 //!
-//! A repair usually replaces the worker. But an object that can't be pickled exists only in its memory. So
-//! while there is one, the worker stays, and all its other objects are replaced.
+//! The repair of a replica usually replaces its worker. But an object that can't be pickled exists
+//! only in the worker's memory, and would be lost. So while such an object exists, the worker keeps
+//! running, and a patch replaces its other objects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,13 +21,15 @@ use super::saver::is_placeholder;
 use super::table::Objects;
 use crate::base::classes::{Class, Key};
 
-/// Applies changes to the last checkpoint. No step has run since.
+/// Applies a patch to the records of the last checkpoint. No step may have run since that
+/// checkpoint.
 pub(crate) fn apply(py: Python<'_>, objects: &Objects, patch: &NamedChanges) -> PyResult<()> {
     let mut has_changed = false;
     for (table, changes) in &patch.0 {
         let class = objects.classes().named(table)?;
         let kept = kept_names(objects, class, changes);
-        // The leader's list of types may lack those of a kept record.
+        // Don't take the leader's list of types. It may lack the types in the records that this
+        // worker keeps.
         for (key, new) in changes.iter().filter(|(key, _)| *key != TYPES) {
             let owner = if kept.is_empty() { None } else { owner(py, objects, class, key, new)? };
             if owner.is_some_and(|owner| kept.contains(&owner)) {
@@ -40,8 +44,9 @@ pub(crate) fn apply(py: Python<'_>, objects: &Objects, patch: &NamedChanges) -> 
     if has_changed { objects.reload(py) } else { Ok(()) }
 }
 
-/// Drops the unsaved objects that the patch replaces. Returns the objects that must keep all their records:
-/// the other unsaved ones, and those that the leader has not saved.
+/// Drops each unsaved object for which the patch has a new record. Returns the names of the objects
+/// whose records the patch must not change: the remaining unsaved objects, and the objects that the
+/// leader could not save.
 fn kept_names(objects: &Objects, class: &Arc<Class>, changes: &Changes) -> BTreeSet<String> {
     let mut kept = BTreeSet::new();
     for (key, new) in changes.iter().filter(|(key, _)| key.starts_with(OBJECT)) {
@@ -56,7 +61,8 @@ fn kept_names(objects: &Objects, class: &Arc<Class>, changes: &Changes) -> BTree
     kept
 }
 
-/// Returns the name of the object that a changed record belongs to.
+/// Returns the name of the object to which the record with this key belongs; `None` for a record of
+/// the whole class.
 fn owner(
     py: Python<'_>,
     objects: &Objects,
@@ -70,7 +76,8 @@ fn owner(
         SESSION => Some(keys::split::<2>(key).name),
         DROPPED | STAGING => key.get(1..).and_then(ItemKey::parse).map(|head| head.name),
         INDEX_ENTRY => {
-            // Only the value tells where the name begins.
+            // The key of an index entry does not show where the object's name begins. So read the
+            // name from the entry's value.
             let record = new.cloned().or_else(|| objects.records().get(class, key.clone()));
             let Some(record) = record else { return Ok(None) };
             let pair = pairs::load(py, objects, &Key::new(class, ""), &record.value)?;

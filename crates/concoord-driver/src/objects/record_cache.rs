@@ -1,4 +1,5 @@
-//! Keeps small records in the worker. They take a fraction of the memory of their instances.
+//! Caches small records in the worker. A record takes only a fraction of the memory of the loaded
+//! instance.
 
 use std::hash::BuildHasher;
 
@@ -8,20 +9,23 @@ use concoord_store::Versioned;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
-/// Loading a larger record takes longer than reading it from the store.
+/// Records with more bytes than this are not cached. Unpickling such a record takes longer than
+/// reading it from the store, so the cache would save little.
 const VALUE_BYTES_MAX: usize = 4 << 10;
 
-/// What the table and the allocator add to each record. After many evictions, the table has up to
-/// five slots for each, and the heap has gaps.
+/// The estimated memory that the hash table and the allocator add to each record. After many
+/// evictions, the table has up to five slots per record, and the heap has gaps.
 const OVERHEAD_BYTES: usize = 190;
 
-/// A limit in objects, which tests use, allows this many bytes for each.
+/// Tests give the cache's limit as a number of objects. Such a limit allows this many bytes of
+/// records per object.
 const BYTES_PER_OBJECT: u64 = 1 << 10;
 
-/// What the number of a class and the length of a key take.
+/// The bytes at the beginning of a [`Packed`] record: two for the number of its class, and two for
+/// the length of its key.
 const ID_BYTES: usize = 4;
 
-/// Returns the memory for all that a worker keeps.
+/// Returns the cache's limit in bytes. The limit covers instances, records and keys together.
 pub(super) const fn bytes_of(limit: CacheLimit) -> usize {
     match limit {
         CacheLimit::Bytes(bytes) => bytes as usize,
@@ -70,7 +74,8 @@ struct Id<'a> {
     key: &'a [u8],
 }
 
-/// Evicts at random, which needs no memory. Objects in constant use stay loaded anyway.
+/// A cache of records that evicts at random, because that needs no memory for bookkeeping. The
+/// choice matters little: objects in constant use stay loaded as instances anyway.
 pub(super) struct RecordCache {
     records: HashTable<Packed>,
     hasher: RandomState,
@@ -80,7 +85,8 @@ pub(super) struct RecordCache {
 }
 
 impl RecordCache {
-    /// Takes at most five eighths of the limit. Instances get what it does not use.
+    /// Creates a cache that takes at most five eighths of `limit`. The cache of instances gets the
+    /// memory that this cache does not use.
     pub(super) fn new(limit: CacheLimit) -> Self {
         Self {
             records: HashTable::new(),
@@ -103,7 +109,8 @@ impl RecordCache {
         self.find(Id { class, key }).map(Packed::record)
     }
 
-    /// Follows the change of a record.
+    /// Updates the cache after a record was read or written. `None` removes the record from the
+    /// cache.
     pub(super) fn set(&mut self, class: usize, key: &[u8], record: Option<&Versioned>) {
         let id = Id { class, key };
         let hash = self.hasher.hash_one(id);
@@ -112,7 +119,8 @@ impl RecordCache {
             self.bytes -= old.size();
         }
         let Some(record) = record else { return };
-        // Records without a value are only ever listed.
+        // A record with an empty value is only ever listed by its key, so caching it would not
+        // help.
         if record.value.is_empty() || record.value.len() > VALUE_BYTES_MAX {
             return;
         }

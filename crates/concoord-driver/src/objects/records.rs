@@ -1,4 +1,5 @@
-//! The records as a worker sees them: the store, under the changes that it lacks, with a cache.
+//! The records as a worker sees them: the contents of the replica's store, overlaid with the
+//! worker's changes that the store does not have yet. A cache saves requests to the store.
 
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
@@ -20,13 +21,15 @@ use crate::python::cells::Exclusive;
 
 const PAGE_KEYS: usize = 4096;
 
-/// Ranges of keys take at most this part of the cache.
+/// The cached ranges of keys may take the cache's limit divided by this number.
 const KEYS_DIVISOR: usize = 8;
 
-/// So many objects of a step are enough to learn from.
+/// A step notes at most this many objects that it had to read with a separate request. That is
+/// enough to learn what to read ahead.
 const READ_ALONE_MAX: usize = 16;
 
-/// The store of the replica. `LocalObjects` has none, so all its records are changes.
+/// The connection to the replica's store. `LocalObjects` has no store, so all its records stay in
+/// the overlay of changes.
 struct Store(Option<Remote<PolledSocket>>);
 
 impl Source for Store {
@@ -58,13 +61,16 @@ struct State {
     overlay: Overlay<Store>,
     limit: CacheLimit,
     cache: RecordCache,
-    /// What was read ahead for the running request.
+    /// The records that were read ahead for the running request. `None` means that the store has no
+    /// such record.
     fetched: HashMap<RecordId, Option<Versioned>>,
-    /// The objects that were neither in the cache nor read ahead.
+    /// The objects that needed a separate request to the store, because they were neither cached
+    /// nor read ahead.
     read_alone: Vec<RecordId>,
     /// How many savepoints are open.
     savepoints: usize,
-    /// The changes since the first of them.
+    /// The changes of records since the outermost open savepoint began, with what each has
+    /// replaced.
     undo_log: Vec<Change>,
 }
 
@@ -81,21 +87,21 @@ struct Change {
 }
 
 impl Default for Records {
-    /// Returns records without a store.
+    /// Returns an empty set of records that is connected to no store.
     fn default() -> Self {
         Self(Exclusive::new(State::new(Store(None), CacheLimit::default())))
     }
 }
 
 impl Records {
-    /// Continues with the store behind this socket.
+    /// Connects to the replica's store through `socket`, and forgets all earlier records.
     pub(crate) fn connect(&self, socket: UnixStream, limit: CacheLimit) {
         let store =
             Store(Some(Remote::new(PolledSocket(socket)).reading_with(pickles::read_answer)));
         self.0.with(|state| *state = State::new(store, limit));
     }
 
-    /// Forgets all that is not in the store.
+    /// Discards the changes that the store does not have, and empties the caches.
     pub(super) fn reset(&self) {
         self.0.with(|state| {
             state.overlay.reset();
@@ -131,7 +137,8 @@ impl Records {
         })
     }
 
-    /// Reads records ahead, with one request. They stay until [`Records::forget_fetched`].
+    /// Reads records ahead, with one request to the store. Each is kept until it is used, or until
+    /// [`Records::forget_fetched`].
     pub(super) fn fetch(&self, class: &Class, mut keys: Vec<Bytes>) {
         self.0.with(|state| {
             keys.retain(|key| !state.cache.has(class.number, key));
@@ -142,7 +149,8 @@ impl Records {
         });
     }
 
-    /// Returns the first objects that were read by themselves since the last call of this.
+    /// Returns the objects that needed a separate request to the store since this was last called,
+    /// up to [`READ_ALONE_MAX`].
     pub(super) fn take_read_alone(&self) -> Vec<RecordId> {
         self.0.with(|state| std::mem::take(&mut state.read_alone))
     }
@@ -151,7 +159,8 @@ impl Records {
         self.0.with(|state| state.fetched.clear());
     }
 
-    /// Reads records ahead that may never be used. Only the cache keeps them.
+    /// Reads records ahead that may never be used. They only go into the cache, which may evict
+    /// them at any time.
     pub(crate) fn fill_cache(&self, class: &Class, mut keys: Vec<Bytes>) {
         self.0.with(|state| {
             keys.retain(|key| !state.cache.has(class.number, key));
@@ -164,13 +173,13 @@ impl Records {
         });
     }
 
-    /// Whether there is such a record. This does not read its value.
+    /// Whether a record with this key exists. This does not read its value.
     pub(super) fn has(&self, class: &Class, key: &[u8]) -> bool {
         let is_cached = self.0.with(|state| state.cache.has(class.number, key));
         is_cached || self.keys(&class.name, key, key, 1) == [key]
     }
 
-    /// Returns the first keys with a prefix, from `start` on.
+    /// Returns the first `count` keys that begin with `prefix` and are not less than `start`.
     pub(crate) fn keys(
         &self,
         table: &str,
@@ -181,7 +190,8 @@ impl Records {
         self.keys_in(table, &KeyRange::with_prefix(prefix, start), count)
     }
 
-    /// Returns all keys with a prefix that are wanted. It reads them a page at a time.
+    /// Returns all keys that begin with `prefix` and satisfy `is_wanted`. The keys are read one
+    /// page at a time.
     pub(super) fn select_keys(
         &self,
         table: &str,
@@ -202,17 +212,19 @@ impl Records {
         self.0.with(|state| or_exit(state.overlay.keys(table, range, count)))
     }
 
-    /// See [`Overlay::skip`].
+    /// Counts the first keys of a range, up to `count`: see [`Overlay::skip`].
     pub(crate) fn skip(&self, table: &str, range: &KeyRange, count: usize) -> Skipped {
         self.0.with(|state| or_exit(state.overlay.skip(table, range, count)))
     }
 
-    /// Returns for each of these keys whether it has a record, with at most one request.
+    /// Returns for each of these keys whether a record with that key exists. This takes at most one
+    /// request to the store.
     pub(super) fn has_each(&self, table: &str, keys: &[Bytes]) -> Vec<bool> {
         self.0.with(|state| or_exit(state.overlay.has(table, keys)))
     }
 
-    /// Returns records as the store has them.
+    /// Reads records directly from the store, ignoring the worker's changes that the store does not
+    /// have yet.
     pub(crate) fn get_stored(&self, table: &str, keys: &[Bytes]) -> Vec<Option<Versioned>> {
         self.0.with(|state| {
             let mut found = Vec::new();
@@ -223,12 +235,12 @@ impl Records {
         })
     }
 
-    /// Writes or deletes a record. No savepoint undoes that.
+    /// Writes a record, or deletes it if `value` is `None`. Savepoints don't undo this change.
     pub(super) fn set(&self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) {
         self.0.with(|state| state.set(class, key, version, value));
     }
 
-    /// Writes or deletes a record, so that a savepoint can undo it.
+    /// Writes a record, or deletes it if `value` is `None`. An open savepoint can undo this change.
     pub(super) fn change(
         &self,
         class: &Arc<Class>,
@@ -244,7 +256,8 @@ impl Records {
         });
     }
 
-    /// Returns the position to which the changes from now on can be undone.
+    /// Starts to log the changes of records for a savepoint. Returns the position to pass to
+    /// [`Records::undo_to`].
     pub(crate) fn begin_savepoint(&self) -> usize {
         self.0.with(|state| {
             state.savepoints += 1;
@@ -270,7 +283,8 @@ impl Records {
         });
     }
 
-    /// Writes the changes that no checkpoint has taken, one record at a time. Returns their size.
+    /// Serializes the changes that belong to no earlier checkpoint into `to`, one record at a time.
+    /// Returns the number of bytes written.
     pub(crate) fn write_changes(&self, to: impl Write + Send) -> io::Result<usize> {
         self.0.with(|state| {
             let changes = state.overlay.changes();
@@ -279,22 +293,26 @@ impl Records {
         })
     }
 
-    /// See [`Overlay::patch_to`].
+    /// Returns the patch that undoes the worker's own changes, and applies the `wanted` changes
+    /// instead: see [`Overlay::patch_to`].
     pub(crate) fn patch_to(&self, wanted: NamedChanges) -> NamedChanges {
         self.0.with(|state| or_exit(state.overlay.patch_to(wanted)))
     }
 
-    /// Gives the changes to the checkpoint with this number.
+    /// Marks the present changes as belonging to the checkpoint with this number. They stay in
+    /// memory until the store has that checkpoint.
     pub(crate) fn hand_over(&self, number: u64) {
         self.0.with(|state| state.overlay.hand_over(number));
     }
 
-    /// Leaves the changes of the last checkpoint, which is incomplete, to the next one.
+    /// Undoes [`Records::hand_over`] after a checkpoint has failed, so that the next checkpoint
+    /// writes those changes again.
     pub(super) fn take_back(&self) {
         self.0.with(|state| state.overlay.take_back());
     }
 
-    /// Forgets the changes up to a checkpoint that the store has now.
+    /// Notes that the store has committed the checkpoint with this number. The worker then forgets
+    /// the changes up to that checkpoint.
     pub(crate) fn set_stored(&self, number: u64) {
         self.0.with(|state| state.overlay.stored(number));
     }
@@ -335,7 +353,8 @@ impl State {
     }
 }
 
-/// Ends the process if the replica has gone. A failed read must never become the result of a call.
+/// Ends the process if a read of the store has failed, which means that the replica has gone. The
+/// error must never become the result of a call, since other replicas would have another result.
 fn or_exit<T>(read: io::Result<T>) -> T {
     read.unwrap_or_else(|_| std::process::exit(1))
 }

@@ -1,6 +1,8 @@
-//! Follows the references that indexes declare: from a *child* to its *parent*, and back.
+//! Follows the references that indexes declare between objects. The object that holds a reference
+//! is the *child*, and the object that it names is the *parent*.
 //!
-//! Each child has an entry that begins with the name of its parent. So the way down loads no object.
+//! The key of a child's index entry begins with the name of its parent. So the children of a parent
+//! can be found without loading any object.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,13 +20,14 @@ use crate::formats::sort_key;
 use crate::python::errors::{BrokenReferenceError, quoted};
 use crate::python::host::Any;
 
-/// The search for missing parents reads so many entries at a time.
+/// The search for references to missing parents reads this many index entries at a time.
 const PAGE_KEYS: usize = 1024;
 
-/// The search for an erased ancestor loads at most so many.
+/// To find out whether an ancestor of an object is being erased, the worker loads at most this many
+/// ancestors.
 const ANCESTORS_MAX: usize = 100;
 
-/// An entry that names a parent.
+/// An object that refers to a parent, with the index entry that holds this reference.
 pub(crate) struct Child<'a> {
     pub(crate) key: Key,
     index: &'a Index,
@@ -32,32 +35,37 @@ pub(crate) struct Child<'a> {
 }
 
 impl Child<'_> {
-    /// Whether the object still has this entry.
+    /// Whether the child's index entry still exists. If not, the child was removed, or has changed
+    /// its key.
     pub(crate) fn is_listed(&self, objects: &Objects) -> bool {
         objects.records().has(&self.key.class, &self.entry)
     }
 }
 
-/// What the children of a parent do about its removal.
+/// What happens when an object with children is removed: the removal is refused, or the children
+/// are removed too.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnRemove {
     Refuse,
     Cascade,
 }
 
-/// Returns the parent that the values of an entry name.
+/// Returns the parent to which an index entry with these `values` refers; `None` if it refers to
+/// none.
 pub(super) fn parent(objects: &Objects, index: &Index, values: &Any<'_>) -> PyResult<Option<Key>> {
     let Some(reference) = &index.reference else { return Ok(None) };
     let class = objects.classes().named(&reference.parent_class)?;
     Ok(index.python.parent_name(values.py(), values)?.map(|name| Key::new(class, &name)))
 }
 
-/// Whether the cascade of an erasure would reach an object.
+/// Whether an object descends from an object that is being erased, so that the erasure would reach
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ancestry {
     Erased,
     NotErased,
-    /// An erasure is running, and the object has too many ancestors to search them.
+    /// Some object is being erased, but this object has too many ancestors to check whether that is
+    /// one of them.
     Unknown,
 }
 
@@ -80,7 +88,9 @@ pub(crate) fn ancestry(py: Python<'_>, objects: &Objects, object: &Object) -> Py
     Ok(Ancestry::Erased)
 }
 
-/// Remembers that an object has gone which may have been a child at some time. No later erasure finds it.
+/// Call this when an object is removed without being erased. If its class has a cascading
+/// reference, the class's header records that. A later erasure of a former parent can't find the
+/// removed object, and must warn of that.
 pub(crate) fn note_removal(objects: &Objects, key: &Key) {
     let mut references = key.class.indexes.iter().filter_map(|index| index.reference.as_ref());
     if references.any(|it| it.cascades) && !is_being_erased(objects, key) {
@@ -88,7 +98,9 @@ pub(crate) fn note_removal(objects: &Objects, key: &Key) {
     }
 }
 
-/// Returns the classes in which an erasure of an object of this class may miss removed descendants.
+/// Returns the descendant classes of `erased` that have ever had an object removed without an
+/// erasure. The history may still have data of such an object, which erasing its ancestor would
+/// miss.
 pub(crate) fn with_unerased_removals<'a>(objects: &'a Objects, erased: &Class) -> Vec<&'a str> {
     let children_of = |parent: &Class| {
         let is_child = |class: &&Arc<Class>| {
@@ -139,7 +151,8 @@ fn stored_parent(
     parent(objects, index, &pairs::load(py, objects, child, &record.value)?.get_item(1)?)
 }
 
-/// Returns the first children of an object. One may come several times.
+/// Returns the first `count` children of `parent` whose references have this `rule`. A child
+/// appears several times if it has several such references.
 pub(crate) fn children<'a>(
     py: Python<'_>,
     objects: &'a Objects,
@@ -169,7 +182,8 @@ fn refers_to(index: &Index, parent: &Class, rule: OnRemove) -> bool {
     })
 }
 
-/// Fails if another object prevents the removal of this one.
+/// Fails if the object can't be removed, because another object has a reference to it that does not
+/// cascade.
 pub(crate) fn check_removal(py: Python<'_>, objects: &Objects, key: &Key) -> PyResult<()> {
     let mut count = 2;
     loop {
@@ -187,18 +201,21 @@ pub(crate) fn check_removal(py: Python<'_>, objects: &Objects, key: &Key) -> PyR
         if found.len() < count {
             return Ok(());
         }
-        // So far, it only refers to itself.
+        // All references found so far are from the object to itself, and don't prevent its removal.
+        // Read more of them.
         count *= 8;
     }
 }
 
-/// Fails if a new object would get the children of a removed one.
+/// Fails if a removed object of the same name still has children that are being removed. A new
+/// object would otherwise become their parent.
 pub(crate) fn check_creation(py: Python<'_>, objects: &Objects, key: &Key) -> PyResult<()> {
     let Some(cascade) = objects.headers().cascade(key) else { return Ok(()) };
     if objects.exists(key) {
         return Ok(());
     }
-    // Otherwise an undo has taken back the object, its children and its removal.
+    // If the cascade has not begun and no child exists, an undo has reverted the creation of the
+    // object and its children, and its removal. The name is free then.
     if cascade.has_begun || !children(py, objects, key, OnRemove::Cascade, 1)?.is_empty() {
         return Err(BrokenReferenceError::new_err(format!(
             "{} was removed, and its children are still being removed: create it in a later call",
@@ -208,7 +225,7 @@ pub(crate) fn check_creation(py: Python<'_>, objects: &Objects, key: &Key) -> Py
     Ok(())
 }
 
-/// Returns the error for a child that names this missing parent.
+/// Returns the `BrokenReferenceError` for an object that refers to a `parent` that does not exist.
 pub(crate) fn missing(py: Python<'_>, index: &Index, parent: &Key) -> PyErr {
     let text =
         format!("{} refers to {}, which does not exist", index.python.0, parent.described(py));
@@ -224,7 +241,8 @@ fn broken(py: Python<'_>, index: &Index, text: String) -> PyErr {
     }
 }
 
-/// Describes the first missing parents in an index, each with one of its children.
+/// Finds references in `index` to parents that don't exist. Returns at most `count` lines for an
+/// error message. Each line names a missing parent and one of its children.
 pub(crate) fn dangling(
     py: Python<'_>,
     objects: &Objects,

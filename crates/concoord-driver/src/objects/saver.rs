@@ -1,17 +1,21 @@
-//! Writes changed objects to their records.
+//! Writes changed objects to their records. How an object is saved depends on its kind. An object
+//! is *data-only* if its pickle loads without code of a user. It is *large* if its record exceeds 1
+//! MiB, and it has no set and no `SortedDict`.
 //!
 //! | object | how | when |
 //! | --- | --- | --- |
-//! | data-only | It is pickled and dropped. | at a checkpoint; a small one also *early* |
-//! | large | A forked process pickles it, while calls continue. It stays as it is. | at a checkpoint |
-//! | any other | It is pickled, and replaced by what that loads as. No record may fail to load. | at a checkpoint |
+//! | data-only | It is pickled, and its instance is dropped. | at a checkpoint; a small object also *early*, between checkpoints |
+//! | large | A forked process pickles it, while calls continue. The worker keeps the instance. | at a checkpoint |
+//! | any other | It is pickled and loaded again, which proves that the record can be loaded. The loaded copy replaces the instance. | at a checkpoint |
 //!
-//! Objects are saved early at the beginning of an entry, once steps have changed enough of them. That
-//! keeps each pause short, although a checkpoint commits many more. It needs no entry of its own: it
-//! depends only on the steps and on the contents of the objects, and runs no code of users.
+//! An early save happens at the beginning of an entry, once steps have changed enough objects. This
+//! keeps each pause short, although a checkpoint commits many more objects. An early save needs no
+//! log entry of its own: it runs no code of users, and depends only on the steps and on the
+//! contents of the objects. So all replicas do the same.
 //!
-//! An object that can't be saved stays in memory as it is, and no store gets the checkpoint. The replicas
-//! can still compare the other objects there: see [`Saver::with_placeholders`].
+//! An object that can't be saved stays in memory unchanged. The checkpoint is then incomplete, and
+//! no store commits it. The replicas can still compare their other objects at that checkpoint: see
+//! [`Saver::with_placeholders`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,42 +39,50 @@ use crate::pickling::pickles::{self, PickleSpool};
 use crate::python::errors::describe;
 use crate::python::host::Rules;
 
-/// An object with more values than this is not saved early. This is a rule of the cluster version.
+/// An object that contains more values than this is saved only at checkpoints, not between them.
+/// All replicas must agree on this number, so only a new cluster version may change it.
 const EARLY_VALUES_MAX: usize = 4096;
 
-/// An object with more values than this is saved like one that is not data-only.
+/// An object that contains more values than this is not checked for being data-only. After it is
+/// pickled, it is loaded again, like an object with code of its own for pickling.
 const VALUES_MAX: usize = 1 << 18;
 
-/// An object stays large while its record is longer than this. The memory quota counts records from
-/// this size on.
+/// A large object, which a forked process saves, stays large as long as its record has more bytes
+/// than this. The memory quota also counts records from this size on.
 const STILL_LARGE_BYTES: usize = 896 << 10;
 
-/// Loading an object of this size takes about 0.1 s. The log names one with sets that exceeds it.
+/// Loading an object of this size takes about 0.1 s, during which calls wait. The worker logs a
+/// warning if an object above this size must be loaded again whenever it is saved.
 const PAUSE_BYTES: usize = 2 << 20;
 
-/// The system gets the memory back when a copy has replaced an object of this size.
+/// After an object above this size is replaced by its loaded copy, the worker returns its free
+/// memory to the operating system.
 const RELEASED_BYTES: usize = 8 << 20;
 
-/// After the saving of an object has hung, it is not tried again for this long.
+/// After the pickling of an object has hung, no checkpoint tries it again for at least this many
+/// milliseconds of log time.
 const HUNG_MS: u64 = 300_000;
 
 /// Why a checkpoint is incomplete.
 #[derive(Clone)]
 pub(crate) enum Unsaved {
-    /// The text names the object and the reason.
+    /// Saving has failed. The text says why, and usually names the object.
     Failed(String),
-    /// A large object has shrunk, has got a set, or loads with other keys for its indexes. The next
-    /// checkpoint saves it like the others.
+    /// The forked process has found that a large object no longer counts as large. It has shrunk,
+    /// now contains a set, or has other index keys after loading. The next checkpoint saves that
+    /// object in the worker itself.
     NoLongerLarge,
 }
 
-/// The record of an object, and what that loads as.
+/// The pickle of an object, and the copy of the object that was loaded from this pickle.
 struct RoundTrip<'py> {
     pickled: Pickled,
     copy: Bound<'py, Contents>,
 }
 
-/// A pickle that is followed by [`LARGE`]. So either form of its record needs no copy.
+/// A pickle, followed by the marker [`LARGE`]. The record of a large object includes the marker,
+/// and other records don't. Either record is a slice of this buffer, so the bytes need not be
+/// copied.
 struct Pickled(Bytes);
 
 impl Pickled {
@@ -86,7 +98,8 @@ impl Pickled {
         Ok(pickled)
     }
 
-    /// Whether it is large, and loads without code of a user.
+    /// Whether the trial load of this pickle can be left out: the pickle exceeds
+    /// [`RESIDENT_BYTES`], and loading it would run no code of a user.
     fn is_sure_to_load(
         &self,
         py: Python<'_>,
@@ -113,17 +126,19 @@ impl Pickled {
 
 #[derive(Default)]
 pub(crate) struct Saver {
-    /// The large objects of the checkpoint that has not ended.
+    /// The large objects of the unfinished checkpoint. A forked process saves them.
     large: Vec<Arc<Object>>,
-    /// The objects that it could not save.
+    /// The objects that the unfinished checkpoint could not save.
     unsaved: Vec<Arc<Object>>,
     warned: HashSet<Key>,
-    /// No checkpoint is complete meanwhile, so a new worker finds the same ones.
+    /// The objects whose pickling has hung. This list need not be stored: no checkpoint is complete
+    /// while it has entries, so a new worker repeats the same checkpoints and builds the same list.
     hung: Vec<Hung>,
 }
 
-/// An object whose saving has hung. Others of its class probably have the same hook, so no checkpoint
-/// pickles any of them until this one is removed, or has changed and five minutes have passed.
+/// An object whose pickling has hung. The other objects of its class probably run the same code
+/// when they are pickled. So checkpoints save only data-only objects of that class, until this
+/// object is removed, or until it has changed and five minutes have passed.
 struct Hung {
     object: Arc<Object>,
     version: u64,
@@ -138,7 +153,8 @@ impl Hung {
 }
 
 impl Saver {
-    /// Call it after each request with steps, with the time that these have `taken`.
+    /// Returns whether the worker should ask for a checkpoint now. Call this after each request
+    /// with steps. `taken` is the time that those steps have run.
     pub(crate) fn take_checkpoint_due(
         py: Python<'_>,
         objects: &Objects,
@@ -167,15 +183,17 @@ impl Saver {
         objects.changed().is_early_save_due()
     }
 
-    /// Saves the small data-only objects. If the first step of the entry `is_skipped`, this may be what
-    /// has crashed the workers. The objects are then left to the next checkpoint.
+    /// Saves the small data-only objects that have changed recently, between two checkpoints. If
+    /// the entry's first step `is_skipped`, this saving may be what has crashed the workers. The
+    /// objects are then left to the next checkpoint.
     pub(crate) fn save_early(py: Python<'_>, objects: &Objects, is_skipped: bool) -> PyResult<()> {
         let recent = objects.changed().take_recent();
         if is_skipped {
             return Ok(());
         }
         for object in recent {
-            // A forked process may still be writing a resident object.
+            // Leave out a resident object (above 1 MiB): a forked process may still be writing it
+            // for the last checkpoint.
             if objects.cache().is_resident(&object.key) {
                 continue;
             }
@@ -189,8 +207,9 @@ impl Saver {
         Ok(())
     }
 
-    /// Begins a checkpoint: saves all objects but the large ones. Each object is marked as running, so
-    /// a verdict can name one whose pickling hangs.
+    /// Begins a checkpoint: saves all changed objects except the large ones, which are left to a
+    /// forked process. The replica is shown which object is being saved, so the cluster can agree
+    /// to skip an object whose pickling hangs.
     pub(crate) fn begin(
         &mut self,
         py: Python<'_>,
@@ -224,7 +243,9 @@ impl Saver {
         }
         self.hung.retain(|hung| objects.changed().get(&hung.object.key).is_some());
         if first_failure.is_err() {
-            // Only some replicas fork for a failed checkpoint, and so end it later.
+            // Mark the large objects as changed again right now. Only some replicas fork for a
+            // failed checkpoint, and these replicas end it later, but all must have the same
+            // changed objects.
             self.large.iter().for_each(|object| objects.changed().add(object));
         }
         save_class_records(py, objects, rules)?;
@@ -238,8 +259,9 @@ impl Saver {
         !self.large.is_empty()
     }
 
-    /// Saves the large objects. The records then have all changes of the checkpoint. Only a forked process
-    /// calls this with any. They have records already, so the keys that the worker knows stay right.
+    /// Saves the large objects. After this, the records have all changes of the checkpoint. If
+    /// there are large objects, this runs in a forked process, so the worker does not see these
+    /// writes. That is safe: large objects have records already, so no key is added.
     pub(crate) fn save_large(&mut self, py: Python<'_>, objects: &Objects) -> Result<(), Unsaved> {
         let mut first_failure = Ok(());
         for object in &self.large {
@@ -255,13 +277,15 @@ impl Saver {
             self.unsaved.push(Arc::clone(object));
         }
         if self.has_large() {
-            // The replica is about to need the memory of the trial copies.
+            // Free the memory of the copies that were loaded to check the pickles. The replica is
+            // about to need memory to receive the records.
             concoord_os::release_free_memory();
         }
         first_failure
     }
 
-    /// Runs code while each unsaved object has an empty record, which is its *placeholder*.
+    /// Runs `code` while each object that could not be saved has an empty record, its
+    /// *placeholder*. This lets the replicas compare all other objects of an incomplete checkpoint.
     pub(crate) fn with_placeholders<T>(&self, objects: &Objects, code: impl FnOnce() -> T) -> T {
         let records = objects.records();
         let savepoint = records.begin_savepoint();
@@ -275,7 +299,8 @@ impl Saver {
         result
     }
 
-    /// Ends the checkpoint. If it is incomplete, the next one takes over its changes.
+    /// Ends the checkpoint. If `unsaved` says that it is incomplete, its changes are kept for the
+    /// next checkpoint.
     pub(crate) fn end(&mut self, objects: &Objects, unsaved: Option<&Unsaved>) {
         let large = std::mem::take(&mut self.large);
         self.unsaved.clear();
@@ -348,12 +373,14 @@ impl Saver {
     }
 }
 
-/// Whether the record of an object is a [placeholder](Saver::with_placeholders).
+/// Whether this record is a [placeholder](Saver::with_placeholders): the empty record of an object
+/// that could not be saved.
 pub(super) const fn is_placeholder(record: &[u8]) -> bool {
     record.is_empty()
 }
 
-/// Pickles an object and loads it again. Its entries in indexes are then those of the copy.
+/// Pickles an object and loads it again. If the loaded copy has other index keys than the object,
+/// this updates the index entries to match the copy.
 fn round_trip_with_indexes<'py>(
     py: Python<'py>,
     objects: &Objects,
@@ -366,7 +393,7 @@ fn round_trip_with_indexes<'py>(
     }
     index_entries::follow_copy(objects, object, copy)?;
     drop(saved);
-    // The record lists the entries.
+    // Pickle the object again, because its record lists its index entries, which have just changed.
     round_trip(py, objects, object)
 }
 
@@ -379,9 +406,11 @@ fn round_trip<'py>(
     if !pickled.is_sure_to_load(py, objects, object)? {
         return Ok(RoundTrip { copy: pickled.load(py, &object.key)?, pickled });
     }
-    // The copy can use the memory of the instance.
+    // The pickle is sure to load. So drop the old instance first, and let the copy reuse its
+    // memory.
     object.set_instance(Some(py.None()));
-    // Only the memory can run out now. That ends this process, and the next one has the object again.
+    // Loading can now fail only for lack of memory. That error ends this worker, and the next
+    // worker rebuilds the object from the store and the log.
     let copy = pickled.load(py, &object.key);
     let copy = copy.map_err(|error| PyMemoryError::new_err(describe(py, &error)))?;
     object.set_contents(&copy)?;
@@ -392,7 +421,9 @@ fn contents_of<'py>(py: Python<'py>, object: &Object) -> PyResult<Bound<'py, Con
     Ok(object.contents(py)?.expect("an absent object counts as data-only"))
 }
 
-/// Saves an object if it is absent, or data-only with few enough values. Returns the size of its record.
+/// Saves an object without loading it again, and returns the size of its record. This works if the
+/// object was removed, or if it is small and data-only, with at most `values_max` values. Returns
+/// `None` for any other object.
 fn save_data_only(
     py: Python<'_>,
     objects: &Objects,
@@ -400,7 +431,7 @@ fn save_data_only(
     values_max: usize,
 ) -> PyResult<Option<usize>> {
     if object.is_unloadable() {
-        // Nothing has changed it, so it keeps its record.
+        // An object that can't be loaded can't have changed either, so its record stays as it is.
         return Ok(Some(0));
     }
     let old_bytes = object.size().bytes;
@@ -414,7 +445,8 @@ fn save_data_only(
             return Ok(None);
         }
     } else {
-        // A constructor that has failed may have left some.
+        // The object does not exist, but a failed constructor may have created `SortedDict`s for
+        // it.
         mappings::drop_all(objects, object);
     }
     let bytes = record.as_ref().map_or(0, Bytes::len);
@@ -427,7 +459,8 @@ fn save_data_only(
     Ok(Some(bytes))
 }
 
-/// Pickles an object, and lists its types. Returns `None` unless it is data-only and small.
+/// Pickles an object, and adds the types in it to the list of its class. Returns `None` unless the
+/// object is small and data-only (it loads without code of a user).
 fn data_only_record(
     py: Python<'_>,
     objects: &Objects,
@@ -448,7 +481,8 @@ fn data_only_record(
     Ok(Some(pickled))
 }
 
-/// Takes an object and its waits apart. Returns `None` unless they are data-only, with few enough values.
+/// Lists the containers and instances in an object, including its parked calls, timers and locks.
+/// Returns `None` unless all of them are data-only, with at most `values_max` values in total.
 fn data_only_parts(
     py: Python<'_>,
     objects: &Objects,
@@ -460,7 +494,8 @@ fn data_only_parts(
     objects.take_apart(py, roots, Wanted::DataOnly { values_max })
 }
 
-/// Pickles an object that was large. Returns `None` if it no longer is.
+/// Pickles an object that was large at its last save, and returns its record. Returns `None` if the
+/// object no longer counts as large: see [`Unsaved::NoLongerLarge`].
 fn large_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Option<Bytes>> {
     let pickled = Pickled::of(py, object)?;
     let copy = if pickled.is_sure_to_load(py, objects, object)? {
@@ -493,14 +528,16 @@ fn save_class_records(py: Python<'_>, objects: &Objects, rules: Rules) -> PyResu
     Ok(())
 }
 
-/// Estimates from one of the newly changed objects how much they all have grown. A method may make a
-/// large text so quickly that a thousand such objects would fill a disk before any is measured.
+/// Estimates by how many bytes the recently changed objects have grown in total, by measuring one
+/// of them. Methods can create large texts so quickly that a thousand such objects would fill a
+/// disk before the next save measures any.
 fn estimate_growth(py: Python<'_>, objects: &Objects) -> Option<usize> {
     let sample = objects.changed().take_sample()?;
     let root = sample.object.instance(py).map(Bound::unbind);
     let Ok(Some(parts)) = objects.take_apart(py, root, Wanted::Sample) else { return None };
     let stored = sample.object.size();
-    // The size of a large object is not updated.
+    // A forked process saves a large object, so the worker does not know the size of its latest
+    // record, and can't compute the growth.
     if stored.is_large {
         return None;
     }
@@ -528,7 +565,9 @@ fn pause_warning(py: Python<'_>, object: &Object) -> String {
     )
 }
 
-/// Other replicas may have the memory, and save the object. So a lack of it must end this process.
+/// Turns a `MemoryError` in `result` into the outer error, which ends this worker. It must not
+/// count as a failure of the object, because other replicas may have enough memory to save the
+/// object.
 fn fatal_if_out_of_memory<T>(
     py: Python<'_>,
     object: &Object,
@@ -546,7 +585,8 @@ fn fatal_if_out_of_memory<T>(
 fn failure(py: Python<'_>, objects: &Objects, object: &Object, error: &PyErr) -> Unsaved {
     let key = &object.key;
     let attribute = objects.frames().isolate(key, || {
-        // Each further attempt would take as long as the failed one.
+        // Don't search for the attribute that is too deeply nested. Each attempt to pickle it would
+        // take as long as the failed one.
         if error.is_instance_of::<PyRecursionError>(py) {
             return None;
         }

@@ -1,25 +1,34 @@
-//! Objects whose loading has hung or crashed workers, when a timer or the end of a session needed them.
+//! Lists the objects that failed to load when a timer or the end of a session needed them. Loading
+//! has raised, has hung, or has crashed workers.
 //!
-//! Such an object must not hold back the timers and the sweep of its class. So it loses each key in the
-//! indexes that is due, and is listed with one failed timer. The next step that changes it has loaded it
-//! after all, and *takes it back*: it gets its keys again, and the sweep repeats what it has missed.
+//! Such an object must not hold up the timers of its class, or the *sweep* (the cleanup for ended
+//! sessions). So the object is *set aside*: whenever one of its keys in the indexes of timers and
+//! sessions is due, that key is deleted. Operators see the object with one failed timer.
+//!
+//! If a later step changes the object, loading must have succeeded after all. That step *takes the
+//! object back*: the object gets its index keys again, and the sweep does the work that the object
+//! has missed.
 
 use std::collections::BTreeMap;
 
 use pyo3::prelude::*;
 
-/// `__concoord_lost__` is repeated for at most this many sessions.
+/// An object that can be loaded again gets its missed calls of `__concoord_lost__` only for this
+/// many of the latest sessions.
 const SWEPT_MAX: usize = 10_000;
 
-/// A part of the header of a class. The names of the fields are a stored format.
+/// The objects of one class that have failed to load, and the work that they have missed. This is a
+/// part of the class's header, so the names of the fields are a stored format.
 #[derive(Clone, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct SetAside {
     objects: BTreeMap<String, Unloaded>,
-    /// The sessions for which the other objects have had `__concoord_lost__` meanwhile.
+    /// The ended sessions for which `__concoord_lost__` was called on the other objects of the
+    /// class, but not on the objects that are set aside.
     swept: Vec<u64>,
-    /// The cancelled calls that are still parked, by the names of their objects. Entries may remain after
-    /// an object is taken back.
+    /// The calls that were cancelled but are still parked, because their object could not be
+    /// loaded. The key is the object's name. An entry may remain for a while after its object is
+    /// loaded again.
     cancelled: BTreeMap<String, Vec<ParkedCall>>,
 }
 
@@ -28,11 +37,12 @@ pub(crate) struct SetAside {
 struct Unloaded {
     number: u64,
     time_ms: u64,
-    /// The ended sessions that have calls or locks in it.
+    /// The ended sessions that still have parked calls or locks in this object.
     ended: Vec<u64>,
 }
 
-/// The failed timer with which an object that is set aside is listed.
+/// The number and the time of the failed timer that operators see for an object that has failed to
+/// load.
 #[derive(Clone, Copy)]
 pub(crate) struct FailedLoad {
     pub(crate) number: u64,
@@ -46,11 +56,11 @@ pub(crate) struct ParkedCall {
     pub(crate) sequence: u64,
 }
 
-/// The sessions whose ends the sweep must repeat for an object that is taken back.
+/// The ended sessions whose cleanup an object has missed while it could not be loaded.
 pub(super) struct Missed {
-    /// These have calls or locks in the object.
+    /// The ended sessions that still have parked calls or locks in the object.
     pub(super) ended: Vec<u64>,
-    /// `__concoord_lost__` was not called for these.
+    /// The ended sessions for which the object's `__concoord_lost__` was not called.
     pub(super) swept: Vec<u64>,
 }
 
@@ -67,7 +77,7 @@ impl SetAside {
         self.objects.keys().cloned().collect()
     }
 
-    /// Returns `None` unless the object is set aside.
+    /// Returns the failed attempt to load this object; `None` if the object is not set aside.
     pub(crate) fn failed_load(&self, name: &str) -> Option<FailedLoad> {
         let &Unloaded { number, time_ms, .. } = self.objects.get(name)?;
         Some(FailedLoad { number, time_ms })
@@ -98,7 +108,8 @@ impl SetAside {
         self.cancelled.remove(name).unwrap_or_default()
     }
 
-    /// Returns `None` unless the object was set aside.
+    /// Removes an object from this list, because it has been loaded after all. Returns the cleanup
+    /// that it has missed; `None` if the object was not set aside.
     pub(super) fn take_back(&mut self, name: &str) -> Option<Missed> {
         let Unloaded { ended, .. } = self.objects.remove(name)?;
         Some(Missed { ended, swept: std::mem::take(&mut self.swept) })

@@ -1,7 +1,9 @@
-//! Keeps the parts of an object that an operator restores in several calls.
+//! Holds the parts of a large object that an operator restores from a backup in several calls.
+//! These parts are *staged*: stored, but not yet in use.
 //!
-//! They are items of mappings that have no head and belong to no object, so no method can see them. The
-//! last call gives them to the object. Without it, they are dropped after an hour.
+//! The parts are stored like the items of a `SortedDict` (a *mapping*). But these mappings have no
+//! head record and belong to no object, so no method can see them. The last call of the restore
+//! gives them to the object. If that call never comes, the parts are dropped after an hour.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,22 +18,23 @@ use super::table::Objects;
 use crate::base::classes::{Class, Key};
 use crate::formats::extra_records::Mapping;
 
-/// How long the parts are kept after the last one has arrived.
+/// How long the parts of an unfinished restore are kept after the latest part has arrived.
 const KEEP_MS: u64 = 3_600_000;
 
-/// What one restore has sent of one object. This is a stored format.
+/// Lists the parts that one unfinished restore has sent for one object. This is a stored format.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Staging {
     expires_ms: u64,
-    /// How many calls have added to it.
+    /// How many calls of the restore have added parts so far.
     pub(crate) parts: u64,
-    /// The pieces of the object's own record.
+    /// Where the pieces of the object's main record are stored.
     record: Option<Staged>,
-    /// By their ids in the backup.
+    /// Where the items of each `SortedDict` are stored, by the id that the `SortedDict` has in the
+    /// backup.
     mappings: BTreeMap<u64, Staged>,
 }
 
-/// A mapping without an owner.
+/// A stored `SortedDict` that belongs to no object yet: its id, and the number of its items.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Staged {
     pub(crate) id: u64,
@@ -39,7 +42,8 @@ pub(crate) struct Staged {
 }
 
 impl Staging {
-    /// Returns an empty one if the restore with this number has sent nothing, or too long ago.
+    /// Reads what the restore with this number has sent for an object. The result is empty if the
+    /// restore has sent nothing, or if its parts have expired.
     pub(crate) fn load(objects: &Objects, key: &Key, number: u64) -> Self {
         Self::at(objects, &key.class, record_key(key, number)).unwrap_or_default()
     }
@@ -49,7 +53,8 @@ impl Staging {
         Some(postcard::from_bytes(&record.value).expect("a worker has written it"))
     }
 
-    /// Ends a call that has added to it.
+    /// Stores this list at the end of a call that has added a part, and restarts the time until the
+    /// parts expire.
     pub(crate) fn save(mut self, objects: &Objects, key: &Key, number: u64, clock_ms: u64) {
         self.parts += 1;
         self.expires_ms = clock_ms + KEEP_MS;
@@ -65,7 +70,8 @@ impl Staging {
         staged.add(objects, key, &staged.length.to_be_bytes(), 0, piece);
     }
 
-    /// Returns the place for the items of the mapping that has this id in the backup.
+    /// Returns the destination for the items of the `SortedDict` that has this id in the backup.
+    /// Creates it at the first use.
     pub(crate) fn mapping(&mut self, objects: &Objects, key: &Key, id: u64) -> &mut Staged {
         self.mappings.entry(id).or_insert_with(|| Staged::new(objects, key))
     }
@@ -82,12 +88,14 @@ impl Staging {
         record
     }
 
-    /// Takes the mapping that has this id in the backup.
+    /// Removes the `SortedDict` that has this id in the backup from the list, and returns it.
+    /// [`Staging::end`] then leaves its items alone.
     pub(crate) fn take(&mut self, id: u64) -> Option<Staged> {
         self.mappings.remove(&id)
     }
 
-    /// Drops all that was not taken.
+    /// Ends the restore: deletes this list, and drops all parts that [`Staging::take`] has not
+    /// taken.
     pub(crate) fn end(self, objects: &Objects, key: &Key, number: u64) {
         for staged in self.record.iter().chain(self.mappings.values()) {
             mappings::drop_one(objects, key, &Mapping::without_head(staged.id, staged.length));
@@ -115,16 +123,18 @@ impl Staged {
     }
 }
 
-/// Drops what was staged for an object, which is removed.
+/// Drops the parts of all unfinished restores of an object, because the object is being removed.
 pub(crate) fn drop_all(objects: &Objects, key: &Key) {
-    // Each staging has set that time.
+    // Each unfinished restore sets `frees_at_ms`. So if that is not set, there is nothing to search
+    // for.
     if objects.headers().frees_at_ms(&key.class).is_some() {
         let prefix = [STAGING, &item_key::prefix(&key.name)].concat();
         drop_until(objects, &key.class, &prefix, u64::MAX);
     }
 }
 
-/// Returns when the next one of the others expires.
+/// Drops the parts of the unfinished restores that have expired. Returns the log time at which the
+/// next remaining restore expires.
 pub(super) fn drop_expired(objects: &Objects, class: &Arc<Class>, clock_ms: u64) -> Option<u64> {
     drop_until(objects, class, STAGING, clock_ms)
 }

@@ -1,30 +1,36 @@
-//! What the sweep for ended sessions has yet to do in one class. `session_ends` does the work.
+//! Records how far the *sweep*, the cleanup for ended sessions, has come in one class.
+//! `background::session_ends` does the work.
 
 use pyo3::prelude::*;
 
 use super::set_aside::SetAside;
 
-/// A part of the header of a class.
+/// The cleanup for ended sessions that remains to be done in one class. This is a part of the
+/// class's header.
 #[derive(Clone, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Sweep {
-    /// Sessions that have ended, and still have keys in the index.
+    /// The sessions that have ended, but may still have parked calls or locks in objects of the
+    /// class.
     ending: Vec<u64>,
-    /// The first of these, if version 2 has dropped its calls of `call_when_lost`.
+    /// The first session in `ending`, if cluster version 2 has given up its calls of
+    /// `call_when_lost` because they crash workers.
     muted: Option<u64>,
     /// How many sessions have ended while the class had `__concoord_lost__`.
     ended: u64,
-    /// The last of these sessions, as far as some object has yet to be called for them.
+    /// The latest ended sessions, for which some objects may still need their call of
+    /// `__concoord_lost__`.
     pending: Vec<u64>,
     walk: Option<Walk>,
     set_aside: SetAside,
 }
 
-/// The walk over all objects of a class, which calls `__concoord_lost__`.
+/// The progress of one pass over all objects of a class, which calls `__concoord_lost__` on each
+/// object.
 #[derive(Clone, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Walk {
-    /// For how many of the pending sessions it is.
+    /// How many sessions, from the beginning of `Sweep::pending`, this pass serves.
     pub(crate) sessions: usize,
     pub(crate) next_key: Vec<u8>,
 }
@@ -69,14 +75,16 @@ impl Sweep {
         self.walk = None;
     }
 
-    /// Returns the pending sessions for an object that has seen the ends of this many.
+    /// Returns the sessions for which an object still needs its call of `__concoord_lost__`. `seen`
+    /// is the number of ended sessions that the object has been told about.
     pub(crate) fn unseen(&self, seen: u64) -> Vec<u64> {
         let count = self.ended.saturating_sub(seen) as usize;
         let first = self.pending.len().saturating_sub(count);
         self.pending.iter().skip(first).copied().collect()
     }
 
-    /// Returns the walk that is under way, or else a new one for all pending sessions.
+    /// Returns the pass over all objects that is under way. If there is none, returns a new pass
+    /// for all pending sessions.
     pub(crate) fn walk(&self) -> Walk {
         let new = || Walk { sessions: self.pending.len(), next_key: Vec::new() };
         self.walk.clone().unwrap_or_else(new)
@@ -95,7 +103,8 @@ impl Sweep {
         &mut self.set_aside
     }
 
-    /// Returns whether that object was set aside. If so, the sweep has work for it.
+    /// Notes that an object which had failed to load is loaded now, and queues the cleanup that it
+    /// has missed. Returns false if the object was not set aside for such a failure.
     pub(super) fn take_back(&mut self, name: &str) -> bool {
         let Some(missed) = self.set_aside.take_back(name) else { return false };
         self.ending.extend(missed.ended);

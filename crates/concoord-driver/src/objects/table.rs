@@ -1,7 +1,8 @@
-//! Finds and loads objects, and owns the parts that keep them.
+//! The table of objects. It finds and loads objects, and owns their caches, records and headers.
 //!
-//! If a record can't be loaded, the object is [unloadable](super::unloadable). Before cluster version 4,
-//! the replica stops instead: another one may have the object in memory, and nothing would repair them.
+//! If a record can't be loaded, its object is [unloadable](super::unloadable), and its calls raise
+//! an error. Before cluster version 4, the replica stops instead. Another replica may still have
+//! the object in memory and get other results, and those versions could not repair the difference.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,14 +32,17 @@ use crate::python::cells::Exclusive;
 use crate::python::errors::{describe, exit_if_out_of_memory};
 use crate::python::host::{Host, Rules};
 
-/// Follows the pickle of a large object. A pickle itself ends with a dot.
+/// The marker that follows the pickle in the record of a large object. A pickle always ends with a
+/// dot, so the marker can't be mistaken for a part of it.
 pub(super) const LARGE: &[u8] = b"L";
 
-/// Lower numbers are those of the timers of old cluster versions and of migrations. All stay below
-/// 2^53, so that JavaScript can pass them on.
+/// The lowest number that `Objects::unique_number` gives to a timer. Old cluster versions and
+/// migrations use the numbers below it. All numbers stay below 2^53, so that JavaScript can
+/// represent them exactly.
 pub(crate) const FIRST_TIMER_NUMBER: u64 = 1 << 48;
 
-/// The numbers grow at least this fast. So none is used twice, even if an upgrade removes a header.
+/// Timer numbers grow by at least this much with each log entry. So no number is used twice, even
+/// if an upgrade removes a class together with its record of the last number.
 const TIMER_NUMBERS_PER_ENTRY: u64 = 1024;
 
 pub(crate) struct Objects {
@@ -59,7 +63,7 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// Starts with the objects in the store.
+    /// Creates a table that has the objects in the store, and none in memory.
     pub(crate) fn open(
         py: Python<'_>,
         host: Host,
@@ -88,7 +92,8 @@ impl Objects {
         })
     }
 
-    /// Forgets all that was loaded from the records, except the changed objects.
+    /// Reads the headers again and empties the caches, after a patch has replaced records. Changed
+    /// objects stay in memory.
     pub(super) fn reload(&self, py: Python<'_>) -> PyResult<()> {
         self.headers.reload(py, &self.host, &self.classes, &self.records)?;
         self.wait_indexes.forget_loaded();
@@ -156,7 +161,8 @@ impl Objects {
         &self.types
     }
 
-    /// Returns the index of the running entry; 0 after a checkpoint.
+    /// Returns the log index of the running entry. After a checkpoint, it is 0 until the next entry
+    /// begins.
     pub(crate) fn index(&self) -> u64 {
         self.changed.index()
     }
@@ -165,13 +171,15 @@ impl Objects {
         self.changed.begin_entry(index);
     }
 
-    /// Returns a number that no timer or mapping has had. It is greater than `last`.
+    /// Issues a number for a timer or a `SortedDict`. The number was never used before, and is
+    /// greater than `last`.
     pub(crate) fn unique_number(&self, class: &Class, last: u64) -> u64 {
         let of_entry = FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY;
         self.headers.next_number(class, of_entry.max(last))
     }
 
-    /// Notes that the records of a class may have any types.
+    /// Marks the list of the types in a class's records as unknown. The next upgrade must then read
+    /// the records.
     pub(crate) fn forget_types(&self, class: &Arc<Class>) {
         self.types().add_unknown(class);
     }
@@ -180,7 +188,8 @@ impl Objects {
         self.headers.sweep(&key.class, |sweep| sweep.set_aside().failed_load(&key.name).is_some())
     }
 
-    /// Takes values apart. Returns `None` if they are not of the wanted kind.
+    /// Lists the containers and instances that can be reached from `roots`. Returns `None` if they
+    /// are not what `wanted` asks for.
     pub(crate) fn take_apart(
         &self,
         py: Python<'_>,
@@ -190,7 +199,8 @@ impl Objects {
         self.layouts.take_apart(py, &self.host, roots, wanted)
     }
 
-    /// Reads the records that the next steps need, with one request for each class.
+    /// Reads ahead the records of those `wanted` objects that are not in memory, with one request
+    /// to the store for each class.
     pub(crate) fn fetch(&self, wanted: &[Key]) {
         let is_missing = |key: &&Key| self.in_memory(key).is_none() && !self.is_set_aside(key);
         let mut missing: Vec<_> = wanted.iter().filter(is_missing).collect();
@@ -206,7 +216,9 @@ impl Objects {
         }
     }
 
-    /// Notes which arguments of a call have named the objects that it had to read by themselves.
+    /// Call this after a call has ended. If the call had to read other objects from the store one
+    /// by one, this remembers which of its arguments named them. Later calls can then read such
+    /// objects ahead.
     pub(crate) fn learn_names(&self, call: Option<&MethodCall>) {
         let read_alone = self.records.take_read_alone();
         if read_alone.is_empty() {
@@ -232,7 +244,8 @@ impl Objects {
         }
     }
 
-    /// Returns an object or its absence, to read it.
+    /// Returns an object for reading, and loads it if necessary. If the object does not exist, the
+    /// result has no instance.
     pub(crate) fn find(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
         if let Some(object) = self.in_memory(key) {
             return object;
@@ -244,14 +257,15 @@ impl Objects {
         object
     }
 
-    /// As [`Objects::find`], but raises the reason if the object can't be loaded.
+    /// As [`Objects::find`], but fails if the object's record can't be loaded.
     pub(crate) fn find_loaded(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         let object = self.find(py, key);
         object.check_loaded()?;
         Ok(object)
     }
 
-    /// Returns an object or its absence, for a step that may change it.
+    /// Returns an object that the running step may change, and marks it as changed. If the object
+    /// does not exist, the result has no instance.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         let object = self.keep_changed(py, key);
         if !object.is_unloadable() {
@@ -266,7 +280,8 @@ impl Objects {
         Ok(object)
     }
 
-    /// Lets the timers and the sweep reach an object again, if it is set aside.
+    /// If the object was set aside because it failed to load, includes it in timers and in the
+    /// cleanup for ended sessions again.
     pub(super) fn take_back(&self, object: &Object) {
         let key = &object.key;
         if self.headers.sweep(&key.class, |sweep| sweep.take_back(&key.name)) {
@@ -274,8 +289,9 @@ impl Objects {
         }
     }
 
-    /// Treats an object as unloadable until the next save, since loading it has ended workers. A
-    /// changed object is in the memory of all workers, and stays as it is.
+    /// Treats an object as unloadable until the next save, because loading it has crashed workers
+    /// or has hung. A changed object is left as it is: all workers have it in memory, and need not
+    /// load it.
     pub(crate) fn give_up_loading(&self, py: Python<'_>, key: &Key) {
         if self.changed.get(key).is_none() && self.exists(key) {
             drop(self.cache.take(key));
@@ -285,7 +301,8 @@ impl Objects {
         }
     }
 
-    /// Returns an object or its absence, and keeps it until it is saved.
+    /// Returns an object, and keeps it in memory until it is saved. If the object does not exist,
+    /// the result has no instance.
     pub(crate) fn keep_changed(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
         self.keep_changed_with(key, || self.load(py, key))
     }
@@ -304,7 +321,8 @@ impl Objects {
         object
     }
 
-    /// Replaces the instance of a changed object. `None` removes it.
+    /// Replaces the instance of a changed object, and updates the number of objects in its class.
+    /// `None` removes the object.
     pub(crate) fn replace(&self, object: &Object, instance: Option<Py<PyAny>>) {
         let class = &object.key.class;
         if instance.is_some() {
@@ -315,14 +333,15 @@ impl Objects {
         if object.exists() {
             self.headers.count_removed(class);
         } else {
-            // A new object gets no hook for the sessions that have ended before.
+            // A new object gets no call of `__concoord_lost__` for the sessions that ended before
+            // it existed.
             object.set_sessions_seen(self.headers.sweep(class, |sweep| sweep.ended_count()));
         }
         object.set_migration(class.last_migration);
         object.set_instance(instance);
     }
 
-    /// Takes over an object that has no record.
+    /// Adds an object that so far exists only in Python's memory, and has no record.
     pub(crate) fn adopt(&self, key: &Key, contents: &Bound<'_, Contents>) -> PyResult<Arc<Object>> {
         let object = self.keep_changed_with(key, || Object::absent(key.clone()));
         self.overwrite(&object, 0, contents)?;
@@ -330,14 +349,16 @@ impl Objects {
         Ok(object)
     }
 
-    /// Removes a changed object with its waits, without ending its parked calls.
+    /// Removes a changed object together with its timers, locks and parked calls. The parked calls
+    /// get no answer.
     pub(crate) fn clear(&self, object: &Arc<Object>) {
         self.replace(object, None);
         object.set_waits(None);
         self.wait_indexes.invalidate(object);
     }
 
-    /// Gives a changed object a version and contents from another table.
+    /// Replaces the version and the whole contents of a changed object. The contents come from
+    /// outside of this table, for example from a migration.
     pub(crate) fn overwrite(
         &self,
         object: &Arc<Object>,
@@ -352,7 +373,8 @@ impl Objects {
         Ok(())
     }
 
-    /// Adds a record of an index or a mapping.
+    /// Writes a new record for an index entry or for a part of a `SortedDict`. An open savepoint
+    /// can undo this.
     pub(crate) fn add_record(&self, class: &Arc<Class>, key: Bytes, version: u64, value: Bytes) {
         self.backlog.add_record(0, key.len() + value.len());
         self.records.change(class, key, version, Some(value));
@@ -374,7 +396,8 @@ impl Objects {
         self.records.change(class, key, 0, None);
     }
 
-    /// Returns the first names with a prefix in a class, whose keys are not below `start`.
+    /// Returns the first `count` names of objects of `class` that begin with `prefix`. The listing
+    /// starts at the record key `start`, and takes unsaved creations and removals into account.
     pub(crate) fn names(
         &self,
         class: &Class,
@@ -399,7 +422,7 @@ impl Objects {
         names.into_iter().take(count).map(Into::into).collect()
     }
 
-    /// Keeps an unchanged object, and evicts others.
+    /// Adds an unchanged object to the cache, and evicts other objects to make room.
     pub(super) fn keep(&self, py: Python<'_>, object: &Arc<Object>) {
         let record_bytes = self.records.cached_bytes();
         self.frames.isolate(&object.key, || {
@@ -435,7 +458,8 @@ impl Objects {
             if self.rules().contains_load_failures {
                 return Object::unloadable(py, key, &describe(py, &error));
             }
-            // Other replicas may have the object in memory, so this must not end the call.
+            // Stop the replica instead of failing the call. Other replicas may have the object in
+            // memory, and the call would succeed there.
             let reason = format!("{} can't be loaded: {}", key.described(py), describe(py, &error));
             self.records.stop_replica(reason);
         }

@@ -1,18 +1,21 @@
-//! Lists what the records of a class may contain, so that an upgrade need not read them to know.
+//! Lists the types and the timers that the records of a class may contain. An upgrade can then
+//! check them against the new code without reading every record.
 //!
-//! The record of the list is text, with lines of these forms:
+//! The list is stored as text in one record, with lines of these forms:
 //!
 //! ```text
 //! type shop:Order
 //! timer expire 1 reason
 //! ```
 //!
-//! A timer has its method, the number of its positional arguments, and the names of the others. The
-//! list only grows, until the last object is removed. It is the single line [`UNKNOWN`] if some record
-//! is not data-only, is very large, or is older than the list.
+//! The line of a timer has its method, the number of its positional arguments, and the names of its
+//! keyword arguments. The list only grows, until the last object of the class is removed. The list
+//! is the single line [`UNKNOWN`] if some record is not data-only (loading it may run code of a
+//! user), is very large, or was written before the list existed.
 //!
-//! Replicas may have different lists, since they migrate different states of an object. Each list
-//! covers all records, but a decision that depends on one must go through the log.
+//! Replicas may have different lists, because during an upgrade they migrate different intermediate
+//! states of an object. Each list covers all records of its replica. But a decision that depends on
+//! a list must go through the log, so that all replicas decide alike.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,11 +30,12 @@ use crate::base::classes::Class;
 use crate::pickling::parts::Parts;
 use crate::python::cells::Exclusive;
 
-/// Timers may use data as the names of arguments.
+/// Limits for the list, which counts as unknown beyond them. They are needed because a program may
+/// use arbitrary data as the names of a timer's keyword arguments.
 const LINES_MAX: usize = 4096;
 const LINE_BYTES_MAX: usize = 512;
 
-/// The lists by the numbers of their classes.
+/// The list of types of each class, at the position of the class's number.
 pub(super) struct TypeLists(Exclusive<Vec<TypeList>>);
 
 impl TypeLists {
@@ -48,7 +52,8 @@ impl TypeLists {
         Self(Exclusive::new(lists))
     }
 
-    /// Adds a data-only value, and the signatures of its timers.
+    /// Adds to the list of `class` the types in a saved value, and the signatures of the value's
+    /// timers.
     pub(super) fn add(&self, class: &Class, parts: &Parts, timers: &[String]) {
         self.of(class, |list| list.add(parts, timers));
     }
@@ -57,12 +62,13 @@ impl TypeLists {
         self.of(class, TypeList::add_unknown);
     }
 
-    /// Ends a checkpoint of a class that has objects.
+    /// At a checkpoint, writes the list of a class that has objects, if the list has changed.
     pub(super) fn save(&self, class: &Class, records: &Records) {
         self.of(class, |list| list.save(class, records));
     }
 
-    /// Ends such a checkpoint in a cluster version that stores no lists.
+    /// Replaces [`TypeLists::save`] in a cluster version that stores no lists. The list then counts
+    /// as unknown.
     pub(super) fn leave_unsaved(&self, class: &Class) {
         self.of(class, |list| {
             list.add_unknown();
@@ -70,7 +76,7 @@ impl TypeLists {
         });
     }
 
-    /// Ends a checkpoint of a class without objects.
+    /// At a checkpoint, empties the list of a class that has no objects, and deletes its record.
     pub(super) fn clear(&self, class: &Class, records: &Records) {
         let old = self.of(class, std::mem::take);
         if old.record.is_some() {
@@ -86,11 +92,12 @@ impl TypeLists {
 #[derive(Default)]
 struct TypeList {
     lines: BTreeSet<String>,
-    /// The addresses of the layouts that are listed.
+    /// The types that are in `lines` already, each identified by the address of its `Layout`.
     listed: HashSet<usize>,
-    /// What the store has.
+    /// The text of the list as it was last written to its record.
     record: Option<String>,
-    /// Whether an object was saved since the last checkpoint.
+    /// Whether any object of the class was saved since the last checkpoint. If not, the list need
+    /// not be written.
     is_used: bool,
 }
 

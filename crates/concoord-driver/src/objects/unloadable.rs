@@ -1,8 +1,9 @@
-//! Removes an object whose record can't be loaded.
+//! Prepares the removal of an object whose record can't be loaded.
 //!
-//! Such an object exists, and keeps its record. Its calls raise the reason, and its timers are
-//! [set aside](super::set_aside). Only its record lists the other records that belong to it. So its
-//! removal searches the table of its class for those.
+//! Such an object still exists, and keeps its record. Its calls raise an error with the reason, and
+//! its timers [don't fire](super::set_aside). The removal of an object must also delete its index
+//! entries and the items of its `SortedDict`s. But these are listed only in the record that can't
+//! be loaded. So this module searches the whole table of the class for them.
 
 use std::sync::Arc;
 
@@ -16,8 +17,9 @@ use crate::base::classes::{Index, Key};
 use crate::base::object::Object;
 use crate::formats::extra_records::Mapping;
 
-/// Gives the object the lists of its records, so that it can be removed like any other. Returns the calls
-/// that are parked there.
+/// Finds the index entries, `SortedDict`s, timers and locks of an object that can't be loaded, and
+/// notes them in `object`. It can then be removed like any other object. Returns the calls that are
+/// parked at it.
 pub(crate) fn prepare_removal(objects: &Objects, object: &Arc<Object>) -> Vec<CallId> {
     let key = &object.key;
     for index in &key.class.indexes {
@@ -38,18 +40,20 @@ pub(crate) fn prepare_removal(objects: &Objects, object: &Arc<Object>) -> Vec<Ca
     objects.wait_indexes().invalidate(object);
 
     let numbers = sessions.iter().map(|key| keys::split(key).numbers);
-    // The sequence number 0 stands for what a session owns.
+    // A key with the sequence number 0 is not a parked call. It only says that the session owns
+    // something in the object.
     let parked = numbers.filter(|[_, sequence]| *sequence != 0);
     parked.map(|[session, sequence]| CallId { session: SessionId(session), sequence }).collect()
 }
 
-/// Returns the keys of one kind that have `N` numbers, and then the name of the object.
+/// Returns the object's keys of one `kind`. Keys of that kind must consist of `N` numbers and an
+/// object's name.
 fn find_keys<const N: usize>(objects: &Objects, key: &Key, kind: &[u8]) -> Vec<Bytes> {
     let is_own = |found: &[u8]| keys::split::<N>(found).name == &*key.name;
     objects.records().select_keys(&key.class.name, kind, is_own)
 }
 
-/// Returns the sort keys of the object's entries, joined.
+/// Searches `index` for the object's entries, and returns their concatenated sort keys.
 fn find_sort_keys(objects: &Objects, key: &Key, index: &Index) -> Vec<u8> {
     let is_own = |entry: &[u8]| keys::split_entry(index, entry).name == &*key.name;
     let prefix = keys::index_entry(&index.name, b"", "");
@@ -57,7 +61,7 @@ fn find_sort_keys(objects: &Objects, key: &Key, index: &Index) -> Vec<u8> {
     entries.iter().flat_map(|entry| keys::split_entry(index, entry).sort_key).copied().collect()
 }
 
-/// Returns the id of each mapping that has records.
+/// Returns the id of each `SortedDict` of the object that has records in the table.
 fn find_mappings(objects: &Objects, key: &Key) -> Vec<u64> {
     let prefix = item_key::prefix(&key.name);
     let mut ids = Vec::new();
@@ -65,7 +69,7 @@ fn find_mappings(objects: &Objects, key: &Key) -> Vec<u64> {
     while let Some(found) = objects.records().keys(&key.class.name, &prefix, &start, 1).pop() {
         let head = ItemKey::parse(&found).expect("it has the prefix of items").head;
         ids.push(found.slice(prefix.len()..).get_u64());
-        // No sort key begins with this byte.
+        // Continue after all items of this `SortedDict`. No sort key begins with the byte 255.
         start = [head, &[u8::MAX]].concat();
     }
     ids

@@ -1,11 +1,14 @@
-//! What cluster version 2 stores to find code that crashes workers. `driver::version2` explains it.
+//! The counts that cluster version 2 stores to find out which code crashes workers.
+//! `background::version2` explains how they are used.
 
 use pyo3::prelude::*;
 
-/// This many failures in a row drop a timer or a part of the sweep.
+/// After this many crashes in a row, cluster version 2 drops the timer, or the part of the cleanup
+/// for ended sessions, that it suspects.
 pub(crate) const FAILURES_MAX: u8 = 3;
 
-/// How many skipped steps in a row count against the first due timer, and against the sweep.
+/// How many skipped steps in a row were blamed on the first due timer (`timers`), and on the
+/// cleanup for ended sessions (`sweep`).
 #[derive(Clone, Copy, Default, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct FailureCounts {
@@ -22,7 +25,8 @@ impl FailureCounts {
         self.sweep > 0
     }
 
-    /// Returns whether the first timer must be dropped.
+    /// Counts a failure of the first due timer. Returns true if the timer has failed too often, and
+    /// must be dropped.
     pub(crate) const fn add_timer_failure(&mut self) -> bool {
         self.timers += 1;
         if self.timers < FAILURES_MAX {
@@ -33,7 +37,8 @@ impl FailureCounts {
         true
     }
 
-    /// Returns whether the next part of the sweep must be dropped.
+    /// Counts a failure of the cleanup for ended sessions. Returns true if it has failed too often,
+    /// and its next part must be dropped.
     pub(crate) const fn add_sweep_failure(&mut self) -> bool {
         self.sweep += 1;
         if self.sweep < FAILURES_MAX {

@@ -1,7 +1,9 @@
-//! Finds the objects that a due timer or the end of a session concerns, without loading the others.
+//! Internal indexes of the timers, parked calls and locks of all objects. They find the objects
+//! that a due timer or the end of a session concerns, without loading any other object.
 //!
-//! The indexes are ranges of [`Records`]. They follow a changed object only when they are read or
-//! saved, since an object may have thousands of parked calls.
+//! Each index is a range of keys in [`Records`]. When an object changes, its keys are not updated
+//! at once, because an object may have thousands of parked calls. The object is only marked as
+//! *stale*, and its keys are updated when the index is read or the object is saved.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,14 +18,15 @@ use crate::base::classes::{Class, Key};
 use crate::base::object::Object;
 use crate::python::cells::Exclusive;
 
-/// This many keys of timers are read at once. Twice as many stay in memory.
+/// The worker reads this many keys from the index of timers at once. It keeps at most twice as many
+/// in memory.
 const WINDOW_KEYS: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Clock {
-    /// For `call_later`.
+    /// Log time, which timers of `call_later` follow.
     Log,
-    /// For `call_at`.
+    /// Wall clock time, which timers of `call_at` follow.
     Wall,
 }
 
@@ -38,10 +41,11 @@ impl Clock {
     }
 }
 
-/// The first keys of the timers of one class and clock.
+/// A cache of the earliest keys in the index of timers, for one class and one clock.
 struct Window {
     keys: BTreeSet<Vec<u8>>,
-    /// It has all keys before this one; `None` if it has all.
+    /// `keys` contains every key of the index that is less than this key. `None` means that `keys`
+    /// contains all keys of this class and clock.
     end: Option<Vec<u8>>,
 }
 
@@ -51,7 +55,7 @@ impl Window {
         Self { keys: BTreeSet::new(), end: Some(keys::join(DUE, &[first], "")) }
     }
 
-    /// Reads the next keys, if none is left.
+    /// Reads the next keys from the records, if the window is empty and the index may have more.
     fn refill(&mut self, records: &Records, class: &Class, clock: Clock) {
         if !self.keys.is_empty() {
             return;
@@ -83,13 +87,13 @@ struct WindowId {
     clock: Clock,
 }
 
-/// The first timer of a class and clock.
+/// The earliest timer of one class and clock: when it is due, and which object has it.
 pub(crate) struct FirstTimer {
     pub(crate) due: u64,
     pub(crate) key: Key,
 }
 
-/// The objects whose keys may be outdated.
+/// The objects that have changed since their keys in an index were last updated.
 #[derive(Default)]
 struct Stale(Exclusive<HashMap<Key, Arc<Object>>>);
 
@@ -116,7 +120,7 @@ pub(crate) struct WaitIndexes {
     stale_timers: Stale,
     stale_sessions: Stale,
     windows: Exclusive<HashMap<WindowId, Window>>,
-    /// The number of objects with failed timers, once they were counted.
+    /// The number of objects that have failed timers; `None` if they must be counted again.
     failed: Exclusive<Option<u64>>,
 }
 
@@ -131,13 +135,15 @@ impl WaitIndexes {
         }
     }
 
-    /// Forgets what it has read of the records. No object is stale after a checkpoint.
+    /// Empties the caches of the indexes, after a patch has replaced records. A patch directly
+    /// follows a checkpoint, so no object has outdated keys then.
     pub(super) fn forget_loaded(&self) {
         self.windows.with(HashMap::clear);
         self.failed.with(|count| *count = None);
     }
 
-    /// Notes the keys that the store has for an object that was just loaded.
+    /// Notes in an object that was just loaded which index keys the store has for it. Later updates
+    /// then write only the differences.
     pub(super) fn note_stored(py: Python<'_>, object: &Object) -> PyResult<()> {
         if !object.has_waits() {
             return Ok(());
@@ -149,13 +155,15 @@ impl WaitIndexes {
         Ok(())
     }
 
-    /// Notes that the waits of an object may change.
+    /// Marks the index keys of an object as outdated, because its timers, parked calls or locks may
+    /// change.
     pub(crate) fn invalidate(&self, object: &Arc<Object>) {
         self.stale_timers.add(object);
         self.stale_sessions.add(object);
     }
 
-    /// Updates all keys of an object.
+    /// Brings the keys of an object up to date, in the index of timers and in the indexes of
+    /// sessions.
     pub(super) fn update(&self, py: Python<'_>, object: &Object) -> PyResult<()> {
         self.stale_timers.take(&object.key);
         self.stale_sessions.take(&object.key);
@@ -198,9 +206,11 @@ impl WaitIndexes {
         self.records.set(class, Bytes::copy_from_slice(key), 0, value);
     }
 
-    /// Lists an object that is set aside as failed, and removes these of its keys.
+    /// Handles an object that has failed to load: lists it among the objects with failed timers,
+    /// and deletes its index keys in `due`.
     pub(crate) fn set_aside(&self, py: Python<'_>, object: &Key, due: &[Bytes]) -> PyResult<()> {
-        // Replicas update keys at different times, and that must not undo this.
+        // Apply pending updates of the object's keys first. Replicas apply them at different times,
+        // and a later update must not bring the deleted keys back.
         let stale = [self.stale_timers.take(object), self.stale_sessions.take(object)];
         for stale in stale.iter().flatten() {
             self.update(py, stale)?;
@@ -213,7 +223,8 @@ impl WaitIndexes {
         Ok(())
     }
 
-    /// Undoes [`WaitIndexes::set_aside`].
+    /// Undoes [`WaitIndexes::set_aside`] once the object has been loaded: writes all its index keys
+    /// again.
     pub(super) fn take_back(&self, object: &Object) {
         let class = &object.key.class;
         self.failed.with(|count| *count = None);
@@ -247,7 +258,8 @@ impl WaitIndexes {
 
     /// Returns how many objects have failed timers.
     pub(crate) fn count_failed(&self, py: Python<'_>, classes: &[Arc<Class>]) -> PyResult<u64> {
-        // An object gets that key at once, but loses it like any other.
+        // An object gets its key for failed timers as soon as a timer fails. But the key is deleted
+        // only by a later update, so update the listed objects before counting.
         if self.failed.with(|count| *count != Some(0)) {
             let is_listed =
                 |it: &Object| it.with_session_keys(|of| of.contains(&failed_key(&it.key)));
@@ -270,7 +282,8 @@ impl WaitIndexes {
         }
     }
 
-    /// Returns the first keys with a prefix in an index of sessions, from `start` on.
+    /// Brings the indexes of sessions up to date. Then returns their first `count` keys that begin
+    /// with `prefix` and are not less than `start`.
     pub(crate) fn session_keys(
         &self,
         py: Python<'_>,
