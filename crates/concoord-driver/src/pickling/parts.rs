@@ -1,8 +1,9 @@
-//! Takes the state of an object apart, without running code of its classes.
+//! Takes the state of an object apart, without running any code of its classes.
 //!
-//! The result lists each container and instance in the state, with the values that it has now. That
-//! is enough to undo a change in place, to list the types, and to tell whether the state is
-//! *data-only*: whether its pickle loads without code of a user.
+//! The result lists each container and each instance in the state, together with the values that it
+//! contains now. That list is enough to undo a later change in place, and to list the types in the
+//! state. It also tells whether the state is *data-only*: whether its pickle loads without running
+//! code of a user.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,15 +19,18 @@ use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyT
 use crate::python::cells::Exclusive;
 use crate::python::host::{Any, Host};
 
-/// This many characters or bytes count as one value.
+/// For the limits on the number of values in a state, this many characters of a text (or bytes)
+/// count as one value.
 pub(crate) const CHARACTERS_PER_VALUE: usize = 64;
 
 const SAMPLE_VALUES: usize = 4096;
 
-/// Keys that nest deeper don't count as data-only.
+/// A state does not count as data-only if a dict key or set element in it is nested deeper than
+/// this.
 pub(super) const KEY_DEPTH_MAX: usize = 4;
 
-/// See `Layout` in `_host/state/layouts.py`.
+/// How the values of one class are built, and how their parts are read. `Layout` in
+/// `_host/state/layouts.py` describes the fields.
 #[derive(FromPyObject)]
 pub(crate) struct Layout {
     pub(crate) cls: Py<PyAny>,
@@ -43,7 +47,8 @@ pub(crate) struct Layout {
     pub(super) global_name: Option<GlobalName>,
 }
 
-/// See `PlainClass` in `_host/state/plain.py`. The next two are there, too.
+/// How the driver can pickle the instances of a class itself. `_host/state/plain.py` describes this
+/// type, and also [`GlobalName`] and [`PlainForm`].
 #[derive(FromPyObject)]
 pub(super) struct PlainClass {
     pub(super) form: PlainForm,
@@ -80,7 +85,7 @@ impl FromPyObject<'_, '_> for PlainForm {
 }
 
 impl Layout {
-    /// Appends the attributes of a value, and at most `max` of its items.
+    /// Appends to `to` the attributes of `value`, and then at most `max` of its items.
     pub(crate) fn read(
         &self,
         value: &Any<'_>,
@@ -117,21 +122,22 @@ impl Layout {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     Any,
-    /// A data-only state with at most this many values.
+    /// Only a state that is data-only (it loads without code of a user), and has at most
+    /// `values_max` values.
     DataOnly {
         values_max: usize,
     },
-    /// Only the first [`SAMPLE_VALUES`] or so, of any state.
+    /// Any state, but only about its first [`SAMPLE_VALUES`] values.
     Sample,
 }
 
 #[derive(Default)]
 pub(crate) struct Layouts(Exclusive<HashMap<LayoutId, Arc<Layout>>>);
 
-/// The address of a class.
+/// The key in the cache of layouts. Both variants hold the address of a Python class.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum LayoutId {
-    /// The value is the class itself.
+    /// The layout of the class itself, where a state contains the class as a value.
     Class(usize),
     InstanceOf(usize),
 }
@@ -168,7 +174,8 @@ impl Layouts {
         Ok(layout)
     }
 
-    /// Takes values apart. Returns `None` as soon as they prove not to be wanted.
+    /// Lists the containers and instances that can be reached from `roots`. Returns `None` as soon
+    /// as they prove not to be what `wanted` asks for.
     pub(crate) fn take_apart(
         &self,
         py: Python<'_>,
@@ -216,16 +223,17 @@ impl Layouts {
     }
 }
 
-/// A value that is not a [scalar](is_scalar).
+/// A container or an instance in a state: any value that is not a [scalar](is_scalar).
 pub(crate) struct Node {
     pub(crate) value: Py<PyAny>,
     pub(crate) layout: Arc<Layout>,
     parts: Range<usize>,
 }
 
-/// A state at one moment.
+/// The containers and instances of a state, each with the values that it contained when the state
+/// was taken apart.
 pub(crate) struct Parts {
-    /// By their addresses, in the order in which they were found.
+    /// The containers and instances by their addresses, in the order in which they were found.
     nodes: IndexMap<usize, Node, RandomState>,
     all: Vec<Py<PyAny>>,
 }
@@ -243,20 +251,23 @@ impl Parts {
         self.node_at(value.as_ptr().addr())
     }
 
-    /// Returns the attributes of a node, and then its items.
+    /// Returns the values that a node contained: first its attributes, and then its items.
     pub(crate) fn of(&self, node: &Node) -> &[Py<PyAny>] {
         self.all.get(node.parts.clone()).expect("the node is one of these")
     }
 
-    /// Returns the keys of a mapping, or the items of a set.
+    /// Returns the values in a node that Python hashes: the keys of a dict, or the elements of a
+    /// set.
     pub(crate) fn keys(&self, node: &Node) -> impl Iterator<Item = &Py<PyAny>> {
         let items = self.of(node).iter().skip(node.layout.attributes.len());
         node.layout.key_step.map(|step| items.step_by(step)).into_iter().flatten()
     }
 
-    /// Returns the length of all long texts and bytes. A pickle has at least that size.
+    /// Returns the total length of the long `str` and `bytes` values in the state. The state's
+    /// pickle has at least this size.
     pub(crate) fn text_bytes(&self, py: Python<'_>) -> usize {
-        // By their addresses, since a pickle has each text once.
+        // Count each text once, by its address, because a pickle also stores a shared text only
+        // once.
         let mut long = HashMap::default();
         for text in self.all.iter().map(|it| it.bind(py)).filter(|it| is_text(it)) {
             let length = text.len().unwrap_or(0);
@@ -267,11 +278,14 @@ impl Parts {
         long.values().sum()
     }
 
-    /// Whether `to_root` references lead to the only root, and no others from outside to a part that is
-    /// mutable, or has one.
+    /// Uses reference counts to check that no other code can change this state, which must have a
+    /// single root. Returns true if exactly `to_root` outside references lead to the root, and none
+    /// leads to another part that is mutable or contains a mutable part.
     #[expect(deprecated, reason = "the replacement of `get_refcnt` needs unsafe code")]
     pub(crate) fn has_only_references(&self, py: Python<'_>, to_root: usize) -> bool {
-        // Each node refers to its value. For each use as a part, so do the container and `all`.
+        // Count the references that are known. Each `Node` holds one reference to its value. Each
+        // occurrence of the value in a container adds two: one from the container, and one from
+        // `all`.
         let mut known = vec![1; self.nodes.len()];
         for part in self.all.iter().skip(1) {
             let position = self.nodes.get_index_of(&part.as_ptr().addr());
@@ -287,7 +301,7 @@ impl Parts {
         })
     }
 
-    /// Whether a weak reference leads to a mutable part.
+    /// Whether any mutable container or instance in this state is the target of a weak reference.
     pub(crate) fn have_weak_references(&self, py: Python<'_>) -> PyResult<bool> {
         static COUNT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let count = COUNT.import(py, "weakref", "getweakrefcount")?;
@@ -308,7 +322,9 @@ impl Parts {
         self.nodes().flat_map(|node| self.keys(node)).all(|key| self.is_data_only_key(key, 0))
     }
 
-    /// Loading hashes each key. For an instance, that may run its code or fail in a cycle.
+    /// Whether a dict key or set element can be loaded without code of a user. Unpickling hashes
+    /// each key. The hash of a mutable instance may run its class's code, or may fail if the
+    /// instance is part of a cycle.
     fn is_data_only_key(&self, key: &Py<PyAny>, depth: usize) -> bool {
         self.node(key).is_none_or(|node| {
             !node.layout.is_mutable

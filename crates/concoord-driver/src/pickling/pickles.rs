@@ -1,4 +1,5 @@
-//! Lets Python write and read the pickle of a large object, without a copy of it in memory.
+//! File-like objects through which Python writes and reads the pickle of a large object. They avoid
+//! a second copy of the pickle in memory.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -14,7 +15,8 @@ use pyo3::types::{PyBytes, PySlice};
 
 use crate::python::host::Any;
 
-/// Python gets a copy of a pickle up to this size, since it loads `bytes` faster than a file.
+/// A pickle up to this size is copied into a `bytes` object, because Python loads `bytes` faster
+/// than it reads a file.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 
 fn spool_folder() -> Option<&'static Path> {
@@ -25,12 +27,13 @@ fn spool_folder() -> Option<&'static Path> {
     FOLDER.as_deref()
 }
 
-/// Reads an answer of the store, which may have a large record.
+/// Reads an answer of the store. A very large answer may be kept in a temporary file, so that it
+/// takes less memory.
 pub(crate) fn read_answer(from: &mut dyn Read, length: u64) -> io::Result<Bytes> {
     Spool::read(spool_folder(), from, length)
 }
 
-/// Collects a pickle.
+/// Collects the pieces of a pickle while Python writes it.
 #[pyclass(module = "concoord._concoord")]
 pub(crate) struct PickleSpool(Spool);
 
@@ -54,12 +57,14 @@ impl PickleSpool {
     }
 }
 
-/// Other replicas can save the object. So this must end the worker, and not count as the object's fault.
+/// Reports a failure to buffer a pickle as a `MemoryError`, which ends the worker. It must not
+/// count as a failure of the object, because other replicas may be able to save the object.
 fn lack_of_memory(error: &io::Error) -> PyErr {
     PyMemoryError::new_err(error.to_string())
 }
 
-/// Returns a pickle as `bytes`, or as a file.
+/// Returns a pickle in the form that Python loads: a small pickle as `bytes`, and a large one as a
+/// file object.
 pub(crate) fn for_loading<'py>(py: Python<'py>, pickled: &Bytes) -> PyResult<Any<'py>> {
     if pickled.len() <= COPIED_BYTES_MAX {
         return Ok(PyBytes::new(py, pickled).into_any());
@@ -67,7 +72,7 @@ pub(crate) fn for_loading<'py>(py: Python<'py>, pickled: &Bytes) -> PyResult<Any
     PickleFile { unread: pickled.clone() }.into_bound_py_any(py)
 }
 
-/// As much of a file as `pickle.load` needs.
+/// A file object that reads a pickle from memory. It has only the methods that `pickle.load` needs.
 #[pyclass]
 struct PickleFile {
     unread: Bytes,
@@ -77,14 +82,15 @@ struct PickleFile {
 impl PickleFile {
     fn read<'py>(&mut self, py: Python<'py>, count: usize) -> PyResult<Bound<'py, PyBytes>> {
         let part = self.unread.split_to(count.min(self.unread.len()));
-        // Unlike `PyBytes::new`, this raises `MemoryError`.
+        // Unlike `PyBytes::new`, `new_with` raises `MemoryError` if the allocation fails.
         PyBytes::new_with(py, part.len(), |to| {
             to.copy_from_slice(&part);
             Ok(())
         })
     }
 
-    /// Fills a `memoryview`, one piece at a time.
+    /// Fills a `memoryview` with the next bytes. They are copied in pieces, so that no large
+    /// temporary copy is needed.
     fn readinto(&mut self, view: &Any<'_>) -> PyResult<usize> {
         let py = view.py();
         let count = view.len()?.min(self.unread.len());

@@ -1,13 +1,14 @@
-//! Pickles, loads and copies *plain* values without the module `pickle`.
+//! Pickles, loads and copies *plain* values without Python's module `pickle`, which is slower. A
+//! value is plain if it consists of built-in types and simple classes. `_host/state/plain.py` says
+//! which classes qualify.
 //!
-//! For each class in a value, `pickle` asks the import system and calls the audit hook. That takes most of
-//! its time for a small record. Here a class is two lookups in dicts.
+//! For each class in a value, `pickle` asks the import system and calls the audit hook. For a small
+//! record, that takes most of the time. This module finds a class with two lookups in dicts.
 //!
-//! A pickle from here has the same bytes as that of `pickle`, and loads with the same identities. So no
-//! result depends on which of them has done the work. No code of a user runs here, and so each function
-//! may give up halfway and return `None`: the caller then uses `pickle`, which also raises any error.
-//!
-//! `_host/state/plain.py` says which classes are plain.
+//! This module writes the same bytes as `pickle`, and its loaded values share the same objects. So
+//! no result depends on which of the two has done the work. No code of a user runs here, so each
+//! function can give up halfway and return `None`. The caller then uses `pickle`, which also raises
+//! any error.
 
 mod opcodes;
 mod reader;
@@ -23,10 +24,11 @@ use self::writer::Writer;
 use super::parts::Layouts;
 use crate::python::host::{Any, Host};
 
-/// A plain pickle is shorter than this. From this size on, `pickle` begins a further frame.
+/// This module handles only pickles that are shorter than this. From this size on, `pickle` would
+/// split its output into several frames.
 const BYTES_MAX: usize = 64 << 10;
 
-/// Why a value is left to `pickle`.
+/// Why this module gives up on a value, and leaves it to Python's `pickle`.
 enum Stop {
     NotPlain,
     Raised(PyErr),
@@ -53,7 +55,8 @@ impl Plain<'_> {
         Ok(written.map(|()| writer.into_pickle()))
     }
 
-    /// Ignores bytes after the pickle.
+    /// Loads a pickle, and ignores any bytes after its end. Returns `None` if Python's `pickle`
+    /// must load it.
     pub(crate) fn load<'py>(self, py: Python<'py>, pickled: &[u8]) -> PyResult<Option<Any<'py>>> {
         if pickled.len() >= BYTES_MAX {
             return Ok(None);
@@ -61,7 +64,8 @@ impl Plain<'_> {
         or_none(py, Reader::new(py, self, pickled).read())
     }
 
-    /// Copies a value for another object.
+    /// Makes a deep copy of a value that passes from one object to another. Returns `None` if
+    /// Python must make the copy.
     pub(crate) fn copy<'py>(self, value: &Any<'py>) -> PyResult<Option<Any<'py>>> {
         let py = value.py();
         let mut writer = Writer::new(self);
@@ -72,7 +76,8 @@ impl Plain<'_> {
     }
 }
 
-/// Only an interruption of the program is raised.
+/// Converts a failed attempt to `None`, so that the caller falls back to Python's `pickle`. Only an
+/// interruption such as `KeyboardInterrupt` stays an error.
 fn or_none<T>(py: Python<'_>, attempt: Attempt<T>) -> PyResult<Option<T>> {
     match attempt {
         Ok(done) => Ok(Some(done)),
@@ -81,7 +86,8 @@ fn or_none<T>(py: Python<'_>, attempt: Attempt<T>) -> PyResult<Option<T>> {
     }
 }
 
-/// Returns what has this name now, in a module that is imported.
+/// Looks up a class by its module and its dotted name, as `pickle` does. This imports nothing: the
+/// module must be imported already.
 fn find_global<'py>(module: &Any<'py>, name: &Bound<'py, PyString>) -> Attempt<Any<'py>> {
     static MODULES: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
     let modules = MODULES.import(name.py(), "sys", "modules")?;
@@ -92,13 +98,15 @@ fn find_global<'py>(module: &Any<'py>, name: &Bound<'py, PyString>) -> Attempt<A
     };
     let outermost = globals.get_item(outermost)?.ok_or(Stop::NotPlain)?;
     inner.split('.').try_fold(outermost, |outer, name| {
-        // Another metaclass may run its own code for an attribute.
+        // Look into a class only if its metaclass is `type`. Another metaclass may run code of a
+        // user when an attribute is read.
         let outer = outer.cast_exact::<PyType>().map_err(|_| Stop::NotPlain)?;
         Ok(outer.getattr(name)?)
     })
 }
 
-/// Lets tests compare both ways. `_concoord.pyi` describes the methods.
+/// Exposes this module to Python, so that tests can compare it with `pickle`. `_concoord.pyi`
+/// describes the methods.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct PlainPickles {
     layouts: Layouts,

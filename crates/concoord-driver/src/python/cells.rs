@@ -1,23 +1,26 @@
-//! The cells for all state that changes in the driver.
+//! The containers (*cells*) for all mutable state of the driver.
 //!
-//! The code of a user returns into the driver through the functions of `concoord`, so it must never
-//! run while a cell is locked. Neither cell hands out a guard:
+//! Code of a user can call back into the driver through the functions of `concoord`. So that code
+//! must never run while a cell is locked. To ensure this, neither kind of cell hands out a lock
+//! guard:
 //!
-//! - [`Exclusive`] lends its contents to a closure that is `Send`. The token `Python` and each
-//!   `Bound` value are not `Send`, so the compiler refuses a closure that could call Python.
-//! - [`Slot`] has one Python value, which can only be read or replaced.
+//! - [`Exclusive`] lends its contents to a closure that must be `Send`. The token `Python` and all
+//!   `Bound` values are not `Send`, so the compiler refuses a closure that could call Python.
+//! - [`Slot`] holds one Python value, which can only be read or replaced.
 //!
-//! The types leave two gaps. A closure could get a new token, from `Python::attach` or by formatting a
-//! Python value; a test of the repository keeps `attach` out of the driver. And dropping a Python value
-//! needs no token, but may run its `__del__`. So a closure returns the values that it removes, and a
-//! debug build asserts that no slot drops a value while a cell is locked.
+//! The types leave two gaps. First, a closure could get a new token, from `Python::attach` or by
+//! formatting a Python value. A test of the repository therefore forbids `attach` in the driver.
+//! Second, dropping a Python value needs no token, but may run the value's `__del__`. So a closure
+//! must return the values that it removes instead of dropping them. A debug build asserts that no
+//! `Slot` drops a value while a cell is locked.
 
 use std::cell::Cell;
 use std::sync::{Mutex, MutexGuard, TryLockError};
 
 use pyo3::prelude::*;
 
-/// A `RefCell` that a Python object may own, and that is never locked while Python runs.
+/// Mutable state, like a `RefCell`, but `Sync`, so that a Python object may own it. It is never
+/// locked while Python code runs.
 #[derive(Default)]
 pub(crate) struct Exclusive<T>(Mutex<T>);
 
@@ -26,7 +29,7 @@ impl<T> Exclusive<T> {
         Self(Mutex::new(value))
     }
 
-    /// Lends the contents to code that can't call Python.
+    /// Locks the contents while `code` runs. The bound `Send` keeps `code` from calling Python.
     #[track_caller]
     pub(crate) fn with<R>(&self, code: impl FnOnce(&mut T) -> R + Send) -> R {
         let _counted = CountedLock::new();
@@ -34,7 +37,7 @@ impl<T> Exclusive<T> {
     }
 }
 
-/// A reference to a Python value, or none.
+/// A replaceable reference to one Python value. It may be empty.
 pub(crate) struct Slot<T = PyAny>(Mutex<Option<Py<T>>>);
 
 impl<T> Slot<T> {
@@ -50,7 +53,8 @@ impl<T> Slot<T> {
         lock(&self.0).as_ref().map(|value| value.bind(py).clone())
     }
 
-    /// Returns the old value.
+    /// Stores `new`, and returns the old value. The old value is dropped by the caller, after the
+    /// slot is unlocked.
     pub(crate) fn replace(&self, new: Option<Py<T>>) -> Option<Py<T>> {
         debug_assert!(!CountedLock::is_any_held(), "dropping the old value may run user code");
         std::mem::replace(&mut lock(&self.0), new)
@@ -79,7 +83,8 @@ thread_local! {
     static LOCKS_HELD: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Counts a locked [`Exclusive`] of this thread, in a debug build.
+/// While this guard exists, one [`Exclusive`] counts as locked by this thread. Only debug builds
+/// count, for their assertions.
 struct CountedLock;
 
 impl CountedLock {

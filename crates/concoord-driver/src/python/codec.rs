@@ -1,4 +1,6 @@
-//! How arguments reach a method, and how its result leaves. Only this differs in `LocalObjects`.
+//! How arguments reach a method, and how its result leaves the driver. A worker decodes and encodes
+//! them, while `LocalObjects` passes Python values. The [`Codec`] hides this difference from the
+//! rest of the driver.
 
 use bytes::Bytes;
 use concoord_convert::arguments::Arguments;
@@ -13,10 +15,10 @@ use pyo3::prelude::*;
 use super::errors::exit_if_out_of_memory;
 use super::host::Any;
 
-/// The outcome of a step that has no result: `None`.
+/// The outcome of a step that has nothing to return. The byte is `None` in CBOR.
 pub(crate) const DONE: Outcome = Outcome::Returned(Bytes::from_static(&[0xf6]));
 
-/// Why a unit has no result.
+/// Why a unit has no result: its code has raised an exception, or the driver has refused to run it.
 pub(crate) enum Failure {
     Raised(PyErr),
     Refused(Refusal),
@@ -32,7 +34,8 @@ impl Failure {
 }
 
 impl From<Failure> for PyErr {
-    /// Only calls of clients, timers and hooks can be refused, and their code handles that.
+    /// Converts the failure of a unit that can't be refused. Only client calls, timers and hooks
+    /// can be refused, and their callers handle that without this conversion.
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::Raised(error) => error,
@@ -48,13 +51,14 @@ impl From<PyErr> for Failure {
 }
 
 pub(crate) trait Codec {
-    /// Whether a call can get its outcome in a later step.
+    /// Whether a call can be parked, and so get its outcome in a later step.
     fn can_park(&self) -> bool;
 
     fn arguments<'py>(&self, py: Python<'py>, call: &MethodCall)
     -> Result<Arguments<'py>, Failure>;
 
-    /// Takes a result as it is now: it may be a part of an object.
+    /// Encodes the result of a method. This must happen at once, because the result may be a part
+    /// of an object that later calls change.
     fn result(&self, value: &Any<'_>) -> PyResult<Bytes>;
 
     fn failure(&self, py: Python<'_>, failure: Failure) -> Outcome;
@@ -72,14 +76,16 @@ pub(crate) trait Codec {
         }
     }
 
-    /// Returns the outcome of a call that was woken with this value. An exception is raised.
+    /// Returns the outcome of a parked call that was woken with `value`. If `value` is an
+    /// exception, the call raises it.
     fn woken(&self, value: Any<'_>) -> Outcome {
         let is_raised = value.is_instance_of::<PyBaseException>();
         self.outcome(value.py(), if is_raised { Err(PyErr::from_value(value)) } else { Ok(value) })
     }
 }
 
-/// The encoding of messages, in a cluster of this version.
+/// The codec of a worker. It decodes arguments and encodes results for messages, by the rules of
+/// this cluster version.
 pub(crate) struct Wire(pub(crate) Version);
 
 impl Codec for Wire {

@@ -21,13 +21,15 @@ import_exception!(concoord._host.state.pickling, NoStackError);
 
 const BLOCKED_METHOD: &str = "blocked_method";
 
-/// What a method means by an exception.
+/// What an exception of a method means. Two classes of exceptions are not failures, but signals to
+/// the driver.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Signal {
     Failure,
-    /// `BlockingReturn`: its call must be parked.
+    /// The method has raised `BlockingReturn`: its call must be parked.
     Park,
-    /// `UnblockingReturn`: it has a result, and wakes parked calls.
+    /// The method has raised `UnblockingReturn`: it has succeeded with a result, and wakes parked
+    /// calls.
     Wake,
 }
 
@@ -47,12 +49,14 @@ impl Signal {
     }
 }
 
-/// Returns the exception of an error. Before Python 3.12, only `into_value` adds the traceback.
+/// Returns the Python exception object of `error`, with its traceback. Before Python 3.12, only
+/// `into_value` attaches the traceback.
 pub(crate) fn exception<'py>(py: Python<'py>, error: &PyErr) -> Any<'py> {
     error.clone_ref(py).into_value(py).into_bound(py).into_any()
 }
 
-/// Ends the worker after a failed allocation. Other replicas may have the memory, so it is no result.
+/// Ends the worker if `error` comes from a lack of memory or stack. Such an error must not become
+/// the result of a call, because other replicas may have enough memory.
 pub(crate) fn exit_if_out_of_memory(py: Python<'_>, error: &PyErr) {
     if error.is_instance_of::<NoStackError>(py) || is_from_allocator(py, error) {
         error.display(py);
@@ -60,18 +64,20 @@ pub(crate) fn exit_if_out_of_memory(py: Python<'_>, error: &PyErr) {
     }
 }
 
-/// Whether an error is a `MemoryError` that no code has raised on purpose.
+/// Whether `error` is a `MemoryError` from a failed allocation, rather than from a `raise`
+/// statement.
 fn is_from_allocator(py: Python<'_>, error: &PyErr) -> bool {
     if !error.is_instance_of::<PyMemoryError>(py) {
         return false;
     }
-    // The allocator of Python gives no message. Numpy has a class of its own.
+    // Python's allocator raises a `MemoryError` without a message. Numpy raises its own subclass,
+    // with the text below.
     let text = describe(py, error);
     let has_usual_text = text == "MemoryError" || text.contains(": Unable to allocate");
     has_usual_text && !is_from_raise(py, error).unwrap_or(false)
 }
 
-/// Whether the innermost frame of an error was at a `raise` statement.
+/// Whether the innermost frame of the error's traceback was executing a `raise` statement.
 fn is_from_raise(py: Python<'_>, error: &PyErr) -> PyResult<bool> {
     let mut last = exception(py, error).getattr("__traceback__")?;
     while let Some(next) = last.getattr("tb_next")?.extract::<Option<Any<'_>>>()? {
@@ -91,7 +97,8 @@ pub(crate) fn removed(py: Python<'_>, name: &str) -> PyErr {
     ObjectRemovedError::new_err(format!("{} was removed", quoted(py, name)))
 }
 
-/// Returns the exception of a unit that the log skips.
+/// Returns the exception for a unit that the cluster has agreed to skip, because it hangs or
+/// crashes workers.
 pub(crate) fn skipped() -> PyErr {
     ObjectCrashedError::new_err("it has crashed the worker or exceeded its time limit")
 }
@@ -104,7 +111,7 @@ pub(crate) fn over_quota(py: Python<'_>, name: &str) -> PyErr {
     ))
 }
 
-/// Returns the exception for a method that calls a blocked one.
+/// Returns the exception that a method gets if it calls a blocked method.
 pub(crate) fn blocked(py: Python<'_>, method: &str) -> PyErr {
     let error =
         ObjectCrashedError::new_err(format!("{method} is blocked: see `concoord calls list`"));
@@ -114,14 +121,15 @@ pub(crate) fn blocked(py: Python<'_>, method: &str) -> PyErr {
     }
 }
 
-/// Whether [`blocked`] has made the exception. A class can raise one of the same type.
+/// Whether [`blocked`] has created this exception. The type alone does not tell, because a user's
+/// method can raise the same type.
 pub(crate) fn is_from_block(py: Python<'_>, error: &PyErr) -> bool {
     let error = error.value(py);
     error.is_exact_instance_of::<ObjectCrashedError>()
         && error.hasattr(BLOCKED_METHOD).unwrap_or(false)
 }
 
-/// Returns a text as Python's `repr` does.
+/// Returns a text in quotes, as Python's `repr` would write it.
 pub(crate) fn quoted(py: Python<'_>, text: &str) -> String {
     format!("{:?}", PyString::new(py, text))
 }

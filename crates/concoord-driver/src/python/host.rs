@@ -1,7 +1,9 @@
-//! All that the driver calls in Python. The Python classes of the same names describe the methods.
+//! Declares everything that the driver calls in Python. Each type here wraps a Python class of the
+//! same name, whose docstrings describe the methods.
 //!
-//! Each value that crosses has a name. Python gets parameters, or a dict with the fields of a struct.
-//! It returns an object whose attributes are the fields of a struct.
+//! Values cross between Rust and Python by name, not by their position in a tuple. Python receives
+//! parameters, or a dict with the fields of a struct. Python returns an object whose attributes are
+//! read into the fields of a struct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,8 @@ use crate::formats::sort_key::Clash;
 
 pub(crate) type Any<'py> = Bound<'py, PyAny>;
 
-/// Declares a type for a Python object, with the signatures of its methods.
+/// Declares a Rust wrapper for a Python object. Each listed signature becomes a method that calls
+/// the Python method of the same name.
 macro_rules! python_class {
     ($(#[$doc:meta])* $class:ident {
         $($(#[$attribute:meta])* fn $method:ident($($name:ident: $type:ty),*) $(-> $result:ty)?;)*
@@ -45,7 +48,7 @@ macro_rules! python_class {
 pub(crate) use python_class;
 
 python_class! {
-    /// `_host/host.py`.
+    /// The Python part of the worker. `Host` in `_host/host.py` describes the methods.
     Host {
         fn load(names: &[String], sources: Option<BTreeMap<&str, &[u8]>>, default: &str) -> Any<'py>;
         fn unrecorded() -> BTreeMap<String, Option<BTreeSet<String>>>;
@@ -121,7 +124,9 @@ python_class! {
 }
 
 python_class! {
-    /// `_host/code/classes.py`.
+    /// A hosted class. `HostedClass` in `_host/code/classes.py` describes the methods. A *facet* is
+    /// an attribute, a property, an operator or the like, which a call can use although it is not a
+    /// method of the interface.
     HostedClass {
         fn facet(method: &str) -> Option<Any<'py>>;
         fn create_temporary(name: &Any<'py>) -> Any<'py>;
@@ -133,7 +138,8 @@ python_class! {
 }
 
 python_class! {
-    /// `_host/code/index_keys.py`.
+    /// Reads the keys of one index from an instance. `KeyReader` in `_host/code/index_keys.py`
+    /// describes the methods.
     KeyReader {
         fn read(instance: &Any<'py>) -> Vec<Bound<'py, PyTuple>>;
         fn parent_name(values: &Any<'py>) -> Option<String>;
@@ -146,7 +152,8 @@ python_class! {
 }
 
 python_class! {
-    /// `_host/state/records.py`.
+    /// Pickles and loads the objects of one class. `RecordFormat` in `_host/state/records.py`
+    /// describes the methods.
     RecordFormat {
         fn load(name: &str, pickled: impl IntoPyObject<'py>) -> Bound<'py, Contents>;
         fn dump(contents: &Bound<'py, Contents>) -> PyBackedBytes;
@@ -162,7 +169,8 @@ python_class! {
 }
 
 python_class! {
-    /// `_host/waits.py`.
+    /// The *waits* of one object: its parked calls, its timers, and the locks in it that sessions
+    /// own. `_host/waits.py` describes the methods.
     ObjectWaits {
         fn state() -> Any<'py>;
         fn copy_state() -> StateCopy;
@@ -196,7 +204,7 @@ impl ObjectWaits {
     }
 }
 
-/// Arguments that came as JSON, in their annotated types.
+/// The arguments of a call that came as JSON, converted to the types in the method's annotations.
 #[derive(FromPyObject)]
 pub(crate) struct JsonArguments<'py> {
     pub(crate) args: Bound<'py, PyTuple>,
@@ -205,15 +213,16 @@ pub(crate) struct JsonArguments<'py> {
     pub(crate) wants_json: bool,
 }
 
-/// An object that has no record yet.
+/// The contents of an object that exists only in Python's memory, and has no record yet.
 #[derive(FromPyObject)]
 pub(crate) struct Unstored<'py> {
     pub(crate) contents: Bound<'py, Contents>,
-    /// Each `SortedDict` that was created for it, and still has its items in memory.
+    /// The object's `SortedDict`s, whose items are still in memory and have no records yet.
     pub(crate) mappings: Vec<Any<'py>>,
 }
 
-/// An object that a new driver takes over.
+/// An object from before the driver was created, which the new driver must store: the default
+/// object, or an object of cluster version 1.
 #[derive(FromPyObject)]
 pub(crate) struct Adopted<'py> {
     pub(crate) class_name: String,
@@ -228,26 +237,29 @@ pub(crate) struct Item<'py> {
     pub(crate) pair: Any<'py>,
 }
 
-/// The copies that an undo has loaded together with the instance.
+/// What an undo has loaded from its pickle besides the instance: copies of the object's waits
+/// (parked calls, timers and locks), and of the running timer's arguments.
 #[derive(FromPyObject)]
 pub(crate) struct Undone<'py> {
     pub(crate) waits: Option<Py<PyAny>>,
     pub(crate) arguments: Any<'py>,
 }
 
-/// A shallow copy of the state of an object's waits.
+/// A shallow copy of an object's parked calls, timers and locks, from which an undo restores them.
 #[derive(FromPyObject)]
 pub(crate) struct StateCopy {
     pub(crate) state: Py<PyAny>,
-    /// Whether an undo must also restore the parts of the state.
+    /// Whether the copy shares mutable values with the original, such as a timer's arguments. An
+    /// undo must then restore these values too.
     pub(crate) has_mutable_parts: bool,
 }
 
-/// What the indexes of sessions must say about an object.
+/// A summary of an object's parked calls, locks and timers, from which the object's keys in the
+/// indexes of sessions are built.
 #[derive(Default, FromPyObject)]
 pub(crate) struct WaitsSummary {
-    /// The sequence numbers of the parked calls, by their sessions. A session that owns a lock or has
-    /// a `call_when_lost` also has the number 0.
+    /// For each session, the sequence numbers of its calls that are parked at the object. The list
+    /// also has the number 0 if the session owns a lock or has a `call_when_lost` there.
     pub(crate) sessions: BTreeMap<u64, Vec<u64>>,
     pub(crate) has_owned_locks: bool,
     pub(crate) has_lost_calls: bool,
@@ -260,7 +272,7 @@ pub(crate) struct EndedCall {
     session: u64,
     sequence: u64,
     pub(crate) method: String,
-    /// Its result, or its exception.
+    /// The result of the call, or the exception that it raises.
     pub(crate) value: Py<PyAny>,
 }
 
@@ -270,7 +282,7 @@ impl EndedCall {
     }
 }
 
-/// A call that an object makes to itself.
+/// A timer: a call of one of an object's own methods that the object has scheduled for later.
 #[derive(Clone, FromPyObject, IntoPyObject)]
 pub(crate) struct Timer<'py> {
     pub(crate) due: u64,
@@ -280,24 +292,26 @@ pub(crate) struct Timer<'py> {
     pub(crate) kwargs: Bound<'py, PyDict>,
 }
 
-/// The method of a timer, or of a `call_when_lost`.
+/// The method that a timer or a `call_when_lost` is going to call.
 #[derive(FromPyObject)]
 pub(crate) struct TimerMethod<'py> {
     pub(crate) method: Any<'py>,
     pub(crate) is_lost_call: bool,
 }
 
-/// The upgrade that a migration is for.
+/// Identifies the upgrade for which objects are migrated, and gives the time that the migration
+/// code sees.
 #[derive(Clone, Copy, IntoPyObject)]
 pub(crate) struct Upgrade {
     pub(crate) id: u64,
-    /// The time of day.
+    /// The wall clock time of the upgrade.
     pub(crate) time_ms: u64,
-    /// The log time.
+    /// The log time of the upgrade.
     pub(crate) clock_ms: u64,
 }
 
-/// See `Atomicity` in `_host/code/classes.py`.
+/// How much of a method is atomic: nothing (`Plain`), all but an outer decorator (`Wrapped`), or
+/// everything (`Whole`). This is `Atomicity` in `_host/code/classes.py`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Atomicity {
     #[default]
@@ -318,7 +332,8 @@ impl FromPyObject<'_, '_> for Atomicity {
     }
 }
 
-/// The fields of `_host/rules.py` that concern the driver.
+/// The behaviours that differ between cluster versions, as far as they concern the driver. `Rules`
+/// in `_base/rules.py` describes each field.
 #[derive(Clone, Copy, Default, FromPyObject)]
 pub(crate) struct Rules {
     pub(crate) undoes_in_place: bool,
@@ -340,7 +355,7 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Makes the Python part follow the rules of this version, and returns them.
+    /// Switches the Python package to the rules of this cluster version, and returns these rules.
     pub(crate) fn follow(py: Python<'_>, version: Version) -> PyResult<Self> {
         py.import("concoord._base.rules")?.call_method1("follow", (version.0,))?.extract()
     }

@@ -1,4 +1,5 @@
-//! The opcodes of a plain pickle. Python's module `pickletools` describes them.
+//! The pickle opcodes that the driver writes and reads itself. Python's module `pickletools`
+//! describes them.
 
 pub(super) const PROTOCOL: u8 = 5;
 

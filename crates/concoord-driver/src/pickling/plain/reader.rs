@@ -1,4 +1,4 @@
-//! Loads a pickle as Python's unpickler would, as long as that runs no code of a user.
+//! Loads a pickle as Python's unpickler would. Gives up at anything that could run code of a user.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ pub(super) struct Reader<'a, 'py> {
     plain: Plain<'a>,
     unread: &'a [u8],
     stack: Vec<Any<'py>>,
-    /// The lengths of the stack at the marks that are open.
+    /// For each `MARK` opcode that is not yet consumed, the length that the stack had at that
+    /// opcode.
     marks: Vec<usize>,
     memo: Vec<Any<'py>>,
 }
@@ -61,7 +62,7 @@ impl<'a, 'py> Reader<'a, 'py> {
         }
     }
 
-    /// Returns what an opcode adds to the stack.
+    /// Executes an opcode that creates a value, and returns the value to push onto the stack.
     fn value(&mut self, opcode: u8) -> Attempt<Any<'py>> {
         let py = self.py;
         Ok(match opcode {
@@ -98,7 +99,8 @@ impl<'a, 'py> Reader<'a, 'py> {
         })
     }
 
-    // Each of the next five takes the values from `start` on off the stack.
+    // Each of the next five functions pops the values from position `start` to the top of the
+    // stack, and puts them into a container.
 
     fn tuple(&mut self, start: usize) -> Attempt<Any<'py>> {
         Ok(PyTuple::new(self.py, self.stack.drain(start..))?.into_any())
@@ -138,7 +140,8 @@ impl<'a, 'py> Reader<'a, 'py> {
         Ok(())
     }
 
-    /// Returns the value before `start`, and those from there on.
+    /// Returns the container that lies just below position `start` on the stack, and the values
+    /// from `start` on, which are to be added to it.
     fn container<T: pyo3::PyTypeInfo>(
         &self,
         start: usize,
@@ -151,7 +154,8 @@ impl<'a, 'py> Reader<'a, 'py> {
         Ok((container.ok_or(Stop::NotPlain)?, items))
     }
 
-    /// The hash of a mutable instance may be code of a user.
+    /// Gives up unless a dict key or set element can be hashed without code of a user. A mutable
+    /// instance may have its own `__hash__`.
     fn check_key(&self, key: &Any<'py>, depth: usize) -> Attempt<()> {
         if is_scalar(key) {
             return Ok(());
@@ -231,7 +235,8 @@ impl<'a, 'py> Reader<'a, 'py> {
             return set_attributes(instance, &state);
         };
         let (attributes, slots): (Any<'_>, Bound<'_, PyDict>) = both.extract()?;
-        // Without slots, the class may have its own `__setattr__`.
+        // The state has values for slots, which are set with `setattr`. Give up on a class that is
+        // not known to have slots, because it may have its own `__setattr__`.
         if plain.form != PlainForm::State {
             return Err(Stop::NotPlain);
         }
@@ -254,12 +259,14 @@ impl<'a, 'py> Reader<'a, 'py> {
         code(self, start)
     }
 
-    /// Returns the length of the stack at the last mark. No opcode may use a value below that.
+    /// Returns the length that the stack had at the last `MARK` opcode. No opcode may use a value
+    /// below that position.
     fn floor(&self) -> usize {
         self.marks.last().copied().unwrap_or(0)
     }
 
-    /// Returns the position of the last so many values.
+    /// Returns the stack position at which the top `count` values begin. Gives up if they reach
+    /// below the last `MARK`.
     fn last(&self, count: usize) -> Attempt<usize> {
         let start = self.stack.len().checked_sub(count);
         start.filter(|start| *start >= self.floor()).ok_or(Stop::NotPlain)
@@ -288,7 +295,7 @@ impl<'a, 'py> Reader<'a, 'py> {
         self.unread.split_off(..count).ok_or(Stop::NotPlain)
     }
 
-    /// Reads a number of one byte, or a long one of four.
+    /// Reads an unsigned little-endian number: four bytes if `is_long`, and otherwise one.
     fn number(&mut self, is_long: bool) -> Attempt<usize> {
         Ok(if is_long { u32::from_le_bytes(self.array()?) as usize } else { self.byte()?.into() })
     }
@@ -302,12 +309,13 @@ impl<'a, 'py> Reader<'a, 'py> {
 fn bytes<'py>(py: Python<'py>, contents: &[u8]) -> PyResult<Any<'py>> {
     static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let &[byte] = contents else { return Ok(PyBytes::new(py, contents).into_any()) };
-    // Python has one shared object for each single byte, but its unpickler may create another.
+    // Let Python's unpickler create a `bytes` of length 1. Python has one shared object for each
+    // single byte, but its unpickler may create a separate one, and `is` could tell the difference.
     let pickled = [op::SHORT_BINBYTES, 1, byte, op::STOP];
     LOADS.import(py, "pickle", "loads")?.call1((PyBytes::new(py, &pickled),))
 }
 
-/// Converts two's complement whose lowest byte comes first.
+/// Converts a little-endian number in two's complement to a Python `int`.
 fn long<'py>(py: Python<'py>, bytes: &[u8]) -> PyResult<Any<'py>> {
     let is_negative = bytes.last().is_some_and(|highest| *highest >= 0x80);
     let mut small = [if is_negative { 0xff } else { 0 }; size_of::<i64>()];

@@ -1,4 +1,4 @@
-//! Writes the bytes that the compiled pickler of Python would write.
+//! Pickles a value, with exactly the bytes that CPython's C pickler would write.
 
 use foldhash::{HashMap, HashMapExt};
 use pyo3::intern;
@@ -16,25 +16,29 @@ use crate::python::host::Any;
 
 const DEPTH_MAX: usize = 64;
 
-/// Pickle writes a container with this many items in parts, whose ends depend on the version of Python.
+/// The writer gives up on a container with this many items. `pickle` writes such a container in
+/// batches, whose boundaries depend on the version of Python.
 const BATCH_ITEMS: usize = 1000;
 
-/// The bytes of the protocol, and of the opcode and the length of the frame.
+/// The bytes at the beginning of a pickle: two for the protocol, one for the `FRAME` opcode, and
+/// eight for the length of the frame.
 const HEAD_BYTES: usize = 11;
 
-/// Fewer bytes get no frame.
+/// `pickle` omits the `FRAME` opcode if the contents are shorter than this.
 const FRAME_BYTES_MIN: usize = 4;
 
 pub(super) struct Writer<'a, 'py> {
     plain: Plain<'a>,
     bytes: Vec<u8>,
     depth: usize,
-    /// The positions in the memo, by the addresses of the values.
+    /// The position of each written value in the pickle's memo, by the value's address.
     memo: HashMap<usize, u32>,
     memo_length: u32,
-    /// The results of `__reduce_ex__`. If they were freed, other values could get their addresses.
+    /// Keeps the results of `__reduce_ex__` alive. If they were freed, other values could get their
+    /// addresses, and `memo` would confuse them.
     reductions: Vec<Bound<'py, PyTuple>>,
-    /// Whether the value has a `SortedDict` or a lock.
+    /// Whether the value contains something that belongs to one hosted object and can't be copied
+    /// to another: a `SortedDict` or a lock.
     pub(super) has_part_of_object: bool,
 }
 
@@ -147,7 +151,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         Ok(())
     }
 
-    /// Writes at most 255 bytes of two's complement, without those that only repeat the sign.
+    /// Writes an integer that is given as at most 255 little-endian bytes in two's complement.
+    /// Leaves out the highest bytes that only repeat the sign.
     fn long(&mut self, mut bytes: &[u8]) {
         while let [.., 0..0x80, 0] | [.., 0x80..=0xff, 0xff] = bytes
             && let Some((_, shorter)) = bytes.split_last()
@@ -186,7 +191,9 @@ impl<'a, 'py> Writer<'a, 'py> {
         self.memoize(container)
     }
 
-    /// Adds so many items to an empty container. `one` is the opcode for a single item, if there is one.
+    /// Writes the `count` items of a container that was just written empty. `many` is the opcode
+    /// that adds several items. `one` is the opcode that adds a single item, if the container has
+    /// such an opcode.
     fn fill(
         &mut self,
         count: usize,
@@ -236,7 +243,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         let py = instance.py();
         let layout = self.plain.layouts.of(self.plain.host, instance)?;
         let form = layout.plain.as_ref().ok_or(Stop::NotPlain)?.form;
-        // A module that a method imports may register one at any time.
+        // Give up if `copyreg` has a custom reducer for the class. Check that each time, because a
+        // module that a method imports may register one at any moment.
         if REDUCERS.import(py, "copyreg", "dispatch_table")?.contains(&layout.cls)? {
             return Err(Stop::NotPlain);
         }
@@ -263,7 +271,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         let reduction = instance.call_method1(intern!(py, "__reduce_ex__"), (op::PROTOCOL,))?;
         let reduction = reduction.cast_into::<PyTuple>().map_err(PyErr::from)?;
         self.reductions.push(reduction.clone());
-        // The further parts are items, and a function that sets the state.
+        // After the callable, its arguments and the state, a reduction may have list items, dict
+        // items, and a function that sets the state. Leave such a value to `pickle`.
         if reduction.iter().skip(3).any(|part| !part.is_none()) {
             return Err(Stop::NotPlain);
         }
@@ -293,7 +302,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         self.value(class)?;
         let has_arguments = arguments.len() > 0;
         self.tuple(arguments)?;
-        // Pickle notes that tuple, although nothing else can refer to it.
+        // `pickle` adds the tuple of arguments to its memo, although nothing else can refer to it.
+        // Do the same, to get the same bytes.
         if has_arguments {
             self.bytes.push(op::MEMOIZE);
             self.memo_length += 1;
@@ -309,7 +319,8 @@ impl<'a, 'py> Writer<'a, 'py> {
     }
 
     fn memoize(&mut self, value: &Any<'py>) -> Attempt<()> {
-        // A cycle leads through a tuple or the like, which has been written within itself.
+        // If the value is in the memo already, it was written as a part of itself: a cycle leads
+        // through a tuple or a similar value. Leave that to `pickle`.
         if self.memo.insert(value.as_ptr().addr(), self.memo_length).is_some() {
             return Err(Stop::NotPlain);
         }
@@ -328,7 +339,8 @@ impl<'a, 'py> Writer<'a, 'py> {
     }
 }
 
-/// Unlike a failed cast, this creates no error.
+/// Returns `value` as a `T` if that is its exact type. Unlike a failed `cast_exact`, this does not
+/// spend time on creating an error.
 pub(super) fn exactly<'a, 'py, T: pyo3::PyTypeInfo>(
     value: &'a Any<'py>,
 ) -> Option<&'a Bound<'py, T>> {
