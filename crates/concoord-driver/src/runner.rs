@@ -1,11 +1,13 @@
-//! The one way into the code of users, and the state of the running step.
+//! The only way into the code of users, and the state of the running step.
 //!
-//! [`Runner::run`] runs a *unit*: a call, an inner call, a timer, a hook, a constructor or a read. It
-//! performs the *duties* around that code, in one order for all kinds. The table in [`duties`] says
-//! which kind has which.
+//! [`Runner::run`] runs a *unit*: a call, an inner call, a timer, a hook, a constructor or a read.
+//! Around that code, the runner performs its *duties*, such as checking blocks, starting the time
+//! limit, and recording the history. The order of the duties is the same for all kinds of units.
+//! The table in [`duties`] says which kind has which duties.
 //!
-//! The code of users returns here through the functions of `concoord`. So all methods take `&self`, and
-//! each part keeps its state in [cells](crate::python::cells), which are never locked while such code runs.
+//! The code of users calls back into the runner through the functions of `concoord`. So all methods
+//! take `&self`, and each part keeps its state in [cells](crate::python::cells), which are never
+//! locked while such code runs.
 
 mod before_image;
 mod context;
@@ -65,13 +67,15 @@ pub(crate) struct Runner {
     used: UsedObjects,
     removals: PendingRemovals,
     new_cascades: NewCascades,
-    /// See `_host/caller_warnings.py`.
+    /// A Python set that is empty while no warning waits for the caller. Checking it saves a call
+    /// into Python after each step. See `_values/caller_warnings.py`.
     warning_signs: Py<PySet>,
 }
 
-/// Running a unit.
+/// The methods that run a unit.
 impl Runner {
-    /// Runs the code of a unit in a frame, with the duties of its kind.
+    /// Runs `code` as a unit, in a new frame. Before and after it, performs the duties that the
+    /// unit's kind has in the table of [`duties`].
     pub(crate) fn run<'py, T: Output<'py>, E: Into<Failure>>(
         &self,
         py: Python<'py>,
@@ -111,7 +115,8 @@ impl Runner {
         result
     }
 
-    /// Decides whether a unit begins at all.
+    /// Checks whether a unit may begin at all: it may be blocked, or exceed the limits for inner
+    /// calls. Also copies the arguments of an inner call.
     fn admit<'py, T>(
         &self,
         py: Python<'py>,
@@ -163,7 +168,8 @@ impl Runner {
         }
     }
 
-    /// Loads the object of a unit that has begun, and decides whether its code runs.
+    /// Loads the object of a unit that has begun, and returns the mode for its frame. Fails if the
+    /// unit's code must not run: if it is skipped or blocked, or if its guard is invalid.
     fn prepare<T>(
         &self,
         py: Python<'_>,
@@ -211,7 +217,9 @@ impl Runner {
         Ok(object)
     }
 
-    /// The hook may only read its own object. Others could have overdue timers that end the lease.
+    /// Refuses the call unless the guarding object confirms the fencing token. The object's hook
+    /// may only read its own object, because other objects could have overdue timers that would end
+    /// the lease.
     fn check_guard(&self, py: Python<'_>, guard: &Guard) -> Result<(), Failure> {
         let key = self.objects.classes().key(&guard.object)?;
         let instance = self.objects.find_loaded(py, &key)?.instance(py);
@@ -247,7 +255,8 @@ impl Runner {
         }
     }
 
-    /// Returns what a unit ends with, whose code has raised this exception.
+    /// Handles an exception of a unit's code. An inner call passes a copy of the exception to the
+    /// calling method. Other units pass it to their function `recover`, if they have one.
     fn recover<T>(
         &self,
         py: Python<'_>,
@@ -264,7 +273,8 @@ impl Runner {
         }
     }
 
-    /// Removes the objects that are due at the end of a unit, and turns back to the calling object.
+    /// Finishes a unit: removes the objects whose removal was waiting for its end. After an inner
+    /// call, also collects the parked calls that it has woken in another object.
     fn leave<T>(&self, py: Python<'_>, duties: Duties, unit: &Unit<'_, '_, T>) -> PyResult<()> {
         if duties.removals == Removals::All {
             self.finish_removals(py)?;
@@ -290,7 +300,8 @@ impl Runner {
         self.objects.headers().is_blocked(unit.key, unit.method)
     }
 
-    /// Returns whether the log skips the present place. If so, the blocks of that verdict apply.
+    /// Returns whether the cluster has agreed to skip the running unit. If so, also applies the
+    /// blocks of methods that came with that decision.
     fn follow_verdict(&self) -> bool {
         let Some(verdict) = self.activity.verdict() else { return false };
         self.objects.headers().set_blocks(self.objects.classes(), &verdict.blocks);
@@ -298,15 +309,18 @@ impl Runner {
     }
 }
 
-/// Changing objects, in a unit or between units.
+/// The methods that change objects. They are used inside of units, and between them.
 impl Runner {
-    /// Returns an object or its absence, for a step that may change it.
+    /// Returns an object that the running step may change, and marks it as changed. If the object
+    /// does not exist, the result has no instance.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         self.woken.turn_to(py, self.host(), key)?;
         self.objects.change(py, key)
     }
 
-    /// Returns the waits of a changed object, for one operation.
+    /// Returns the waits (the parked calls, timers and locks) of a changed object, for one change
+    /// of them. Don't keep the result: the runner notices woken calls only in the object for which
+    /// this was last called.
     pub(crate) fn waits(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<ObjectWaits> {
         self.woken.watch(py, self.host(), object)?;
         if let Some(waits) = object.waits(py) {
@@ -318,7 +332,8 @@ impl Runner {
         Ok(waits)
     }
 
-    /// Changes the waits of an object in a unit, since its locks may wake calls then.
+    /// Passes the waits (the parked calls, timers and locks) of an object to `change`. This runs in
+    /// a frame of the object, because its locks may wake parked calls during the change.
     pub(crate) fn change_waits<T>(
         &self,
         py: Python<'_>,
@@ -329,12 +344,14 @@ impl Runner {
         self.upkeep(py, &object, |_| change(self.waits(py, &object)?))
     }
 
-    /// Lets the innermost savepoint undo the next changes of an object that has no frame yet.
+    /// Copies an object into the innermost savepoint, so that its next changes can be undone. Use
+    /// this outside of the object's frame; inside of it, use `undo::prepare`.
     pub(crate) fn take_image(&self, py: Python<'_>, object: &Arc<Object>) -> PyResult<()> {
         self.upkeep(py, object, |_| undo::prepare(py, self, object))
     }
 
-    /// Runs work of the driver on a changed object as a unit.
+    /// Runs the driver's own `work` on a changed object, in a frame of that object. The frame is
+    /// needed because the work may reach code of the user.
     pub(crate) fn upkeep<T>(
         &self,
         py: Python<'_>,
@@ -347,18 +364,20 @@ impl Runner {
         Ok(result)
     }
 
-    /// Takes the woken calls from the object that the step has last changed.
+    /// Collects the parked calls that have ended in the object that the step has changed last.
     pub(crate) fn collect_woken(&self, py: Python<'_>) -> PyResult<()> {
         self.woken.collect(py, self.host())
     }
 
-    /// Counts an object that a method uses through `concoord.get`.
+    /// Counts an object that a method uses through `concoord.get`. Fails if the call uses too many
+    /// objects, or if too little stack is left.
     pub(crate) fn count_use(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         self.host().check_stack(py)?;
         self.used.add(key)
     }
 
-    /// Removes an object now. Returns whether it existed.
+    /// Removes an object now, with its index entries and items, and fails its parked calls. Returns
+    /// whether the object existed.
     pub(crate) fn remove(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
         if !self.objects.exists(key) {
             return Ok(false);
@@ -396,7 +415,7 @@ impl Runner {
         Ok(true)
     }
 
-    /// Removes an object once its methods have ended.
+    /// Schedules the removal of an object for the moment when its running methods have ended.
     pub(crate) fn remove_later(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         if !self.removals.contains(key) {
             references::check_removal(py, &self.objects, key)?;
@@ -406,8 +425,9 @@ impl Runner {
         Ok(())
     }
 
-    /// Lets the step remove the children of an object, if that is gone by then. An erasure begins before
-    /// the hook of the object, which may remove children itself.
+    /// Makes the step remove the children of `parent` after its own work, provided that the parent
+    /// no longer exists then. For an erasure, call this before the parent's `__concoord_removing__`
+    /// runs, so that the children which this hook removes are erased too.
     pub(crate) fn begin_cascade(&self, parent: &Key, is_erasure: bool) {
         let headers = self.objects.headers();
         headers.begin_cascade(parent);
@@ -415,7 +435,7 @@ impl Runner {
         self.new_cascades.add_parent(parent);
     }
 
-    /// Removes the objects whose methods have asked for that.
+    /// Removes the objects whose removal was scheduled by [`Runner::remove_later`].
     fn finish_removals(&self, py: Python<'_>) -> PyResult<()> {
         for key in self.removals.take_all().iter().rev() {
             self.remove(py, key)?;
@@ -424,7 +444,7 @@ impl Runner {
     }
 }
 
-/// Its parts.
+/// The constructor, and access to the parts of the runner.
 impl Runner {
     pub(crate) fn new(
         py: Python<'_>,

@@ -1,8 +1,9 @@
-//! An object as it was before a change, and the way back to that.
+//! The *before image* of an object: its state before a change, from which an undo restores it.
 //!
-//! Methods further up the stack still refer to the object and to its parts. So containers and
-//! ordinary instances get their earlier contents back in place. Only pickle can copy an *opaque*
-//! value, such as an array of numpy: that is replaced by its copy.
+//! Methods further up the stack still refer to the object and to its parts. So an undo does not
+//! replace containers and ordinary instances, but puts their earlier contents back in place. Some
+//! values are *opaque*: only `pickle` can copy them, as with an array of numpy. An undo replaces
+//! such a value by its copy.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub(super) struct BeforeImage {
     object: Arc<Object>,
     instance: Option<Py<PyAny>>,
     sessions_seen: u64,
-    /// A shallow copy of the state of its waits.
+    /// A shallow copy of the object's parked calls, timers and locks.
     waits: Option<Py<PyAny>>,
     form: Form,
     extra_records: ExtraRecords,
@@ -32,13 +33,14 @@ pub(super) struct BeforeImage {
 struct OpenItems {
     pairs: Py<PyDict>,
     form: Form,
-    /// The items with lower numbers were put away, and so are not in `pairs`.
+    /// The number that the next item on the object's shelf would have got when this image was
+    /// taken. Items with lower numbers were on the shelf as unused, and so are not in `pairs`.
     next_shelved: usize,
-    /// Those of them that were taken out since.
+    /// The images of the unused items that a method has fetched again since this image was taken.
     taken_out: Vec<Arc<ItemImage>>,
 }
 
-/// An open item as it was while it was put away.
+/// The state of an unused item of a `SortedDict`, taken just before a method got the item again.
 pub(super) struct ItemImage {
     key: Py<PyBytes>,
     pair: Py<PyAny>,
@@ -58,15 +60,17 @@ impl ItemImage {
 }
 
 enum Form {
-    /// All parts are restored in place.
+    /// The state has no opaque value, so an undo refills all its containers and instances in place.
     InPlace(Parts),
-    /// The opaque parts are loaded from the pickle, and the others are restored in place.
+    /// The state has opaque values, which only `pickle` can copy. An undo loads them from
+    /// `pickled`, and refills the other parts in place.
     WithCopies { kept: Py<KeptParts>, pickled: Py<PyAny> },
-    /// For an object that is opaque itself, and in version 2. Only the instance keeps its identity.
+    /// The whole object is pickled, and an undo keeps only the identity of the instance. This is
+    /// used if only `pickle` can copy the instance itself, and always in cluster version 2.
     Pickled(Py<PyAny>),
 }
 
-/// The copies by the addresses of their originals.
+/// The loaded copies of opaque values, each under the address of its original.
 type Copies = HashMap<usize, Py<PyAny>>;
 
 impl BeforeImage {
@@ -79,7 +83,8 @@ impl BeforeImage {
     ) -> PyResult<Self> {
         let instance = object.instance(py).map(Bound::unbind);
         let waits = object.waits(py).map(|waits| waits.copy_state(py)).transpose()?;
-        // There may be thousands of parked calls, which rarely have a mutable part.
+        // Look inside the parked calls and timers only if they contain a mutable value. An object
+        // may have thousands of parked calls, and they rarely do.
         let deep_waits = match &waits {
             Some(StateCopy { state, has_mutable_parts: true }) => Some(state),
             Some(_) | None => None,
@@ -95,7 +100,8 @@ impl BeforeImage {
             let format = &object.key.class.format;
             let pickle =
                 || format.pickle_for_undo(py, instance.as_ref(), deep_waits, arguments.as_ref());
-            // As when the object is saved, its hooks must not read items.
+            // Pickle in an isolated frame, so that the user's hooks for pickling can't read the
+            // items of a `SortedDict`. The same holds when the object is saved.
             if object.has_mappings() {
                 Form::Pickled(objects.frames().isolate(&object.key, pickle)?)
             } else {
@@ -105,7 +111,8 @@ impl BeforeImage {
         Self::with_form(py, objects, object, waits, form, arguments)
     }
 
-    /// Takes the image of an object that can't be pickled. It does not look into opaque values.
+    /// Takes the image of an object that can't be pickled. An undo from this image does not restore
+    /// the contents of opaque values, which only `pickle` could copy.
     pub(super) fn take_without_pickle(
         py: Python<'_>,
         objects: &Objects,
@@ -114,7 +121,8 @@ impl BeforeImage {
         let waits = object.waits(py).map(|waits| waits.copy_state(py)).transpose()?;
         let mut roots = Vec::from_iter(waits.as_ref().map(|copy| copy.state.clone_ref(py)));
         if let Some(instance) = object.instance(py) {
-            // The instance may be opaque itself.
+            // The instance itself may count as opaque. Add its attributes explicitly, so that they
+            // are restored all the same.
             roots.extend(objects.host().attributes_of(py, &instance)?);
             roots.push(instance.unbind());
         }
@@ -126,7 +134,8 @@ impl BeforeImage {
         &self.object
     }
 
-    /// Whether the item with this number was put away when the image was taken.
+    /// Whether this image leaves out the item with this number, because the item was on the shelf
+    /// of unused items when the image was taken.
     pub(super) fn lacks_item(&self, number: usize) -> bool {
         self.open_items.as_ref().is_some_and(|open| number < open.next_shelved)
     }
@@ -166,7 +175,8 @@ impl BeforeImage {
         })
     }
 
-    /// Undoes all changes since. An outer savepoint may do so again.
+    /// Undoes all changes of the object since this image was taken. The image stays valid, so an
+    /// outer savepoint can restore it again.
     pub(super) fn restore(&self, py: Python<'_>, objects: &Objects) -> PyResult<()> {
         let object = &self.object;
         objects.replace(object, self.instance.as_ref().map(|instance| instance.clone_ref(py)));
@@ -187,7 +197,8 @@ impl BeforeImage {
         object.ask(py, |waits| waits.restore(py, copied_waits.as_ref().or(self.waits.as_ref())))
     }
 
-    /// Returns the copy of the waits, if they could not be restored in place.
+    /// Restores the values that `form` has saved. If the object's waits (parked calls, timers and
+    /// locks) could not be restored in place, returns their copy.
     fn restore_form(
         &self,
         py: Python<'_>,
@@ -201,7 +212,8 @@ impl BeforeImage {
                 Ok(None)
             }
             Form::WithCopies { kept, pickled } => {
-                // The copies may read the other parts while they are loaded.
+                // Restore the other parts before loading the opaque values, because their code for
+                // loading may read those parts.
                 refill(py, host, &kept.get().parts, &Copies::default())?;
                 let loaded = host.load_opaque(py, pickled, kept.bind(py), &key.name)?;
                 let mut copies: Copies = kept.get().copied().map(address).zip(loaded).collect();
@@ -230,7 +242,8 @@ impl Form {
         if !parts.nodes().any(|node| node.layout.is_opaque) {
             return Ok(Self::InPlace(parts));
         }
-        // A tuple can't take the copy of an item, so it is copied, too.
+        // An opaque value is replaced by its copy, but a tuple that contains it can't be changed.
+        // So such a tuple must be copied too.
         let mut tuples = HashMap::<_, Vec<_>>::default();
         for node in parts.nodes().filter(|node| !node.layout.is_mutable) {
             for item in parts.of(node).iter().filter(|item| parts.node(item).is_some()) {
@@ -250,11 +263,13 @@ impl Form {
     }
 }
 
-/// Lets the pickle of the opaque values refer to the parts that stay in place.
+/// Divides a state into the values that an undo copies with `pickle`, and the parts that it
+/// restores in place. The pickle refers to the latter by their addresses, so that they are not
+/// copied.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct KeptParts {
     parts: Parts,
-    /// The addresses of the others.
+    /// The addresses of the values that are copied, rather than restored in place.
     copied: HashSet<usize>,
 }
 
@@ -280,9 +295,11 @@ impl KeptParts {
     }
 }
 
-/// Gives each value that has changed its earlier parts. A method may be iterating over the others.
+/// Puts the earlier contents back into each container and instance that has changed. Unchanged ones
+/// are not touched, because a method may be iterating over them.
 fn refill(py: Python<'_>, host: &Host, parts: &Parts, copies: &Copies) -> PyResult<()> {
-    // The hash of a key may depend on other values, so those come first.
+    // Refill dicts and sets with compound keys last. The hash of such a key may depend on other
+    // values, which must be restored first.
     let mutable = parts.nodes().filter(|node| node.layout.is_mutable);
     let (first, last): (Vec<_>, _) =
         mutable.partition(|node| parts.keys(node).all(|key| is_scalar(key.bind(py))));

@@ -1,4 +1,5 @@
-//! What is known about the running step.
+//! The context of the running step: its times, its first fencing token, and how many items of
+//! `SortedDict`s it has used.
 
 use crate::python::cells::Exclusive;
 
@@ -14,17 +15,17 @@ struct State {
 }
 
 impl Context {
-    /// Returns the log time.
+    /// Returns the log time of the running entry, which timeouts and `call_later` follow.
     pub(crate) fn clock_ms(&self) -> u64 {
         self.0.with(|state| state.clock_ms)
     }
 
-    /// Returns the time of day.
+    /// Returns the wall clock time of the running entry.
     pub(crate) fn time_ms(&self) -> u64 {
         self.0.with(|state| state.time_ms)
     }
 
-    /// Takes the times of an entry. The log time never goes back.
+    /// Sets the log time and the wall clock time of a new entry. The log time never goes back.
     pub(crate) fn set_times(&self, clock_ms: u64, time_ms: u64) {
         self.0.with(|state| {
             state.clock_ms = state.clock_ms.max(clock_ms);
@@ -32,7 +33,7 @@ impl Context {
         });
     }
 
-    /// Returns the least fencing token that the step may issue.
+    /// Returns the lowest value that a fencing token may have if the running step issues one.
     pub(crate) fn first_token(&self) -> u64 {
         self.0.with(|state| state.first_token)
     }
@@ -41,7 +42,8 @@ impl Context {
         self.0.with(|state| state.first_token = token);
     }
 
-    /// Counts items that are loaded, assigned or deleted. Returns the count so far.
+    /// Adds `count` to the number of `SortedDict` items that the running call has loaded, assigned
+    /// or deleted. Returns the new total.
     pub(crate) fn touch_items(&self, count: usize) -> usize {
         self.0.with(|state| {
             state.touched_items += count;

@@ -1,42 +1,50 @@
-//! The table that says what [`Runner::run`](super::Runner::run) does around each kind of unit.
+//! The table that says what [`Runner::run`](super::Runner::run) does before and after each kind of
+//! unit. These tasks are the runner's *duties*.
 //!
-//! To add a duty, add a field to [`Duties`], and perform it in `run`. The compiler then asks for its
-//! value in the five constants. Check also the kinds that [`Kind::duties`] derives from them.
+//! To add a duty, add a field to [`Duties`], and perform the duty in `run`. The compiler then asks
+//! for the field's value in the five constants below. Also check the kinds that [`Kind::duties`]
+//! derives from these constants.
 
 use concoord_protocol::unit::UnitKind;
 
 /// The kinds of units: the reasons for which code of a user runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The call of a client that is a step of the log.
+    /// A client's call that is in the log, and is not part of a transaction.
     Call,
     /// A call within a transaction.
     TransactionCall,
-    /// A call or a search of a client that is not in the log.
+    /// A client's read-only call or search that does not go through the log.
     Read,
-    /// A call of `call_later` or `call_at`.
+    /// A method call that `call_later` or `call_at` has scheduled.
     Timer,
-    /// A hook for an ended session or a cancelled call, or a call of `call_when_lost`.
+    /// A hook for an ended session or for a cancelled call, or a method call that `call_when_lost`
+    /// has scheduled.
     SessionHook,
-    /// The call of a method through `concoord.get`.
+    /// A call that one method makes on an object from `concoord.get`.
     InnerCall,
-    /// The same, for a row of a client's search. No code of a user gets its result.
+    /// An inner call that computes one row of a client's search. Its result goes to the client, and
+    /// not to code of a user.
     RowCall,
     /// The creation or removal of an object through `concoord.get`.
     InnerOperation,
-    /// `__init__`, for a call or an inner call.
+    /// The constructor `__init__`, which runs as a part of a client's call or of an inner call.
     Constructor,
-    /// `__concoord_removing__`, for a client or the cluster.
+    /// The hook `__concoord_removing__`, when a client or the cluster removes the object.
     RemovingHook,
-    /// The same hook, for a child that goes with its parent.
+    /// The hook `__concoord_removing__` of a child that is removed because its parent was removed.
     CascadeHook,
-    /// An object is shown, or is asked whether a fencing token is valid.
+    /// An object's state is shown to a client, or the object is asked whether a fencing token is
+    /// valid.
     Inspection,
-    /// The driver works on an object itself, which may reach its locks or its hooks for pickle.
+    /// The driver's own work on an object, such as cancelling a parked call. This may run the code
+    /// of the object's locks, or the user's hooks for pickling.
     Upkeep,
-    /// An object is loaded for a timer or a hook, so that no call answers for that.
+    /// An object is loaded for a timer or a hook. This is a unit of its own, so that a crash during
+    /// the loading is not blamed on a client's call.
     Loading,
-    /// The arguments of a failed timer or hook are pickled, to see whether its object can keep them.
+    /// The arguments of a failed timer or hook are pickled, to check that the object can store them
+    /// for a retry.
     ArgumentCheck { of: UnitKind },
 }
 
@@ -66,7 +74,8 @@ impl Kind {
     }
 }
 
-/// The step records a call in the history and publishes its events, since only the step has the encoded
+/// The duties for a client's call in the log. The runner neither records the call in the history
+/// nor publishes its events. The surrounding step does both, because only the step has the encoded
 /// outcome.
 const CALL: Duties = Duties {
     block: Block::Refuse,
@@ -80,7 +89,8 @@ const CALL: Duties = Duties {
     removals: Removals::OfOuter,
 };
 
-/// The replica refuses a blocked read itself, and sends a guarded one through the log.
+/// The duties for a read outside of the log. The runner checks neither blocks nor guards: the
+/// replica refuses a blocked read itself, and sends a guarded read through the log.
 const READ: Duties = Duties {
     block: Block::Ignore,
     limit: Limit::OfStep,
@@ -117,7 +127,8 @@ const INNER_CALL: Duties = Duties {
     removals: Removals::OwnObject,
 };
 
-/// The unit is only a part of the unit or step around it.
+/// The duties for a unit that is only a part of the surrounding unit or step, and so needs nothing
+/// but its frame.
 const NONE: Duties = Duties {
     block: Block::Ignore,
     limit: Limit::OfOuter,
@@ -130,15 +141,17 @@ const NONE: Duties = Duties {
     removals: Removals::OfOuter,
 };
 
-/// Each unit runs in a frame of its own. These are its further duties.
+/// What the runner does for a kind of unit, besides giving it a frame of its own.
 #[derive(Clone, Copy)]
 pub(super) struct Duties {
     pub(super) block: Block,
     pub(super) limit: Limit,
-    /// Whether the guard of a client's call is checked.
+    /// Whether the runner checks the guard of the client's call: the fencing token that must still
+    /// be valid.
     pub(super) checks_guard: bool,
     pub(super) loading: Loading,
-    /// Whether methods get the `Command` of the client, if there is one. They need it to park the call.
+    /// Whether methods get the `Command` object that identifies the client's call, if there is such
+    /// a call. A method needs that object to park the call.
     pub(super) passes_command: bool,
     pub(super) nesting: Nesting,
     pub(super) history: History,
@@ -150,78 +163,88 @@ pub(super) struct Duties {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Block {
     Ignore,
-    /// The unit begins and loads its object, and is then refused.
+    /// The unit begins and loads its object, but is refused before its code runs.
     Refuse,
-    /// The unit does not begin, and is refused. Its cause tries again later.
+    /// The unit is refused before it begins. The timer or hook is then tried again later.
     Postpone,
-    /// The unit does not begin, and raises an exception in the calling method.
+    /// The unit does not begin, and the calling method gets an exception.
     Raise,
 }
 
-/// Which time limit applies. It also decides what a verdict can skip.
+/// Which time limit applies to a unit. This also decides what the cluster skips if the unit hangs
+/// or crashes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Limit {
-    /// What is marked as running stays so.
+    /// The unit runs under the time limit of the surrounding unit or step, and the replica still
+    /// sees that one as running.
     OfOuter,
-    /// The unit is marked and measured. It continues the limit of its step, and is skipped with that.
+    /// The replica sees the unit as running, and its run time is measured. But the unit shares the
+    /// time limit of its step, and can only be skipped together with that step.
     OfStep,
-    /// The unit is marked as this kind, and measured. It has a place and a limit of its own, and is
-    /// skipped alone.
+    /// The replica sees the unit as running, with this kind, and its run time is measured. The unit
+    /// has a time limit of its own, and can be skipped without the rest of its step.
     Own(UnitKind),
-    /// As `Own`, but the unit does not count as a run of its method.
+    /// As `Own`, but the unit's run time is not added to the statistics of its method.
     OwnUnmeasured(UnitKind),
 }
 
-/// What else happens when the runner loads the object for a change.
+/// What else the runner does when it loads a unit's object for a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loading {
     Plain,
-    /// The transaction around the unit takes the before image.
+    /// The runner copies the object into the savepoint of the surrounding transaction, for an undo.
     WithImage,
-    /// While a quota refuses new objects, the object must exist.
+    /// The runner refuses the unit if its object does not exist, and a quota forbids new objects.
     WithinQuota,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Nesting {
     None,
-    /// Outside of a transaction, the count of the objects that inner calls have used begins again.
+    /// The unit starts a new count of the objects that its inner calls use. The calls of a
+    /// transaction share one count.
     Outermost,
-    /// The limits for inner calls apply. The arguments and the result or exception are copied, so
-    /// that objects share nothing.
+    /// The unit is an inner call, so the limits for depth and for used objects apply. Its arguments
+    /// and its result or exception are copied, so that two objects never share a mutable value.
     Inner,
-    /// As `Inner`, but the copy of the result may share immutable values. No code of a user is on the stack,
-    /// so its size needs no check.
+    /// As `Inner`, for the call that computes one row of a client's search. The copy of the result
+    /// may share immutable values with the original. The remaining stack is not checked, because no
+    /// code of a user is on it.
     Row,
 }
 
-/// How the unit gets into the history.
+/// How the runner records the unit in the replica's history of calls.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum History {
     None,
-    /// It is a record of its own.
+    /// The unit gets a top-level record in the history.
     OwnRecord,
-    /// It is a record inside of the calling unit, unless it only reads.
+    /// The unit gets a record that is nested in the record of the calling unit. A read-only unit
+    /// gets none.
     InnerRecord,
 }
 
 /// What becomes of the events that the unit has emitted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Events {
-    /// They count as those of the unit or step around it.
+    /// The events count as events of the surrounding unit or step, and are published or dropped
+    /// with those.
     OfOuter,
-    /// They are published if the unit has succeeded.
+    /// The events are published if the unit has succeeded, and otherwise dropped.
     Publish,
-    /// They are dropped if the unit has failed, and otherwise count as those of the calling unit.
+    /// The events are dropped if the unit has failed. Otherwise they count as events of the calling
+    /// unit.
     DropOnFailure,
 }
 
-/// Which objects go at the end of the unit, of those that methods have asked to remove.
+/// Methods can schedule the removal of objects that are still running. This says which of these
+/// objects are removed when the unit ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Removals {
-    /// None: they wait for the end of the unit or step around it, or for the next call of a transaction.
+    /// No object is removed yet. The removals wait for the end of the surrounding unit or step, or
+    /// for the next call of a transaction.
     OfOuter,
     All,
-    /// Its own object, unless a method of that is still running.
+    /// Only the unit's own object is removed, and only if none of its methods is still running.
     OwnObject,
 }

@@ -1,4 +1,5 @@
-//! Keeps inner calls within their limits, and keeps objects from sharing values.
+//! Enforces the limits for inner calls. Also copies their arguments and results, so that two
+//! objects never share a mutable value.
 
 use concoord_convert::arguments::Arguments;
 use foldhash::HashSet;
@@ -19,13 +20,15 @@ use crate::python::host::{Any, Host};
 /// How deeply inner calls may be nested.
 const DEPTH_MAX: usize = 32;
 
-/// How many other objects one call may use. Those that it changes stay in memory.
+/// How many objects one call may use through `concoord.get`. The limit is needed because all
+/// objects that the call changes stay in memory.
 const OBJECTS_MAX: usize = 10_000;
 
-/// A result with more lists, tuples and dicts is copied as a pickle. It may have a cycle.
+/// The result for a row of a search is copied directly if it has at most this many lists, tuples
+/// and dicts. A result with more may contain a cycle, and is copied by pickling.
 const CONTAINERS_MAX: usize = 64;
 
-/// The capacity that the set of used objects keeps between calls.
+/// Between calls, the set of used objects keeps its memory for this many objects.
 const USUAL_OBJECTS: usize = 16;
 
 /// The objects that the running call has used through `concoord.get`.
@@ -56,7 +59,7 @@ impl UsedObjects {
     }
 }
 
-/// Fails unless the method in this frame may make an inner call.
+/// Fails if an inner call from the frame `outer` would be nested more than [`DEPTH_MAX`] deep.
 pub(super) fn check_depth(outer: &Frame) -> PyResult<()> {
     if outer.route.depth == DEPTH_MAX {
         let text = format!("calls through concoord.get may be nested at most {DEPTH_MAX} deep");
@@ -72,7 +75,8 @@ pub(super) fn copy_arguments<'py>(
     if let Some(kwargs) = kwargs
         && !kwargs.is_empty()
     {
-        // One copy of both, since they may share parts.
+        // Copy the positional and the keyword arguments together. A value that occurs in both then
+        // stays one shared value.
         let both = (args, kwargs).into_bound_py_any(args.py())?;
         let (args, kwargs) = copy(plain, &both)?.extract()?;
         return Ok(Arguments { args, kwargs });
@@ -80,7 +84,7 @@ pub(super) fn copy_arguments<'py>(
     Ok(Arguments { args: copy(plain, args)?.cast_into()?, kwargs: None })
 }
 
-/// Returns a value that shares nothing mutable with this one.
+/// Returns a deep copy of `value`, which shares nothing mutable with the original.
 pub(super) fn copy<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
     let has_only_scalars = |tuple: &Bound<'_, PyTuple>| tuple.iter().all(|it| is_scalar(&it));
     if is_scalar(value) || value.cast_exact().is_ok_and(has_only_scalars) {
@@ -92,7 +96,8 @@ pub(super) fn copy<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>
     }
 }
 
-/// As [`copy`], for a value that is only encoded. So no `is` can notice that it shares immutable parts.
+/// A faster [`copy`], for a value that will only be encoded for a client. This copy may share
+/// immutable parts with the original, since no code of a user can notice that with `is`.
 pub(super) fn copy_for_client<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
     let mut containers_left = CONTAINERS_MAX;
     match copy_containers(value, &mut containers_left)? {
@@ -101,7 +106,8 @@ pub(super) fn copy_for_client<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResu
     }
 }
 
-/// Returns `None` unless a value has only a few lists, tuples and dicts, and immutable values in those.
+/// Copies a value that consists only of lists, tuples, dicts and immutable values. Returns `None`
+/// for any other value, or if it has more than `left` containers.
 fn copy_containers<'py>(value: &Any<'py>, left: &mut usize) -> PyResult<Option<Any<'py>>> {
     let py = value.py();
     if is_scalar(value) || is_immutable_of_library(value)? {
@@ -144,7 +150,8 @@ fn is_immutable_of_library(value: &Any<'_>) -> PyResult<bool> {
     Ok(classes.iter().any(|it| it.is(&class)))
 }
 
-/// Returns the exception that the calling method gets.
+/// Returns a copy of an inner call's exception for the calling method, so that the two objects
+/// share no values.
 pub(super) fn copy_error(py: Python<'_>, host: &Host, error: &PyErr) -> PyErr {
     match host.raised_again(py, &exception(py, error)) {
         Ok(copy) => PyErr::from_value(copy),

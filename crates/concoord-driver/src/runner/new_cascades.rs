@@ -1,4 +1,6 @@
-//! What the removals of a step leave for its end. No savepoint undoes this, so the objects may exist again.
+//! Lists the removed objects for which work remains at the end of the step: their children must be
+//! removed, or the replica must learn of their erasure. Savepoints don't undo these lists, so a
+//! listed object may exist again.
 
 use crate::base::classes::Key;
 use crate::python::cells::Exclusive;
@@ -8,9 +10,10 @@ pub(crate) struct NewCascades(Exclusive<State>);
 
 #[derive(Default)]
 struct State {
-    /// The objects whose cascades have begun.
+    /// The removed objects whose children the step has yet to remove.
     parents: Vec<Key>,
-    /// The removed children of objects that are being erased.
+    /// The objects that were removed as descendants of an object that is being erased. The replica
+    /// must erase them too.
     erased: Vec<Key>,
 }
 

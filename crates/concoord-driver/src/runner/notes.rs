@@ -1,8 +1,10 @@
-//! Collects what only the worker knows about a step, for the history of its replica.
+//! Collects *notes*: the facts about a step that only the worker knows, and that the replica needs
+//! for its history of calls.
 //!
-//! The replica records each call by itself. So an ordinary call takes no note, and sends nothing. Notes
-//! are for timers, hooks, inner calls, the parts of transactions and the ends of waits. They also
-//! say which values must be left out.
+//! The replica records each client's call by itself, so an ordinary call needs no note, and the
+//! worker sends nothing. Notes describe timers, hooks, inner calls, the calls of transactions, and
+//! the ends of parked calls. Each such occurrence is an *act*. Notes also say which arguments and
+//! results the history must hide.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,13 +23,16 @@ use crate::base::classes::{Key, LOST_HOOK};
 use crate::python::cells::Exclusive;
 use crate::python::host::Any;
 
-/// Further inner calls and removals of a step are only counted.
+/// A step takes notes for at most this many inner calls and removals. Further ones are only
+/// counted.
 const INNER_CALLS_MAX: u64 = 10_000;
 
-/// Further notes of a step go into another message.
+/// Once a message with notes exceeds this many bytes, the further notes of the step go into another
+/// message.
 const MESSAGE_BYTES: usize = 256 << 10;
 
-/// For each class with such methods: the names of those that are `unrecorded`; `None` for all.
+/// The methods whose arguments and results the history must hide, by class name. `None` stands for
+/// all methods of the class.
 pub(crate) type Unrecorded = BTreeMap<String, Option<BTreeSet<String>>>;
 
 #[derive(Default)]
@@ -35,19 +40,22 @@ struct StepNotes {
     is_wanted: bool,
     unrecorded: Unrecorded,
     all: Vec<Noted>,
-    /// The acts that have begun and not ended, outermost first. The step's own act is one of them.
+    /// The calls, timers and hooks that have begun and not yet ended, outermost first. This
+    /// includes the step's own call.
     open: Vec<Open>,
     inner_calls: u64,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Open {
-    /// Its index in `all`. For the step's own act, that of the first note inside of it.
+    /// The index of this act's note in `StepNotes::all`. The step's own call has no note there, so
+    /// for that call, this is the index of the first note inside of it.
     at: usize,
     is_noted: bool,
     caller: Option<CallId>,
     is_hidden: bool,
-    /// Whether a hidden act inside of it has raised or was refused. Its own outcome may repeat that.
+    /// Whether a call inside of this one has failed, and the history hides that call's outcome. If
+    /// this call fails too, its exception may repeat the hidden one, and must be hidden as well.
     has_hidden_failure: bool,
 }
 
@@ -73,8 +81,9 @@ impl StepNotes {
         methods.is_some_and(|it| it.as_ref().is_none_or(|it| it.contains(method)))
     }
 
-    /// Begins an act. What a method does through `concoord.get` has its caller, and is hidden if the
-    /// method is.
+    /// Begins to record a call, a timer or a hook. An inner call or removal inherits the caller of
+    /// the method that makes it. If the history hides that method's values, it also hides those of
+    /// the inner call.
     fn begin(&mut self, mut noted: Noted, is_noted: bool) {
         let is_inner = matches!(noted.kind, Kind::InnerCall | Kind::Removal);
         let outer = match self.open.last() {
@@ -110,9 +119,9 @@ impl StepNotes {
         }
     }
 
-    /// Ends the last act without a note, if it is a call of [`LOST_HOOK`] with no act inside of it. That
-    /// hook runs on every object of its class, so its records would displace all others. Returns
-    /// whether the act has ended.
+    /// If the innermost running act is a call of [`LOST_HOOK`] that has caused no further note,
+    /// ends it and drops its note. That hook runs on every object of its class, so its records
+    /// would push all others out of the history. Returns whether the note was dropped.
     fn drop_quiet_hook(&mut self) -> bool {
         let is_last = self.open.last().is_some_and(|it| it.is_noted && it.at + 1 == self.all.len());
         let is_hook =
@@ -125,7 +134,8 @@ impl StepNotes {
         true
     }
 
-    /// Notes how many inner calls and removals of the step have no note of their own.
+    /// Adds one note that says how many inner calls and removals were left out, because the step
+    /// had more than [`INNER_CALLS_MAX`].
     fn add_omitted(&mut self) {
         let omitted = self.inner_calls.saturating_sub(INNER_CALLS_MAX);
         self.inner_calls = 0;
@@ -136,7 +146,7 @@ impl StepNotes {
     }
 }
 
-/// Packs the notes of a step into messages.
+/// Packs the notes of a step into one or more messages for the replica.
 struct Messages<'a> {
     number: u64,
     bytes: Vec<u8>,
@@ -144,7 +154,8 @@ struct Messages<'a> {
 }
 
 impl Messages<'_> {
-    /// Returns the buffer for the next note.
+    /// Returns the buffer to which the next note is appended. If the current message is full, sends
+    /// it first.
     fn next(&mut self) -> &mut Vec<u8> {
         if self.bytes.len() > MESSAGE_BYTES {
             self.send();
@@ -169,7 +180,7 @@ const fn is_failure(outcome: Option<&Outcome>) -> bool {
 
 impl Noted {
     fn new(kind: Kind, class: &str, name: &str, method: &str) -> Self {
-        // A timer may have a name of any length.
+        // Cut the method's name, because a timer may name a method of any length.
         let (method, _) = method.split_at(method.floor_char_boundary(METHOD_BYTES_MAX));
         Self {
             kind,
@@ -197,7 +208,9 @@ impl Noted {
             None if self.kind == Kind::Call => Status::Waiting,
             None => Status::Done,
         };
-        // The name and the result of an operation only say whether to record it, and as what.
+        // For a creation or a removal, the history has no method name. A returned result is never
+        // hidden, because the replica only uses it to decide whether and how to record the
+        // operation.
         let is_operation = matches!(self.kind, Kind::Creation | Kind::Removal);
         let hides_outcome =
             self.hides_outcome && !(is_operation && matches!(outcome, Status::Returned(_)));
@@ -215,7 +228,8 @@ impl Noted {
     }
 }
 
-/// The notes of the running step. Unless the replica keeps a history, no method does anything.
+/// The notes that the running step takes for the replica's history. If the replica keeps no
+/// history, the methods of this type do nothing.
 pub(crate) struct Notes(Exclusive<StepNotes>);
 
 impl Notes {
@@ -227,7 +241,8 @@ impl Notes {
         self.0.with(|notes| notes.is_wanted = is_wanted);
     }
 
-    /// Begins the step's own act. Earlier notes are those of timers and hooks that ran before it.
+    /// Notes that the step's own work begins. Any earlier notes belong to late timers and hooks
+    /// that ran before it.
     pub(super) fn begin_own(&self, call: Option<&MethodCall>) {
         self.change(|notes| {
             let own = Open {
@@ -241,7 +256,7 @@ impl Notes {
         });
     }
 
-    /// Ends the step, and adds its notes to its progress.
+    /// Ends the step: encodes its notes, and appends them to `to` for the replica.
     pub(super) fn end_own(
         &self,
         number: u64,
@@ -271,7 +286,7 @@ impl Notes {
         });
     }
 
-    /// Begins a call of a transaction. One that only reads is not noted.
+    /// Notes that a call in a transaction begins. A read-only call gets no note.
     pub(crate) fn begin_part(&self, call: &MethodCall, is_read: bool) {
         self.change(|notes| {
             let kind = Act::call("", "", &call.method).kind;
@@ -284,12 +299,13 @@ impl Notes {
         });
     }
 
-    /// Ends that call. Without an outcome, it would wait.
+    /// Notes the end of the running call in a transaction. `outcome` is `None` if the call wanted
+    /// to wait.
     pub(crate) fn end_part(&self, outcome: Option<&Outcome>) {
         self.change(|notes| notes.end(outcome.cloned()));
     }
 
-    /// Notes the end of a parked call of that object and method.
+    /// Notes that a call which was parked at this object has ended with `outcome`.
     pub(crate) fn add_wait_end(
         &self,
         class: &str,
@@ -301,7 +317,8 @@ impl Notes {
         self.change(|notes| {
             let noted = Noted::new(Kind::WaitEnd, class, name, method);
             notes.begin(Noted { caller: Some(call), ..noted }, true);
-            // The step has not raised this exception, so it must not hide that of the step.
+            // Don't use `end` here. The parked call's exception is not raised inside of the step,
+            // so hiding it is no reason to hide the step's own exception.
             let is_hidden = notes.open.pop().is_some_and(|open| open.is_hidden);
             if let Some(noted) = notes.all.last_mut() {
                 noted.outcome = Some(outcome.clone());
@@ -310,7 +327,7 @@ impl Notes {
         });
     }
 
-    /// Begins an inner call. One that only reads is not noted.
+    /// Notes that an inner call begins. A read-only call gets no note.
     pub(super) fn begin_inner(
         &self,
         key: &Key,
@@ -326,7 +343,7 @@ impl Notes {
         });
     }
 
-    /// Begins the call of a timer, or that of a hook for a session.
+    /// Notes that a timer begins, or a hook if `session` is given.
     pub(super) fn begin_timer_or_hook(
         &self,
         key: &Key,
@@ -346,7 +363,7 @@ impl Notes {
         self.change(|notes| notes.begin(noted, true));
     }
 
-    /// Ends the last inner call, timer or hook that has begun.
+    /// Notes the result of the innermost running inner call, timer or hook, which has just ended.
     pub(super) fn end(&self, py: Python<'_>, result: Result<&Any<'_>, &PyErr>) {
         let Some(open) = self.change(|notes| notes.open.last().copied()).flatten() else { return };
         if result.is_ok_and(|value| value.is_none()) && self.0.with(StepNotes::drop_quiet_hook) {
@@ -360,7 +377,8 @@ impl Notes {
         self.change(|notes| notes.end(Some(outcome)));
     }
 
-    /// Notes the exception of a hook that has no record of its own, and has not ended its call.
+    /// Notes that a hook has raised `error`, while the surrounding call continues. The hook is
+    /// recorded like an inner call, since it has no record of its own otherwise.
     pub(crate) fn add_failed_hook(&self, py: Python<'_>, key: &Key, hook: &str, error: &PyErr) {
         self.change(|notes| notes.begin(Noted::of(Kind::InnerCall, key, hook), true));
         self.end(py, Err(error));
@@ -382,7 +400,8 @@ impl Notes {
         self.0.with(|notes| notes.all.len())
     }
 
-    /// Marks all notes but the first `count` as undone.
+    /// Marks all notes after the first `count` as undone. The history still shows these calls, with
+    /// that mark.
     pub(super) fn undo(&self, count: usize) {
         self.change(|notes| {
             for noted in notes.all.iter_mut().skip(count) {
@@ -391,7 +410,8 @@ impl Notes {
         });
     }
 
-    /// Counts an inner call or a removal. Returns whether it gets a note.
+    /// Counts an inner call or a removal. Returns whether it gets a note: the replica must keep a
+    /// history, and the step must be within [`INNER_CALLS_MAX`].
     fn count_inner(&self) -> bool {
         let count = self.change(|notes| {
             notes.inner_calls += 1;
@@ -407,7 +427,8 @@ impl Notes {
         });
     }
 
-    /// Changes the notes, if any are wanted.
+    /// Applies `change` to the notes. Does nothing and returns `None` if the replica keeps no
+    /// history.
     fn change<T>(&self, change: impl FnOnce(&mut StepNotes) -> T + Send) -> Option<T> {
         self.0.with(|notes| if notes.is_wanted { Some(change(notes)) } else { None })
     }

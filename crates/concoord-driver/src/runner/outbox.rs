@@ -1,8 +1,8 @@
-//! Collects the events of hosted objects until their step has ended.
+//! Collects the events that hosted objects emit, until their step has ended.
 //!
-//! The events of a method that raises are dropped, and so are those that a savepoint undoes. The
-//! journal passes on the others together with the end of the step. So a step that crashes publishes
-//! nothing, and one that a new worker repeats publishes nothing twice.
+//! Events are dropped if their method raises, or if a savepoint undoes it. The replica's journal
+//! publishes the remaining events together with the end of the step. So a step that crashes
+//! publishes nothing, and a step that a new worker repeats publishes nothing twice.
 
 use bytes::Bytes;
 use concoord_convert::value::encode_to_store;
@@ -14,7 +14,8 @@ use crate::base::classes::Key;
 use crate::python::cells::Exclusive;
 use crate::python::errors::{TooLargeError, grouped};
 
-/// Limits for the events of one unit, with its inner calls.
+/// Limits for the number and the total size of the events that one unit emits, including its inner
+/// calls.
 const EVENTS_MAX: usize = 10_000;
 const BYTES_MAX: usize = 4 << 20;
 
@@ -23,20 +24,21 @@ pub(crate) struct Outbox(Exclusive<State>);
 
 #[derive(Default)]
 struct State {
-    /// The events of units that have succeeded.
+    /// The events of the units that have succeeded. They go to the replica when the step ends.
     published: Vec<Emitted>,
-    /// The events of the running unit.
+    /// The events of the running unit. They are dropped if the unit fails.
     pending: Vec<Pending>,
 }
 
 struct Pending {
     event: Emitted,
-    /// The size of this event and the pending ones before it.
+    /// The total size of this event and of all pending events before it.
     total_bytes: usize,
 }
 
 impl Outbox {
-    /// Encodes the value of an event, in no more memory than the limit.
+    /// Encodes the value of an event. Fails as soon as the encoding exceeds [`BYTES_MAX`], so a
+    /// huge value can't exhaust the memory.
     pub(crate) fn encode<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
         let text = "the events of a call may take at most 4 MiB, and this one alone takes more";
         encode_to_store(value, BYTES_MAX)?.ok_or_else(|| TooLargeError::new_err(text))
@@ -65,7 +67,7 @@ impl Outbox {
         })
     }
 
-    /// Returns how many events the running unit has.
+    /// Returns how many events the running unit has emitted so far.
     pub(crate) fn count(&self) -> usize {
         self.0.with(|state| state.pending.len())
     }

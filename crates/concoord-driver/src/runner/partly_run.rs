@@ -1,7 +1,8 @@
-//! Tells a client if its call has failed, and yet has left changes.
+//! Tells a client if its call has failed, but has still changed the object.
 //!
-//! The class of an error may promise that the call had no effect. But the same error can end a plain
-//! method halfway. It then becomes a `PartlyRunError`, too.
+//! Some error classes of ConCoord promise that the call had no effect. But such an error can also
+//! end a method that is not atomic halfway, and that method keeps its changes. In that case, the
+//! error also becomes an instance of `PartlyRunError`.
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
@@ -10,7 +11,8 @@ use super::Runner;
 use crate::python::errors::exception;
 use crate::python::host::Any;
 
-/// Returns what the client gets for an exception of the running call.
+/// Returns the exception for the client, after the running method has raised `error`. If the
+/// method's changes remain and `error` is an error of ConCoord, it is marked as a `PartlyRunError`.
 pub(crate) fn raised(py: Python<'_>, runner: &Runner, error: PyErr) -> PyErr {
     if !keeps_changes(runner) {
         return error;
@@ -18,7 +20,8 @@ pub(crate) fn raised(py: Python<'_>, runner: &Runner, error: PyErr) -> PyErr {
     into_error(runner.host().mark_if_own(py, &exception(py, &error)))
 }
 
-/// Returns what it gets if the result can't be sent or an item can't be saved, for this reason.
+/// Returns the exception for the client, if the method's result can't be sent or one of its items
+/// can't be saved. If the method's changes remain, `reason` is marked as a `PartlyRunError`.
 pub(crate) fn unsendable(py: Python<'_>, runner: &Runner, reason: PyErr) -> PyErr {
     if !keeps_changes(runner) {
         return reason;
@@ -26,7 +29,9 @@ pub(crate) fn unsendable(py: Python<'_>, runner: &Runner, reason: PyErr) -> PyEr
     into_error(runner.host().mark_partly_run(py, &exception(py, &reason)))
 }
 
-/// Returns the value or the exception with which a parked call ends. Its method has run until it waited.
+/// Returns the value with which a parked call ends. If that is an error of ConCoord, it is marked
+/// as a `PartlyRunError`, because the call's method had already run up to the point where it
+/// waited.
 pub(crate) fn woken<'py>(runner: &Runner, value: Any<'py>) -> PyResult<Any<'py>> {
     if runner.rules().marks_partly_run && value.is_instance_of::<PyException>() {
         return runner.host().mark_if_own(value.py(), &value);

@@ -1,9 +1,10 @@
-//! The objects that are removed once their methods have ended.
+//! The objects that methods have asked to remove, but whose removal must wait until their running
+//! methods have ended.
 
 use crate::base::classes::Key;
 use crate::python::cells::Exclusive;
 
-/// In the order in which methods have asked for that.
+/// The objects that wait for their removal, in the order in which methods have asked for it.
 #[derive(Default)]
 pub(crate) struct PendingRemovals(Exclusive<Vec<Key>>);
 
@@ -20,7 +21,7 @@ impl PendingRemovals {
         self.0.with(|keys| keys.push(key.clone()));
     }
 
-    /// Returns whether an object was to be removed.
+    /// Takes an object off this list. Returns whether it was on the list.
     pub(crate) fn take(&self, key: &Key) -> bool {
         self.0.with(|keys| keys.extract_if(.., |each| each == key).count() > 0)
     }

@@ -1,4 +1,5 @@
-//! The stack of savepoints, with their before images. `undo` explains how they are used.
+//! The stack of open savepoints. Each savepoint holds *before images*: the states of objects from
+//! before their first change inside of it. `undo` explains how they are used.
 
 use std::sync::Arc;
 
@@ -11,10 +12,12 @@ use crate::python::cells::Exclusive;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// It does not allow its calls to use other objects.
+    /// The savepoint of a transaction. Unlike the savepoint of an atomic method, it does not allow
+    /// methods to use other objects.
     Transaction,
     Method,
-    /// It surrounds a method of an indexed class, and changes nothing of what that may do.
+    /// The savepoint around a method of a class with indexes, which undoes the method if an index
+    /// refuses a key. It has no influence on what the method may do.
     Indexes,
 }
 
@@ -34,15 +37,16 @@ struct Savepoint {
     images: Images,
 }
 
-/// A new object that goes again if its atomic method fails.
+/// An object that was created implicitly for the call of an atomic method. If that method fails,
+/// the object is removed again.
 struct Tentative {
     key: Key,
-    /// The number of transactions and atomic methods around that method.
+    /// The number of transactions and atomic methods that were running when the object was created.
     depth: usize,
 }
 
 impl Savepoints {
-    /// Returns how many transactions and atomic methods are running.
+    /// Returns how many transactions and atomic methods are running inside of each other.
     pub(crate) fn depth(&self) -> usize {
         self.0.with(|state| state.depth())
     }
@@ -51,7 +55,8 @@ impl Savepoints {
         self.0.with(|state| state.owners().next_back() == Some(Owner::Method))
     }
 
-    /// Returns the number of all savepoints, also those for indexes.
+    /// Returns the number of open savepoints. Unlike [`Savepoints::depth`], this includes the
+    /// savepoints for indexes.
     pub(super) fn count(&self) -> usize {
         self.0.with(|state| state.stack.len())
     }
@@ -64,24 +69,27 @@ impl Savepoints {
         self.0.with(|state| state.stack.pop().expect("a savepoint is open").images)
     }
 
-    /// Whether there is an innermost savepoint, and that lacks the image of this object.
+    /// Whether the innermost savepoint still needs a before image of this object. False if no
+    /// savepoint is open.
     pub(super) fn needs(&self, key: &Key) -> bool {
         self.0.with(|state| state.stack.last().is_some_and(|it| !it.images.contains_key(key)))
     }
 
-    /// Gives the innermost savepoint an image that it needs.
+    /// Adds the before image of an object to the innermost savepoint, which must not have one yet.
     pub(super) fn add(&self, key: Key, image: BeforeImage) {
         self.0.with(|state| {
             state.stack.last_mut().expect("a savepoint is open").images.insert(key, image)
         });
     }
 
-    /// Whether any image of an object lacks the item that was put away with this number.
+    /// Whether any before image of the object leaves out the item with this number, because the
+    /// item was on the shelf of unused items.
     pub(super) fn lack_item(&self, key: &Key, number: usize) -> bool {
         self.0.with(|state| state.images_of(key).any(|image| image.lacks_item(number)))
     }
 
-    /// Gives it to those images.
+    /// Adds the image of an item to each before image of the object that has left out the item with
+    /// this number.
     pub(super) fn add_item(&self, key: &Key, number: usize, item: &Arc<ItemImage>) {
         self.0.with(|state| {
             for image in state.images_of(key).filter(|image| image.lacks_item(number)) {
@@ -97,7 +105,8 @@ impl Savepoints {
         });
     }
 
-    /// Returns whether an object was still tentative.
+    /// Makes a new object permanent, so that a failure of its atomic method no longer removes it.
+    /// Returns whether the object was still [`Tentative`].
     pub(crate) fn take_tentative(&self, key: &Key) -> bool {
         self.0.with(|state| {
             let depth = state.depth();

@@ -1,8 +1,10 @@
-//! Begins and ends a step, and with it the duties that a client's call leaves to its step.
+//! Begins and ends a step. The step also does the part of the runner's work that needs the encoded
+//! outcome of a client's call: it records the history, and publishes the events.
 //!
-//! Random numbers and the budgets for values and items begin anew with each step, timer and hook for a
-//! lost session. The [`Seed`] names that cause and nothing else. So its random numbers stay the same if
-//! another step of the entry is skipped, or was run by an earlier worker.
+//! Each step, each timer and each call of `__concoord_lost__` starts with a new seed for random
+//! numbers, and with new limits for the values and items that it may use. The [`Seed`] depends only
+//! on that step, timer or hook. So the random numbers stay the same if another step of the entry is
+//! skipped, or was run by an earlier worker.
 
 use concoord_protocol::call::{CallId, Outcome};
 use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
@@ -25,13 +27,16 @@ pub(crate) enum Seed<'a> {
         key: &'a Key,
         session: u64,
     },
-    /// The hook of a child in a cascade. It keeps the warnings for the caller of the step.
+    /// The hook `__concoord_removing__` of a child that is removed with its parent. Unlike the
+    /// other seeds, this one keeps the warnings that were collected for the step's caller.
     Removal(&'a Key),
-    /// A read continues the random numbers of its request.
+    /// A read outside of the log. It gets new limits, but no new seed: it continues the random
+    /// numbers of its request.
     Read,
 }
 
-/// Begins new random numbers and budgets.
+/// Seeds the random numbers for the code that runs next, and resets the counts for its limits on
+/// values and items.
 pub(crate) fn reseed(py: Python<'_>, runner: &Runner, seed: &Seed<'_>) -> PyResult<()> {
     runner.context.reset_touched_items();
     let host = runner.host();
@@ -53,7 +58,7 @@ pub(crate) fn reseed(py: Python<'_>, runner: &Runner, seed: &Seed<'_>) -> PyResu
     }
 }
 
-/// Gives a caller the warnings since the last seed.
+/// Adds to a caller's outcome the warnings that have been collected since the last [`reseed`].
 pub(crate) fn add_warnings(
     py: Python<'_>,
     runner: &Runner,
@@ -66,21 +71,24 @@ pub(crate) fn add_warnings(
     codec.add_warnings(py, to, &runner.host().take_warnings(py)?)
 }
 
-/// Ends the last call of a transaction, before its next one begins.
+/// Finishes one call of a transaction before the next call begins: removes the objects that it has
+/// asked to remove, and copies the results of the calls that it has woken.
 pub(crate) fn between_calls(py: Python<'_>, runner: &Runner) -> PyResult<()> {
     runner.finish_removals(py)?;
     runner.woken.detach(py, runner.host())?;
     Ok(())
 }
 
-/// A step that has begun, and collects its progress for the replica.
+/// A running step. It collects its *progress*: the messages that tell the replica its outcome, its
+/// events, and the calls that it has woken.
 pub(crate) struct Step<'a, 'py> {
     py: Python<'py>,
     runner: &'a Runner,
     codec: &'a dyn Codec,
     call: &'a HostedCall,
     progress: &'a mut Vec<StepProgress>,
-    /// What was open before. That is nothing, unless a method has called `LocalObjects` itself.
+    /// How many frames and savepoints were open when the step began. Both are 0, unless a hosted
+    /// method has itself called `LocalObjects`.
     outer_frames: usize,
     outer_savepoints: usize,
 }
@@ -110,14 +118,16 @@ impl<'a, 'py> Step<'a, 'py> {
         }
     }
 
-    /// Begins what the step is for, after the timers and hooks that were late.
+    /// Call this after the late timers and hooks have run, and before the step's own work, such as
+    /// the client's call.
     pub(crate) fn begin_own_work(&self) -> PyResult<()> {
         reseed(self.py, self.runner, &Seed::Step(&self.call.step))?;
         self.runner.notes.begin_own(self.call.step.call());
         Ok(())
     }
 
-    /// Adds the calls that its units have woken so far.
+    /// Reports to the replica the parked calls that the step's units have woken so far, with their
+    /// outcomes.
     pub(crate) fn add_woken(&mut self) -> PyResult<()> {
         let Self { py, runner, codec, .. } = *self;
         for WokenCall { id, key, method, value } in runner.woken.take(py, runner.host())? {
@@ -128,12 +138,13 @@ impl<'a, 'py> Step<'a, 'py> {
         Ok(())
     }
 
-    /// Adds a parked call that the step itself has ended.
+    /// Reports to the replica that a parked call has ended with `outcome` during this step.
     pub(crate) fn add_ended(&mut self, id: CallId, outcome: Outcome) {
         self.progress.push(StepProgress::Woken(self.call.number, id, outcome));
     }
 
-    /// Ends what the step is for: removes the objects that have asked for it, and publishes its events.
+    /// Ends the step's own work, such as the client's call. Removes the objects that methods have
+    /// asked to remove, and publishes the events if the work has succeeded.
     pub(crate) fn end_own_work(&self, reply: &Reply) -> PyResult<()> {
         self.runner.finish_removals(self.py)?;
         let has_succeeded = matches!(reply, Reply::Parked | Reply::Ended(Outcome::Returned(_)));
@@ -141,8 +152,8 @@ impl<'a, 'py> Step<'a, 'py> {
         Ok(())
     }
 
-    /// Adds the rest of its progress: the calls that it has woken, its notes, its events, the children
-    /// that it has erased, and its end.
+    /// Ends the step. Reports to the replica the woken calls, the notes for the history, the
+    /// events, the erased children, and finally the step's `reply`.
     pub(crate) fn end(mut self, mut reply: Reply) -> PyResult<()> {
         let runner = self.runner;
         let number = self.call.number;

@@ -1,13 +1,15 @@
 //! Undoes an atomic method or a transaction, with savepoints.
 //!
-//! All objects share one log and one worker, so nothing runs between the calls of a step. Only the
-//! undo takes work:
+//! All objects share one log and one worker, so nothing else runs between the calls of a step, and
+//! no locks are needed. Only the undo takes work:
 //!
 //! 1. A transaction opens a savepoint. So does each atomic method.
-//! 2. Before a call may change an object, the innermost savepoint takes its before image.
-//! 3. If the method raises, the images are restored, and so are the records of items and indexes. The
-//!    objects still count as changed.
-//! 4. In any case, the savepoint around it takes over the images that it lacks.
+//! 2. Before a call may change an object, the innermost savepoint takes the object's *before
+//!    image*: a copy of its present state.
+//! 3. If the method raises, the objects are restored from their images. The records of items and
+//!    indexes are restored too. The objects still count as changed.
+//! 4. When a savepoint ends, with or without an undo, the surrounding savepoint takes over the
+//!    images of the objects for which it has none yet.
 //!
 //! A crash needs no undo: the cluster skips the whole unit, and the next worker never runs it.
 
@@ -26,7 +28,8 @@ use crate::objects::index_entries;
 use crate::python::errors::{Signal, describe, exception, exit_if_out_of_memory};
 use crate::python::host::Any;
 
-/// The effects that a step had when a savepoint was opened, apart from those on objects and records.
+/// The step's side effects at the moment when a savepoint was opened, so that an undo can return to
+/// them. Changes of objects and records are tracked elsewhere.
 struct Effects {
     woken_calls: usize,
     events: usize,
@@ -34,7 +37,9 @@ struct Effects {
     removals: Vec<Key>,
 }
 
-/// An exception may contain parts of an object. It keeps them as they were when it was raised.
+/// Copies of the values in an exception, taken before an undo. The exception may refer to parts of
+/// an object, which the undo changes. With the copies, it still shows the values from when it was
+/// raised.
 struct Copies<'py> {
     exception: Any<'py>,
     parts: Py<PyAny>,
@@ -81,7 +86,8 @@ pub(crate) fn with_savepoint<T>(
         records.undo_to(position);
     }
     records.end_savepoint();
-    // Hooks of the copied values may fetch items, which the images must get.
+    // Copy the exception's values while the savepoint is still open. Copying may run code of a user
+    // that fetches items of a `SortedDict`, and the before images must include those items.
     let copies = match &result {
         Err(cause) if is_undone => Copies::of(py, runner, cause),
         Ok(_) | Err(_) => Ok(None),
@@ -99,7 +105,8 @@ pub(crate) fn with_savepoint<T>(
     result
 }
 
-/// Runs code that changes an object, and undoes its effects if it raises this signal.
+/// Runs `code`, which changes `object`, within a savepoint. Undoes its effects if it raises the
+/// kind of exception that `signal` names.
 pub(crate) fn on_signal<T>(
     py: Python<'_>,
     runner: &Runner,
@@ -114,7 +121,8 @@ pub(crate) fn on_signal<T>(
     with_savepoint(py, runner, Owner::Method, code, |result| signal.is_in(py, result))
 }
 
-/// Lets the innermost savepoint undo the next changes of an object.
+/// Makes the next changes of an object undoable: gives the innermost savepoint a before image of
+/// the object, unless it has one.
 pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
     if !runner.savepoints.needs(&object.key) {
         return Ok(());
@@ -127,14 +135,16 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
     Ok(())
 }
 
-/// What an undo restores of an object.
+/// How much of an object an undo can restore: everything, or everything except the values that only
+/// `pickle` could copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Image {
     Whole,
     WithoutOpaqueParts,
 }
 
-/// As [`prepare`], also for an object that can't be pickled.
+/// As [`prepare`], but also works for an object that can't be pickled. The result says how complete
+/// an undo will be.
 pub(crate) fn prepare_any(
     py: Python<'_>,
     runner: &Runner,
@@ -153,12 +163,14 @@ fn take_image(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult
     let take =
         |arguments| BeforeImage::take(py, &runner.objects, object, arguments, runner.rules());
     let Some(arguments) = object.timer_arguments(py) else { return take(None) };
-    // Only the undo of a whole timer restores its arguments.
+    // This savepoint covers only a part of the timer's method. Only an undo of the whole method
+    // restores the timer's arguments.
     if runner.savepoints.depth() > arguments.depth {
         return take(None);
     }
     match take(Some(arguments.list.unbind())) {
-        // A timer runs even if its arguments can't be pickled.
+        // The timer must run even if its arguments can't be pickled. So take the image again
+        // without them.
         Err(error) if error.is_instance_of::<PyException>(py) => {
             exit_if_out_of_memory(py, &error);
             object.take_timer_arguments();
@@ -168,7 +180,8 @@ fn take_image(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult
     }
 }
 
-/// Returns the exception for a call whose object has no before image, for this reason.
+/// Returns the exception for a call that can't run, because taking its object's before image has
+/// failed with `reason`.
 fn no_image(py: Python<'_>, runner: &Runner, object: &Object, reason: PyErr) -> PyErr {
     if runner.rules().contains_failures {
         exit_if_out_of_memory(py, &reason);
@@ -198,7 +211,9 @@ fn undo(
     if let Some(Copies { exception, parts }) = copies {
         host.replace_parts(py, &exception, &parts)?;
     }
-    // An object may have been loaded from a pickle. The end of a running method updates its indexes.
+    // The undo may have loaded an object from a pickle, which can change its index keys. Update the
+    // index entries now, unless a method of the object is still running: that method updates them
+    // when it ends.
     for (key, image) in images.iter().filter(|(key, _)| !key.class.indexes.is_empty()) {
         if !runner.frames().is_changing(key)
             && let Some(instance) = image.object().instance(py)

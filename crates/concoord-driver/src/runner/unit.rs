@@ -13,17 +13,20 @@ use crate::base::frames::{Caller, Frame, Mode, Route};
 use crate::pickling::parts::is_scalar;
 use crate::python::host::Any;
 
-/// One entry into the code of a user, which returns a `T`.
+/// Describes one run of user code, such as a call, a timer or a hook. `T` is what the code returns.
 pub(crate) struct Unit<'a, 'py, T> {
     pub(crate) kind: Kind,
     pub(crate) key: &'a Key,
-    /// The name for blocks, time limits and the history. It is empty if the kind has none of these.
+    /// The method name under which the unit is blocked, timed and recorded in the history. It is
+    /// empty if none of these applies to the unit's kind.
     pub(crate) method: &'a str,
     pub(crate) access: Access,
     pub(crate) cause: Cause<'a, 'py>,
-    /// The runner passes them to the code. Those of a client are still encoded, and are not here.
+    /// The arguments that the runner passes to the code. For a client's call, this is empty: its
+    /// arguments are still encoded, and the code decodes them itself.
     pub(crate) arguments: Arguments<'py>,
-    /// Handles an exception of the code. It runs outside of the frame, but within the time limit.
+    /// An optional handler for an exception of the code. The handler runs after the unit's frame
+    /// has ended, but within the unit's time limit.
     pub(crate) recover: Option<&'a mut dyn FnMut(PyErr) -> PyResult<T>>,
 }
 
@@ -42,16 +45,18 @@ pub(crate) enum Access {
 pub(crate) enum Cause<'a, 'py> {
     Client {
         call: &'a MethodCall,
-        /// False while a quota refuses new objects.
+        /// Whether the call may create objects. It may not while the cluster is above a quota.
         may_create: bool,
     },
-    /// The end or the cancelled call of this session.
+    /// A hook that runs because this session has ended, or because one of its parked calls was
+    /// cancelled.
     Session(u64),
-    /// The method in that frame, which has passed that name to `concoord.get`.
+    /// An inner call. The method in the frame `outer` has passed `name` to `concoord.get`.
     Get { outer: &'a Frame, name: &'a Any<'py> },
-    /// The unit in this frame, which is of the same object.
+    /// A part of the unit that runs in this frame, on the same object. An example is a constructor
+    /// that a call triggers.
     Outer(&'a Frame),
-    /// A timer, or work of the driver itself.
+    /// A timer, or the driver's own work. No client or session is the cause.
     Driver,
 }
 
@@ -78,7 +83,8 @@ impl<'a, 'py, T> Unit<'a, 'py, T> {
         if let Cause::Session(session) = self.cause { Some(session) } else { None }
     }
 
-    /// Whether a quota lets the client, for which an inner call is made, create objects.
+    /// Whether the unit may create its object. False only for an inner call on behalf of a client
+    /// whom a quota forbids to create objects.
     pub(super) fn may_create(&self) -> bool {
         let Cause::Get { outer, .. } = self.cause else { return true };
         outer.route.caller.as_ref().is_none_or(|caller| caller.may_create)
@@ -121,7 +127,9 @@ fn through_get(outer: &Route, name: &Any<'_>) -> Route {
 
 /// What the code of a unit returns.
 pub(crate) trait Output<'py> {
-    /// Returns the value that a method has returned, unless that is encoded already.
+    /// Returns the Python value that a method has returned, so that the runner can record or copy
+    /// it. Returns `None` if the output is not such a value, for example because it is encoded
+    /// already.
     fn value(&mut self) -> Option<&mut Any<'py>>;
 }
 
@@ -131,7 +139,8 @@ impl<'py> Output<'py> for Any<'py> {
     }
 }
 
-/// The result of work that the driver does itself.
+/// Wraps the result of the driver's own work, so that it can be the [`Output`] of a unit. The
+/// runner neither records nor copies it.
 pub(crate) struct Done<T>(pub(crate) T);
 
 impl<'py, T> Output<'py> for Done<T> {
@@ -143,7 +152,7 @@ impl<'py, T> Output<'py> for Done<T> {
 /// How the call of a client, or a whole step, has ended.
 pub(crate) enum Reply {
     Ended(Outcome),
-    /// A later step has its outcome.
+    /// The call is parked. A later step will give it its outcome.
     Parked,
 }
 
@@ -155,7 +164,8 @@ impl Reply {
         }
     }
 
-    /// Returns the end of the step with this number.
+    /// Converts the reply to the message that tells the replica how the step with this number has
+    /// ended.
     pub(crate) fn into_progress(self, number: u64) -> StepProgress {
         match self {
             Self::Ended(outcome) => StepProgress::Ended(number, outcome),

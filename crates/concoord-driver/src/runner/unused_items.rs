@@ -1,10 +1,15 @@
-//! Spares atomic methods the copy of open items that they don't touch.
+//! Keeps atomic methods from copying items of a `SortedDict` that they don't use.
 //!
-//! A before image has all open items of its object, so a loop of atomic methods would take quadratic time.
-//! But a method can change an item only through a reference, or after a fetch. So the items without any
-//! reference are *put away*, and join the images only when they are *taken out* again.
+//! An item that a method has fetched stays *open* (in memory) until the object's outermost method
+//! ends. Each atomic method copies all open items of its object for a possible undo. So a loop that
+//! calls an atomic method for each item would take quadratic time.
 //!
-//! No result may depend on this: garbage that a worker has not collected yet may refer to an item.
+//! But a method can change an item only if it has a reference to the item, or fetches it again. So
+//! the open items without any reference are *put away* on a shelf, where savepoints ignore them.
+//! When a method fetches such an item again, the item is *taken out*, and only then copied.
+//!
+//! No result may depend on which items are put away. Replicas can differ in that, because garbage
+//! that one worker has not collected yet may still refer to an item.
 
 use std::sync::Arc;
 
@@ -18,10 +23,12 @@ use crate::base::classes::Key;
 use crate::base::shelf::Shelved;
 use crate::objects::pairs::Pair;
 
-/// So few open items are copied more quickly than they are put away.
+/// With at most this many open items, copying all of them is faster than checking which ones are
+/// unused.
 const OPEN_MAX: usize = 8;
 
-/// Puts away the open items of an object that only a fetch can reach.
+/// Moves the open items of an object to which no code refers onto the object's shelf. Savepoints
+/// then don't copy these items.
 pub(crate) fn put_away(py: Python<'_>, runner: &Runner, owner: &Key) -> PyResult<()> {
     let Some(open) = runner.frames().open_items(py, owner) else { return Ok(()) };
     if open.len() <= OPEN_MAX || !runner.rules().puts_items_away {
@@ -29,7 +36,8 @@ pub(crate) fn put_away(py: Python<'_>, runner: &Runner, owner: &Key) -> PyResult
     }
     for key in open.keys() {
         let pair = open.as_any().get_item(&key)?;
-        // The dict refers to it, and so does `pair`.
+        // An unused item has exactly two references: one from the dict `open`, and one from the
+        // variable `pair`.
         if Pair::new(&runner.objects, &pair)?.has_only_references(2)? {
             open.del_item(&key)?;
             let key = Bytes::copy_from_slice(key.cast::<PyBytes>()?.as_bytes());
@@ -40,7 +48,8 @@ pub(crate) fn put_away(py: Python<'_>, runner: &Runner, owner: &Key) -> PyResult
     Ok(())
 }
 
-/// Returns an item to the open ones, if it was put away.
+/// Moves an item from the shelf of unused items back to the open items, if it is on the shelf.
+/// Savepoints that have left the item out get a copy of it now.
 pub(crate) fn take_out(py: Python<'_>, runner: &Runner, owner: &Key, key: &[u8]) -> PyResult<()> {
     let shelved = runner.frames().with_shelf(owner, |shelf| shelf.take(key));
     let Some(Shelved { pair, number }) = shelved.flatten() else { return Ok(()) };
@@ -54,7 +63,7 @@ pub(crate) fn take_out(py: Python<'_>, runner: &Runner, owner: &Key, key: &[u8])
     Ok(())
 }
 
-/// Does so for all items whose keys have a prefix.
+/// Calls [`take_out`] for each item on the object's shelf whose record key begins with `prefix`.
 pub(crate) fn take_all_out(
     py: Python<'_>,
     runner: &Runner,

@@ -1,7 +1,8 @@
-//! Collects the parked calls that a step has ended, in the order in which it did.
+//! Collects the parked calls that a step has *woken* (ended), in the order in which they ended.
 //!
-//! The waits of each object list the calls that have ended there. One object at a time is *watched*.
-//! Its calls are collected before the step turns to another object.
+//! Each object keeps its own list of the parked calls that have ended there. To get one order for
+//! all objects, only one object at a time is *watched*. Its list is moved here before the step goes
+//! on to another object.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ pub(super) struct WokenCall {
     pub(super) id: CallId,
     pub(super) key: Key,
     pub(super) method: String,
-    /// Its result, or its exception.
+    /// The result of the call, or the exception that it raises.
     pub(super) value: Py<PyAny>,
 }
 
@@ -26,37 +27,42 @@ pub(super) struct Woken(Exclusive<State>);
 
 #[derive(Default)]
 struct State {
-    /// The results of these are copies, so they follow no later change of an object.
+    /// The earlier woken calls, whose results have been copied. A later change or undo of an object
+    /// can't alter these results.
     detached: Vec<WokenCall>,
     later: Vec<WokenCall>,
     watched: Option<Arc<Object>>,
 }
 
 impl Woken {
-    /// Notes that the waits of this object may end calls next.
+    /// Notes that parked calls may end in this object next. First collects the ended calls of any
+    /// other object that was watched.
     pub(super) fn watch(&self, py: Python<'_>, host: &Host, object: &Arc<Object>) -> PyResult<()> {
         self.turn_to(py, host, &object.key)?;
         self.0.with(|state| state.watched.replace(Arc::clone(object)));
         Ok(())
     }
 
-    /// Takes the calls from the watched object, unless that has this key.
+    /// Call this before the step works on the object `key`. If another object is being watched,
+    /// collects the parked calls that have ended there.
     pub(super) fn turn_to(&self, py: Python<'_>, host: &Host, key: &Key) -> PyResult<()> {
         let left = self.0.with(|state| state.watched.take_if(|watched| watched.key != *key));
         self.collect_from(py, host, left)
     }
 
-    /// Takes the calls from the watched object.
+    /// Collects the parked calls that have ended in the watched object, and stops watching it.
     pub(super) fn collect(&self, py: Python<'_>, host: &Host) -> PyResult<()> {
         self.collect_from(py, host, self.0.with(|state| state.watched.take()))
     }
 
-    /// Adds a call that no waits list.
+    /// Adds an ended call directly. This is for an object that can't be loaded, and so can't list
+    /// its own ended calls.
     pub(super) fn add(&self, call: WokenCall) {
         self.0.with(|state| state.later.push(call));
     }
 
-    /// Replaces all results by copies. Returns their number.
+    /// Replaces the results of all woken calls by copies, so that later changes of objects can't
+    /// alter them. Returns the number of woken calls.
     pub(super) fn detach(&self, py: Python<'_>, host: &Host) -> PyResult<usize> {
         self.collect(py, host)?;
         for call in self.0.with(|state| std::mem::take(&mut state.later)) {
@@ -67,7 +73,7 @@ impl Woken {
         Ok(self.0.with(|state| state.detached.len()))
     }
 
-    /// Returns to a number that [`Woken::detach`] has returned.
+    /// For an undo: forgets the calls that were woken since [`Woken::detach`] returned `count`.
     pub(super) fn truncate(&self, count: usize) {
         let undone = self.0.with(|state| {
             let mut undone = state.detached.split_off(count.min(state.detached.len()));
