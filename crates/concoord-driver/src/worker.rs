@@ -1,7 +1,8 @@
 //! A worker: the Python process that hosts the objects of one replica.
 //!
-//! It receives requests and sends answers over the socket that is its standard input, and ends when
-//! the replica closes that. It has one thread, because it forks to write large states.
+//! The worker's standard input is a socket, over which it receives requests and sends answers. The
+//! worker ends when the replica closes that socket. It has only one thread, because it forks to
+//! write large states, and forking is not safe with several threads.
 
 mod checkpoints;
 mod connection;
@@ -23,10 +24,12 @@ use self::connection::Connection;
 use self::service::Service;
 use crate::python::host::Host;
 
-/// See [`Worker::guard_clients`]. The sockets of a client are hidden from Python's audit hooks.
+/// The function that [`Worker::guard_clients`] has set. Clients must call it themselves, because
+/// Python's audit hooks don't see the sockets that Rust opens.
 static CLIENT_GUARD: OnceLock<Py<PyAny>> = OnceLock::new();
 
-/// Raises an exception if a hosted object is about to use a client.
+/// Raises an exception if hosted code in a worker is about to use a ConCoord client. Does nothing
+/// in other processes.
 pub fn check_client_is_allowed(py: Python<'_>) -> PyResult<()> {
     CLIENT_GUARD.get().map_or(Ok(()), |check| check.call0(py).map(drop))
 }
@@ -37,8 +40,8 @@ pub(crate) struct Worker(Mutex<Option<UnixStream>>);
 
 #[pymethods]
 impl Worker {
-    /// Takes over the socket that is standard input. From now on, the process dies with its
-    /// replica, even during a call that never ends.
+    /// Takes over the socket that is standard input. From now on, this process is killed when its
+    /// replica ends, even during a call that never returns.
     #[new]
     fn new() -> PyResult<Self> {
         concoord_os::signal_on_parent_death(Signal::KILL)?;
@@ -47,14 +50,15 @@ impl Worker {
         Ok(Self(Mutex::new(Some(socket))))
     }
 
-    /// Gives the programs that this process executes the same addresses in each run, if possible.
-    /// Returns whether that is a change.
+    /// Turns off address space randomization for the programs that this process executes, if the
+    /// system allows that. Returns whether the setting has changed.
     #[staticmethod]
     fn disable_address_randomization() -> PyResult<bool> {
         Ok(concoord_os::disable_address_randomization()?)
     }
 
-    /// Makes all clients of this process call `check` before they connect or send. It may raise.
+    /// Makes all clients of this process call `check` before they connect or send. `check` can
+    /// forbid that by raising an exception.
     #[staticmethod]
     #[pyo3(signature = (check, /))]
     fn guard_clients(check: Py<PyAny>) {

@@ -1,5 +1,5 @@
-//! Lets the pickles of an upgrade refer to classes and functions by number. Finding those by name takes
-//! longer than the rest of a small object.
+//! Lets the pickles of an upgrade refer to classes and functions by number instead of by name.
+//! Looking up those names would take longer than loading the rest of a small object.
 
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
@@ -8,10 +8,11 @@ use pyo3::types::{PyDict, PyFrozenSet, PyFunction, PySet, PyType};
 
 use crate::pickling::parts::is_scalar;
 
-/// `_concoord.pyi` describes the methods.
+/// Numbers the classes and functions that a pickler meets. `_concoord.pyi` describes the methods.
 #[pyclass(module = "concoord._concoord")]
 pub(crate) struct Definitions {
-    /// By their addresses.
+    /// The classes and functions that were met so far, by their addresses. The position of each is
+    /// its number.
     found: IndexMap<usize, Py<PyAny>, RandomState>,
     note_keys: Py<PyAny>,
 }
@@ -46,7 +47,8 @@ impl Definitions {
     }
 }
 
-/// A lambda is a value: its defaults may refer to other parts of the object.
+/// Whether `value` is a function other than a lambda. A lambda must be pickled with its object,
+/// because its default arguments may refer to other parts of that object.
 fn is_named_function(value: &Bound<'_, PyAny>) -> PyResult<bool> {
     let name = pyo3::intern!(value.py(), "__name__");
     Ok(value.is_exact_instance_of::<PyFunction>() && value.getattr(name)?.ne("<lambda>")?)

@@ -1,8 +1,10 @@
-//! The records in an upgrade: the old worker exports a page of them, and the new one migrates it.
+//! Moves records during an upgrade. The old worker exports them one *page* (batch) at a time, and
+//! the new worker migrates each page into a new table.
 //!
-//! Objects and items are migrated apart, and each again whenever it changes. Replicas see different
-//! states on the way, so an earlier migration of a record must leave no trace in the new table. The
-//! entries of indexes are not migrated, but built anew.
+//! Objects and the items of their `SortedDict`s are migrated separately. Calls continue meanwhile,
+//! so a record is migrated again whenever it changes. Each replica migrates different intermediate
+//! states. So an earlier migration of a record must leave no trace in the new table, or the
+//! replicas would differ. Index entries are not migrated, but built anew.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
-use super::misfits::Misfits;
+use super::violations::Violations;
 use crate::base::classes::{Class, Index, Key};
 use crate::base::object::Object;
 use crate::objects::headers::Header;
@@ -28,10 +30,12 @@ use crate::objects::table::Objects;
 use crate::python::errors::{describe, exit_if_out_of_memory};
 use crate::python::host::{Any, Unstored, Upgrade};
 
-/// The numbers of the mappings that one upgrade creates differ only in this many bytes at their end.
+/// One upgrade gives all `SortedDict`s that it creates numbers with a common prefix. Only this many
+/// bytes at the end differ.
 const COUNTED_BYTES: usize = 3;
 
-/// See `StoredPage` in `_host/migration/pages.py`.
+/// A batch of stored records that the old worker exports. `StoredPage` in
+/// `_host/migration/pages.py` describes the fields.
 #[derive(IntoPyObject)]
 struct StoredPage<'a> {
     class_name: &'a str,
@@ -62,7 +66,8 @@ struct StoredRecord<'a> {
     value: &'a [u8],
 }
 
-/// See `MigratedPage` in `_host/migration/pages.py`.
+/// A batch of records after the new code has converted them. `MigratedPage` in
+/// `_host/migration/pages.py` describes the fields.
 #[derive(FromPyObject)]
 struct MigratedPage<'py> {
     class_name: String,
@@ -87,7 +92,8 @@ struct MigratedItem<'py> {
     pair: Option<Any<'py>>,
 }
 
-/// Reads the stored records of a page. Returns the function that exports them, for a forked process.
+/// Reads the stored records of one page. Returns a function that converts them for the new worker.
+/// The caller runs that function in a forked process.
 pub(crate) fn export(
     py: Python<'_>,
     objects: &Objects,
@@ -112,7 +118,9 @@ pub(crate) fn export(
     }
 }
 
-/// Reads these records, the heads of those that are items, and the header.
+/// Reads the records with these keys from the store, and the header of the class. For each item of
+/// a `SortedDict`, also reads the head record, which names the attribute that holds the
+/// `SortedDict`.
 fn read_with_heads(objects: &Objects, class: &str, keys: &[Bytes]) -> BTreeMap<Bytes, Versioned> {
     let head = |key: &Bytes| Some(key.slice_ref(ItemKey::parse(key)?.head));
     let mut wanted: Vec<_> = keys.iter().filter_map(head).collect();
@@ -146,23 +154,25 @@ fn stored_page<'a>(
     page
 }
 
-/// Replaces the records of an exported page, which it reads from a pipe.
+/// Reads an exported page from `pipe`, converts it with the new code, and writes the resulting
+/// records. They replace any earlier migration of the same records.
 pub(crate) fn migrate(
     py: Python<'_>,
     objects: &Objects,
-    misfits: &mut Misfits,
+    violations: &mut Violations,
     pipe: i32,
     upgrade: Upgrade,
 ) -> PyResult<()> {
     let page: MigratedPage<'_> = objects.host().migrate_page(py, pipe, upgrade)?.extract()?;
     let class = objects.classes().named(&page.class_name)?;
-    // Methods get lower numbers, and other upgrades have another id and time.
+    // Choose numbers for new `SortedDict`s that can't be in use. The `SortedDict`s that methods
+    // create lack `MIGRATED_BIT`, and other upgrades have another id and time.
     let of_upgrade = upgrade.id.wrapping_add(upgrade.time_ms) << (8 * COUNTED_BYTES);
     let first_number = mappings::MIGRATED_BIT | of_upgrade;
     let keys: Vec<_> = page.objects.iter().map(|object| Key::new(class, &object.name)).collect();
     objects.fetch(&keys);
     for (key, migrated) in keys.iter().zip(page.objects) {
-        let stored = store_object(py, objects, key, migrated, first_number, misfits);
+        let stored = store_object(py, objects, key, migrated, first_number, violations);
         stored.map_err(|error| failure(py, key, &error))?;
     }
     for item in page.items {
@@ -173,21 +183,26 @@ pub(crate) fn migrate(
     headers.take_over(class, Header::load(py, objects.host(), page.header.as_deref())?);
     let has_dropped = !objects.records().keys(&class.name, DROPPED, b"", 1).is_empty();
     headers.set_frees_at_ms(class, if has_dropped { Some(0) } else { None });
-    misfits.note_class(class);
-    if page.is_last { misfits.check_all(py, objects) } else { misfits.check_number(py, objects) }
+    violations.note_class(class);
+    if page.is_last {
+        violations.check_all(py, objects)
+    } else {
+        violations.check_number(py, objects)
+    }
 }
 
-/// Replaces an object. Its new mappings get the numbers from `first_number` on.
+/// Writes one migrated object to the new table, or removes it there if it no longer exists. The
+/// `SortedDict`s that the migration has created for it get numbers from `first_number` on.
 fn store_object(
     py: Python<'_>,
     objects: &Objects,
     key: &Key,
     migrated: MigratedObject<'_>,
     first_number: u64,
-    misfits: &mut Misfits,
+    violations: &mut Violations,
 ) -> PyResult<()> {
     let object = objects.keep_changed(py, key);
-    misfits.forget(key);
+    violations.forget(key);
     if object.exists() {
         delete_extra_records(objects, &object, first_number);
     }
@@ -200,13 +215,13 @@ fn store_object(
     mappings::prepare_save(py, objects, &object)?;
     let updated = index_entries::update(py, objects, &object, |index: &Index, finding| {
         if let Finding::TakenKey(common) = finding {
-            misfits.add_duplicate(key, index, common);
+            violations.add_duplicate(key, index, common);
         }
         Ok(())
     });
     if let Err(error) = updated {
         exit_if_out_of_memory(py, &error);
-        misfits.add_invalid(key, failure(py, key, &error).value(py).to_string());
+        violations.add_invalid(key, failure(py, key, &error).value(py).to_string());
     }
     Ok(())
 }
@@ -227,7 +242,8 @@ fn store_item(
     Ok(())
 }
 
-/// Deletes the further records that an earlier migration of an object has written.
+/// Deletes the index entries and the `SortedDict` records that an earlier migration of this object
+/// has written in the same upgrade.
 fn delete_extra_records(objects: &Objects, object: &Object, first_number: u64) {
     let Key { class, name } = &object.key;
     index_entries::delete(objects, object);

@@ -1,4 +1,5 @@
-//! Writes the changes of a checkpoint to the replica, and ends the checkpoint once that is done.
+//! The worker's part of a checkpoint: saves the changed objects, sends the changed records to the
+//! replica, and ends the checkpoint when they are sent.
 
 use concoord_protocol::message::{FromWorker, SnapshotId};
 use pyo3::prelude::*;
@@ -12,15 +13,17 @@ use crate::objects::saver::{Saver, Unsaved};
 #[derive(Default)]
 pub(super) struct Checkpoints {
     saver: Saver,
-    /// The checkpoint whose changes are being written.
+    /// The checkpoint whose changed records are still being sent to the replica.
     open: Option<SnapshotId>,
     growth: Growth,
-    /// The last checkpoint whose changes are needed even if it fails.
+    /// The number of the latest checkpoint at which the replicas compare their objects. Its changes
+    /// must be sent even if some object can't be saved.
     compared: Option<u64>,
 }
 
 impl Checkpoints {
-    /// Starts anew, for a driver that has no object in memory.
+    /// Forgets the state of earlier checkpoints. Call this for a new driver, which has no object in
+    /// memory.
     pub(super) fn reset(&mut self) {
         self.saver = Saver::default();
         self.growth.reset();
@@ -34,12 +37,14 @@ impl Checkpoints {
         self.open
     }
 
-    /// Whether the worker has grown so much that a checkpoint should measure its objects.
+    /// Whether the worker's memory has grown so much that a checkpoint is due. Only a checkpoint
+    /// measures the objects for the quotas.
     pub(super) fn has_grown(&mut self, connection: &Connection) -> bool {
         self.growth.has_grown(connection.last_flush())
     }
 
-    /// Saves the changed objects, and begins to write the changes to the pipe of the current request.
+    /// Saves the changed objects, and begins to write the changed records to the pipe that came
+    /// with the current request. If there are large objects, a forked process does the writing.
     pub(super) fn begin(
         &mut self,
         py: Python<'_>,
@@ -52,7 +57,9 @@ impl Checkpoints {
         let pipe = connection.pipe()?;
         let was_freeing = objects.headers().next_free_at_ms().is_some();
         let saved = driver.save(py, &mut self.saver)?;
-        // Saving may have dropped a mapping, and an idle cluster would not ask for the next entry.
+        // Saving may have dropped a `SortedDict`, whose items must be deleted by later entries.
+        // Tell the replica when an entry is needed, because an idle cluster would not propose one
+        // by itself.
         if !was_freeing && objects.headers().next_free_at_ms().is_some() {
             connection.send(&FromWorker::Done { done: Vec::new(), wake_at: driver.wake_at(py)? });
         }
@@ -65,7 +72,8 @@ impl Checkpoints {
             let changes = Pickled::Changes(objects.records());
             let Err(unsaved) = saved.and(large_saved) else { return saving::write(pipe, changes) };
             if is_compared {
-                // After a failed write, the replica can't decode the changes.
+                // An error of this write can be ignored: the replica notices it, because it can't
+                // decode incomplete changes.
                 drop(saver.with_placeholders(objects, || saving::write(pipe, changes)));
             }
             Err(unsaved)
@@ -94,7 +102,8 @@ impl Checkpoints {
         Ok(())
     }
 
-    /// Ends the open checkpoint.
+    /// Ends the checkpoint that [`Checkpoints::begin`] has started. `ended` says whether its
+    /// changes were written.
     pub(super) fn end(&mut self, driver: &Driver, ended: &Ended) {
         self.open = None;
         self.saver.end(driver.objects(), ended.as_ref().err());

@@ -1,6 +1,8 @@
-//! The socket to the replica: receives requests with their pipes, and sends answers in batches.
+//! The socket to the replica. It receives requests, some of which come with a pipe for bulk data,
+//! and it sends answers in batches.
 //!
-//! It also has the forked processes that write to those pipes, since it waits for both at once.
+//! The connection also owns the forked processes (*writers*) that write to those pipes, because the
+//! worker waits for the socket and for the writers in one `poll`.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut, Write};
@@ -28,37 +30,44 @@ use crate::objects::saver::Unsaved;
 /// Limit for one read from the socket, in bytes.
 const READ_BYTES: usize = 64 << 10;
 
-/// Limit for a frame from the replica, in bytes. The frame contains all reads of one of its turns.
+/// Limit for one frame (one message) from the replica, in bytes. It is high because a single frame
+/// contains all reads of one turn of the replica.
 const WORKER_FRAME_BYTES_MAX: usize = 1 << 30;
 
-/// Limit for the results in one frame, in bytes. Further results are sent in another frame.
+/// Limit for the results in one frame (one message to the replica), in bytes. Further results are
+/// sent in another frame.
 const FRAME_RESULTS_BYTES: usize = 1 << 20;
 
-/// Limit for the encoding of a result without its value, in bytes: three numbers and its kind.
+/// Upper bound for the encoded size of a result without its value, in bytes. It covers three
+/// numbers and the kind of the result.
 const RESULT_OVERHEAD_BYTES: usize = 48;
 
-/// Limit for queued answers, in bytes. They are then sent before the last call is done.
+/// Limit for the queued answers, in bytes. Above it, the answers are sent at once, even if further
+/// calls are waiting.
 const OUTGOING_BYTES_MAX: usize = 8 << 20;
 
-/// How long the worker collects answers while it has more calls to execute.
+/// While more calls are waiting, the worker holds its answers back for this long, to send them
+/// together.
 const FLUSH_AFTER: Duration = Duration::from_millis(2);
 
 pub(super) struct Connection {
     socket: UnixStream,
     buffer: Vec<u8>,
     incoming: BytesMut,
-    /// Each is for the state of the next request that reads or writes one.
+    /// The pipes that have arrived over the socket, in order. Each request that reads or writes
+    /// bulk data takes the next one.
     pipes: VecDeque<OwnedFd>,
     /// Encoded answers. They are sent together once all requests that have arrived are done.
     outgoing: BytesMut,
     /// When `outgoing` was last empty.
     last_flush: Instant,
-    /// See [`ToWorker::Observe`].
+    /// A step that delays the answers for longer than this is reported to the replica as slow: see
+    /// [`ToWorker::Observe`].
     slow_step: Duration,
     writers: Vec<Writer>,
 }
 
-/// The progress for the next frame.
+/// The results of steps that are collected for the next message to the replica.
 #[derive(Default)]
 struct Batch {
     progress: Vec<StepProgress>,
@@ -98,7 +107,7 @@ impl Connection {
         self.last_flush
     }
 
-    /// Returns the next request that has arrived.
+    /// Returns the next request, if one has arrived completely. This does not wait.
     pub(super) fn next(&mut self) -> PyResult<Option<ToWorker>> {
         let frame = take_frame(&mut self.incoming, WORKER_FRAME_BYTES_MAX);
         let request = frame.and_then(|frame| frame.map(|it| read_message(&it)).transpose());
@@ -110,7 +119,8 @@ impl Connection {
         self.pipes.pop_front().ok_or_else(|| PyValueError::new_err("a message lacks its pipe"))
     }
 
-    /// Reads a state from the pipe of the current request, and answers.
+    /// Lets `read` load a state from the pipe of the current request. Then tells the replica
+    /// whether that has succeeded.
     pub(super) fn restore(
         &mut self,
         py: Python<'_>,
@@ -121,7 +131,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Starts a process that writes a state to the pipe of the current request.
+    /// Forks a process that calls `pickle`, and writes the result to the pipe of the current
+    /// request.
     pub(super) fn fork(
         &mut self,
         py: Python<'_>,
@@ -160,7 +171,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Runs the calls of a request and sends their progress. Each frame has the time of the next timer.
+    /// Runs the calls of a request with `run`, and sends their results in batches. Each batch also
+    /// has the result of `wake_at`: the log time at which the worker needs the next entry.
     pub(super) fn answer_all(
         &mut self,
         py: Python<'_>,
@@ -205,8 +217,9 @@ impl Connection {
         send(self, &mut batch)
     }
 
-    /// Sends the answers. Then waits at most `limit` for data from the replica or a writer, and reads it.
-    /// Returns false once the replica has closed the connection.
+    /// Sends the queued answers. Then waits at most `limit` for data from the replica or from a
+    /// forked process, and reads that data. Returns false once the replica has closed the
+    /// connection.
     pub(super) fn wait(&mut self, py: Python<'_>, limit: Option<Duration>) -> io::Result<bool> {
         let is_open = self.flush(py).and_then(|()| py.detach(|| self.receive(limit)));
         self.last_flush = Instant::now();
@@ -218,7 +231,8 @@ impl Connection {
 
     fn receive(&mut self, limit: Option<Duration>) -> io::Result<bool> {
         let Self { socket, buffer, incoming, pipes, writers, .. } = self;
-        // Even for the socket alone: a blocked read also wakes whenever the replica reads an answer.
+        // Use `poll` even if there is only the socket to wait for. A blocking read would also be
+        // woken each time that the replica reads an answer.
         let mut ready = vec![PollFd::new(&*socket, PollFlags::IN)];
         ready.extend(writers.iter().map(|writer| PollFd::new(writer, PollFlags::IN)));
         let limit = limit.and_then(|limit| limit.try_into().ok());
@@ -236,7 +250,8 @@ impl Connection {
         let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let into = &mut [IoSliceMut::new(buffer)];
-        // The kernel never combines the data of two messages with descriptors in one read.
+        // Room for one file descriptor is enough: in one read, the kernel never combines the data
+        // of two messages that carry descriptors.
         let count = recvmsg(&*socket, into, &mut ancillary, RecvFlags::empty())?.bytes;
         for message in ancillary.drain() {
             if let RecvAncillaryMessage::ScmRights(descriptors) = message {

@@ -1,12 +1,13 @@
-//! Notices when the worker has grown. A method may generate much data from small arguments, and only
-//! a checkpoint measures that for the quotas.
+//! Notices when the worker's memory has grown, so that the worker can ask for a checkpoint. A
+//! method may generate much data from small arguments, and only a checkpoint measures that data for
+//! the quotas.
 
 use std::time::{Duration, Instant};
 
-/// The memory is read at most this often.
+/// The worker checks the size of its memory at most once in this interval.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// A growth by this fraction makes a checkpoint due.
+/// A checkpoint is due when the memory has grown by its size divided by this number.
 const GROWTH_DIVISOR: usize = 4;
 
 #[derive(Default)]
@@ -17,17 +18,19 @@ pub(super) struct Growth {
 #[derive(Clone, Copy)]
 struct Reading {
     at: Instant,
-    /// The least size since the last growth or reset.
+    /// The smallest size of the memory since the last reported growth or reset.
     least_bytes: usize,
 }
 
 impl Growth {
-    /// Counts from the present size. Call it when all objects were saved or dropped.
+    /// Takes the present size of the memory as the new baseline. Call this when all objects were
+    /// saved or dropped.
     pub(super) fn reset(&mut self) {
         self.last = Some(Reading { at: Instant::now(), least_bytes: resident_bytes() });
     }
 
-    /// Returns whether the process is a quarter larger than at some time since the last growth or reset.
+    /// Returns true if the process uses a quarter more memory than its minimum since the last
+    /// reset. Each result of true also resets that minimum.
     pub(super) fn has_grown(&mut self, now: Instant) -> bool {
         if self.last.is_some_and(|last| now < last.at + INTERVAL) {
             return false;

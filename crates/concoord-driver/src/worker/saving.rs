@@ -1,4 +1,6 @@
-//! Writes a state to the replica, in this process or in a forked one.
+//! Writes a state or the changed records to a pipe that the replica reads. The worker does this
+//! itself, or forks a process for it. A forked process reports its *status*, which says how the
+//! writing has ended, through a second pipe.
 
 use std::io::{self, BufWriter, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -11,25 +13,28 @@ use crate::objects::records::Records;
 use crate::objects::saver::Unsaved;
 use crate::python::errors::describe;
 
-/// Limit for the status of a process, in bytes. It is one sentence at most.
+/// Limit for the status that a forked process reports to the worker, in bytes. A status contains at
+/// most one sentence.
 const STATUS_BYTES: usize = 4 << 10;
 
-/// Small records are written together, up to this size.
+/// The size of the buffer that combines small records into one write.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A status with this first byte continues with `has_sets` and the size.
+/// The first byte of the status after a success. One byte for `has_sets` and eight bytes for the
+/// written size follow.
 const WRITTEN: u8 = 0;
-/// A status with this first byte continues with the reason.
+/// The first byte of the status after a failure. The text of the reason follows.
 const FAILED: u8 = 1;
-/// This byte is a whole status.
+/// The only byte of the status for [`Unsaved::NoLongerLarge`].
 const NO_LONGER_LARGE: u8 = 2;
 
-/// What is to be written.
+/// The data to write to the replica, or the reason why there is none.
 pub(super) enum Pickled<'a> {
-    /// The changes of these records.
+    /// The records that have changed since the last checkpoint.
     Changes(&'a Records),
     State(Bytes),
-    /// A state of version 1 that contains sets.
+    /// A pickled state of cluster version 1 that contains sets, whose order may change when they
+    /// are loaded.
     StateWithSets(Bytes),
     Unsaved(Unsaved),
 }
@@ -43,14 +48,15 @@ impl Pickled<'_> {
     }
 }
 
-/// What was written, or why nothing was.
+/// How the writing has ended: with the size of the written data, or with the reason for a failure.
 pub(super) type Ended = Result<Written, Unsaved>;
 
 /// Returns the message that tells the replica how the writing of a state has ended.
 pub(super) fn answer(id: SnapshotId, ended: Ended) -> FromWorker {
     let written = match ended {
         Ok(written) => Ok(written),
-        // As for a state with sets, the replica then asks for another checkpoint.
+        // Answer as if the state contained sets. That makes the replica ask for another checkpoint,
+        // which is needed here too.
         Err(Unsaved::NoLongerLarge) => Ok(Written { bytes: 0, has_sets: true }),
         Err(Unsaved::Failed(reason)) => Err(shortened(reason).into()),
     };
@@ -85,7 +91,7 @@ pub(super) fn write(to: OwnedFd, pickled: Pickled<'_>) -> Ended {
 pub(super) struct Writer {
     id: SnapshotId,
     process: i32,
-    /// Brings its status.
+    /// The pipe through which the process reports whether the writing has succeeded.
     pipe: PipeReader,
     status: Vec<u8>,
     is_closed: bool,
@@ -111,12 +117,14 @@ impl Writer {
         self.id
     }
 
-    /// Whether its status is complete.
+    /// Whether the process has sent its whole status, so that [`Writer::finish`] need not wait for
+    /// it.
     pub(super) const fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// Waits for the next part of the status.
+    /// Reads the next bytes of the process's status. Blocks until some arrive, or until the process
+    /// closes the pipe.
     pub(super) fn read_status(&mut self) -> io::Result<()> {
         let mut buffer = [0; STATUS_BYTES];
         let count = self.pipe.read(&mut buffer)?;
@@ -125,7 +133,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Waits for the end of the process.
+    /// Waits until the process has exited, and returns how its writing has ended.
     pub(super) fn finish(mut self, py: Python<'_>) -> PyResult<Ended> {
         while !self.is_closed {
             self.read_status()?;

@@ -1,4 +1,4 @@
-//! Serves the requests of the replica.
+//! The main loop of a worker: receives the requests of the replica, and serves them one by one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,17 +28,20 @@ use crate::objects::saver::Saver;
 use crate::python::codec::Wire;
 use crate::python::host::{Adopted, Host, Rules, Upgrade};
 use crate::upgrade::migration;
-use crate::upgrade::misfits::Misfits;
+use crate::upgrade::violations::Violations;
 
-/// The owner of the objects. The first request that needs them tells the cluster version.
+/// Which component currently holds the objects. That depends on the cluster version, which the
+/// worker learns from the first request that needs the objects.
 enum Holder {
-    /// The host has at most the default object, which it has created with its class.
+    /// The cluster version is not known yet. Python's `Host` holds at most the default object,
+    /// which it created when it loaded the class.
     Host,
     Version1(Version1Host),
     Driver(Arc<Driver>),
 }
 
-/// See `Loaded` in `_host/host.py`.
+/// What Python reports after it has imported the classes. `Loaded` in `_host/host.py` describes the
+/// fields.
 #[derive(FromPyObject)]
 struct Loaded {
     interfaces: Vec<PythonInterface>,
@@ -59,12 +62,15 @@ pub(super) struct Service<'py> {
     checkpoints: Checkpoints,
     version: Version,
     rules: Rules,
-    /// By how much the time has been set back, as the host knows it.
+    /// By how many milliseconds operators have set the cluster's time back, as last passed to
+    /// Python's `Host`.
     rewound_ms: u64,
-    misfits: Misfits,
-    /// The pieces of a patch that have arrived.
+    violations: Violations,
+    /// The bytes that have arrived so far of a *patch*: changes that replace records of this
+    /// worker.
     patch: Vec<u8>,
-    /// Whether [`ToWorker::Revert`] has come before that patch.
+    /// Whether [`ToWorker::Revert`] has preceded the patch. The patch then also undoes the worker's
+    /// other changes that the store does not have.
     reverts: bool,
 }
 
@@ -82,7 +88,7 @@ impl<'py> Service<'py> {
             version: Version::V1,
             rules: Rules::default(),
             rewound_ms: 0,
-            misfits: Misfits::default(),
+            violations: Violations::default(),
             patch: Vec::new(),
             reverts: false,
         }
@@ -157,7 +163,7 @@ impl<'py> Service<'py> {
                 let driver = self.driver(version)?;
                 let upgrade = Upgrade { id: id.0, time_ms, clock_ms };
                 self.connection.restore(py, |pipe| {
-                    migration::migrate(py, driver.objects(), &mut self.misfits, pipe, upgrade)
+                    migration::migrate(py, driver.objects(), &mut self.violations, pipe, upgrade)
                 })?;
             }
             ToWorker::CompareTypes(version) => {
@@ -196,7 +202,8 @@ impl<'py> Service<'py> {
         let start = Instant::now();
         let is_new_entry = entry.index != objects.index();
         if self.rules.saves_early && is_new_entry && Saver::is_early_save_due(objects) {
-            // Earlier calls must not wait for this.
+            // Send the answers of earlier calls first, so that they don't wait while objects are
+            // saved.
             self.connection.flush(py)?;
             let is_skipped = calls.first().is_some_and(|call| call.step.is_skipped());
             Saver::save_early(py, objects, is_skipped)?;
@@ -230,7 +237,8 @@ impl<'py> Service<'py> {
         driver.end_request(py)
     }
 
-    /// Tells the replica what the last requests have taken, if it is time for that.
+    /// Sends the replica a report on the run times of recent requests, unless the last report was
+    /// less than [`REPORT_INTERVAL`] ago.
     fn send_report(&mut self) -> PyResult<()> {
         if self.last_report.elapsed() < REPORT_INTERVAL || !self.activity.has_report() {
             return Ok(());
@@ -282,7 +290,8 @@ impl<'py> Service<'py> {
         Ok(())
     }
 
-    /// Returns the key for the random numbers of methods. It is empty if the rules have none.
+    /// Returns the cluster's secret, from which the random numbers of methods are derived. It is
+    /// empty in cluster versions that have no secret.
     fn secret(&self) -> Vec<u8> {
         if !self.rules.has_secret {
             return Vec::new();
@@ -295,7 +304,8 @@ impl<'py> Service<'py> {
         version < Version::V2 && !matches!(self.holder, Holder::Driver(_))
     }
 
-    /// Returns the host of version 1, which then follows the rules of this version.
+    /// Returns the Python object that holds the objects in cluster version 1, and makes it follow
+    /// the rules of `version`. Fails if the driver already holds the objects.
     fn version1(&mut self, version: Version) -> PyResult<Version1Host> {
         let host = match &self.holder {
             Holder::Host => Version1Host::new(self.py, &self.host)?,
@@ -310,7 +320,8 @@ impl<'py> Service<'py> {
         Ok(host)
     }
 
-    /// Returns the driver. A new one takes over the objects that have no records yet.
+    /// Returns the driver, set to the rules of `version`. If there is no driver yet, creates one,
+    /// which takes over the objects that so far exist only in Python's memory.
     fn driver(&mut self, version: Version) -> PyResult<Arc<Driver>> {
         let driver = match &self.holder {
             Holder::Driver(driver) => Arc::clone(driver),
@@ -334,10 +345,12 @@ impl<'py> Service<'py> {
         Ok(driver)
     }
 
-    /// Drops all objects, and continues with those in the store.
+    /// Creates a new driver that continues with the objects in the store. All objects in memory are
+    /// dropped.
     fn open(&mut self) -> PyResult<Arc<Driver>> {
         let py = self.py;
-        // Replicas may get here with different requests, so the rules must not be those of the request.
+        // Always open the driver under the rules of version 2, not under the version of the current
+        // request. Replicas may get here with different requests, and must still do the same.
         self.follow(Version::V2)?;
         self.host.take_objects(py)?;
         let host = Host(self.host.0.clone_ref(py));
@@ -351,11 +364,13 @@ impl<'py> Service<'py> {
 
     fn save_changes(&mut self, number: u64, version: Version) -> PyResult<()> {
         let py = self.py;
-        // The calls before must not wait for this.
+        // Send the answers of earlier calls first, so that they don't wait for the checkpoint.
         self.connection.flush(py)?;
-        // Which objects this checkpoint loads again depends on how the last one has ended.
+        // Wait for the previous checkpoint to end. Its outcome decides which objects this
+        // checkpoint must save and load again.
         self.finish_checkpoint()?;
-        // Otherwise a crash at this checkpoint would be charged to that one.
+        // Send the result of the previous checkpoint now. Otherwise the replica would blame that
+        // checkpoint if the worker crashes in this one.
         self.connection.flush(py)?;
         self.activity.begin_checkpoint(number);
         let driver = self.driver(version)?;
@@ -366,7 +381,8 @@ impl<'py> Service<'py> {
         let changes = NamedChanges::decode(&std::mem::take(&mut self.patch));
         let mut changes = changes.ok_or_else(|| PyValueError::new_err("the patch is invalid"))?;
         self.finish_checkpoint()?;
-        // Otherwise a crash at this patch would be charged to the checkpoint.
+        // Send the result of the checkpoint now. Otherwise the replica would blame the checkpoint
+        // if the worker crashes in this patch.
         self.connection.flush(self.py)?;
         if std::mem::take(&mut self.reverts) {
             changes = self.records.patch_to(changes);
@@ -384,7 +400,8 @@ impl<'py> Service<'py> {
         self.finish_writers(|writer| Some(writer.id()) == open)
     }
 
-    /// Waits for the end of these writers, and answers for them.
+    /// Waits for the forked processes that satisfy `is_wanted` to exit, and tells the replica how
+    /// the writing of each has ended.
     fn finish_writers(&mut self, is_wanted: impl Fn(&Writer) -> bool) -> PyResult<()> {
         while let Some(writer) = self.connection.take_writer(&is_wanted) {
             let id = writer.id();

@@ -1,4 +1,5 @@
-//! Serves the requests of cluster version 1, whose rules are frozen in `_host/legacy/version1.py`.
+//! Serves the requests of cluster version 1, which keeps all objects in memory and has no records.
+//! `_host/legacy/version1.py` implements its rules, which must never change.
 
 use bytes::Bytes;
 use concoord_protocol::call::{Outcome, Refusal};
@@ -53,12 +54,13 @@ pub(crate) struct StepLabel<'a> {
     sequence: u64,
     thread: u64,
     method: &'a str,
-    /// The object that a client calls.
+    /// The class and the name of the called object; `None` if the step is not a client's call.
     class_name: Option<&'a str>,
     name: Option<&'a str>,
 }
 
-/// How a method has ended that raised a signal.
+/// How a method has ended that raised `BlockingReturn` or `UnblockingReturn`: its call is parked,
+/// or it has a result.
 #[derive(FromPyObject)]
 pub(crate) struct Signalled<'py> {
     is_parked: bool,
@@ -71,7 +73,8 @@ pub(crate) struct Snapshot {
     has_sets: bool,
 }
 
-/// Returns the cluster version whose rules apply to a request for a dump.
+/// Returns the cluster version whose rules apply to a request that writes or reads all objects as
+/// one pickle.
 pub(super) fn version_for(request: &ToWorker, current: Version) -> Version {
     if let ToWorker::Checkpoint(_, version) | ToWorker::Migrate { version, .. } = request {
         return *version;
@@ -79,7 +82,8 @@ pub(super) fn version_for(request: &ToWorker, current: Version) -> Version {
     if matches!(request, ToWorker::Export(_)) { Version::V2 } else { current }
 }
 
-/// Serves a request that writes or reads a dump of all objects. The answer has the error of a missing host.
+/// Serves a request that writes or reads all objects as one pickle (a *dump*). If `host` is an
+/// error, the replica gets that error as the answer.
 pub(super) fn serve_dump(
     py: Python<'_>,
     host: PyResult<Version1Host>,

@@ -1,6 +1,9 @@
-//! Collects the objects that don't fit the indexes of new code, so that a failed upgrade names all of them.
+//! Collects the objects that violate the indexes of the new code, so that a failed upgrade can name
+//! all of them. An object may have an invalid key, a duplicate key in a unique index, or a
+//! reference to a missing object.
 //!
-//! They are an error only at the end: a call may correct an object meanwhile, and it is then migrated again.
+//! A violation becomes an error only at the end of the migration. Until then, a call may still
+//! correct the object, which is then migrated again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +17,14 @@ use crate::objects::table::Objects;
 use crate::objects::{index_entries, references};
 use crate::python::errors::{grouped, quoted};
 
-/// With more duplicate or invalid keys than this, an upgrade fails before its end.
+/// If more keys than this are duplicates, or more than this are invalid, the upgrade fails at once
+/// instead of migrating the remaining objects.
 const TOLERATED_MAX: usize = 10_000;
 
-/// The error has at most so many lines of each kind.
+/// The error message has at most this many lines for each kind of violation.
 const LINES_MAX: usize = 1000;
 
-/// A line has at most so many names.
+/// A line about a duplicate key names at most this many objects.
 const NAMES_MAX: usize = 10;
 
 const DUPLICATES: &str =
@@ -29,23 +33,24 @@ const DANGLING: &str = "objects refer to these missing ones. Create those, or ch
 const INVALID: &str = "objects have invalid keys";
 
 #[derive(Default)]
-pub(crate) struct Misfits {
-    /// The classes that were migrated.
+pub(crate) struct Violations {
+    /// The names of the classes that were migrated.
     classes: BTreeSet<String>,
-    /// The keys of unique indexes that have had two objects, each with the name of its index.
+    /// The keys in unique indexes that two objects have shared at some time, each with a
+    /// description of its index.
     duplicates: BTreeMap<DuplicateKey, String>,
-    /// The objects with an invalid key, each with its error.
+    /// The objects that have an invalid key, each with its error message.
     invalid: BTreeMap<ObjectName, String>,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DuplicateKey {
     class: String,
-    /// The common beginning of the entries.
+    /// The record key of the duplicate entries, without the object's name at its end.
     common: Bytes,
 }
 
-impl Misfits {
+impl Violations {
     pub(super) fn note_class(&mut self, class: &Class) {
         self.classes.insert(class.name.clone());
     }
@@ -59,14 +64,15 @@ impl Misfits {
         self.invalid.insert(key.object_name(), error);
     }
 
-    /// Notes that an object is migrated again.
+    /// Forgets that an object had an invalid key, because the object is being migrated again.
     pub(super) fn forget(&mut self, key: &Key) {
         if !self.invalid.is_empty() {
             self.invalid.remove(&key.object_name());
         }
     }
 
-    /// Fails early if there are very many.
+    /// Fails before the end of the migration if there are more than [`TOLERATED_MAX`] duplicate
+    /// keys or invalid keys.
     pub(super) fn check_number(&mut self, py: Python<'_>, objects: &Objects) -> PyResult<()> {
         if self.duplicates.len() <= 2 * TOLERATED_MAX && self.invalid.len() <= TOLERATED_MAX {
             return Ok(());
@@ -78,7 +84,8 @@ impl Misfits {
         self.report(&duplicates, &[])
     }
 
-    /// Fails if there are any. All classes must be complete.
+    /// Fails if any object has an invalid key, a duplicate key, or a reference to a missing object.
+    /// Call this only after all classes are migrated.
     pub(super) fn check_all(&mut self, py: Python<'_>, objects: &Objects) -> PyResult<()> {
         let mut dangling = Vec::new();
         for name in &self.classes {
@@ -92,7 +99,8 @@ impl Misfits {
         self.report(&duplicates, &dangling)
     }
 
-    /// Describes the keys that still have two objects, and forgets the others.
+    /// Returns one line of the error message for each key that several objects still share. Forgets
+    /// the keys that are no longer shared.
     fn duplicate_lines(&mut self, py: Python<'_>, objects: &Objects) -> Vec<String> {
         let mut lines = Vec::new();
         self.duplicates.retain(|DuplicateKey { class, common }, index| {
