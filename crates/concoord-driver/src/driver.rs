@@ -1,4 +1,5 @@
-//! Runs the steps that the replica asks for. The [crate](crate) explains steps and units.
+//! Runs the steps that the replica asks for. The [documentation of the crate](crate) explains steps
+//! and units.
 
 use std::sync::Arc;
 
@@ -31,7 +32,8 @@ use crate::runner::Runner;
 use crate::runner::steps::{self, Seed, Step};
 use crate::runner::unit::Reply;
 
-/// A log entry.
+/// The index of a log entry and its two times: `time_ms` is wall clock time, and `clock_ms` is log
+/// time.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry {
     pub(crate) index: u64,
@@ -47,7 +49,7 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Starts with the objects in the store.
+    /// Creates a driver that continues with the objects in the store.
     pub(crate) fn open(
         py: Python<'_>,
         host: Host,
@@ -64,7 +66,9 @@ impl Driver {
         })
     }
 
-    /// Begins an entry with these steps, or a further part of it. Timers fire with the first part.
+    /// Prepares to run `calls`, which are steps of `entry`. The replica may send one entry in
+    /// several requests, and this is called for each request. The due timers fire only with the
+    /// first one.
     pub(crate) fn begin_entry(
         &self,
         py: Python<'_>,
@@ -93,7 +97,8 @@ impl Driver {
         Cascades::new(py, runner).begin_new()
     }
 
-    /// Runs a step, and appends its progress.
+    /// Runs a step, and appends to `to` what the replica must learn: the outcome, the events, and
+    /// the woken calls.
     pub(crate) fn apply(
         &self,
         py: Python<'_>,
@@ -129,7 +134,8 @@ impl Driver {
         } else if work.call().is_some() {
             self.call(py, codec, work, key)
         } else {
-            // A lock that fails must not affect other objects. `print` would obey a `SystemExit`.
+            // An exception in one object's lock must not affect other objects, so it is only shown.
+            // Use `display`, because `print` would end the process for a `SystemExit`.
             if let Err(error) = self.maintenance(py).run(codec, work, &mut step) {
                 error.display(py);
             }
@@ -158,7 +164,7 @@ impl Driver {
         self.runner.host().begin_reads(py, time_ms)
     }
 
-    /// Runs a query, or a call that is not in the log.
+    /// Answers a query about objects, or runs a read-only call that is not in the log.
     pub(crate) fn read(
         &self,
         py: Python<'_>,
@@ -172,7 +178,8 @@ impl Driver {
         } else if let Some(call) = step.call() {
             ClientCall { py, runner, codec, call }.read()
         } else {
-            // The read has crashed earlier workers, or its method is blocked.
+            // The replica has marked the read as skipped, because the read has crashed earlier
+            // workers or its method is blocked.
             Err(Failure::Refused(Refusal::ObjectCrashed))
         };
         let mut outcome = outcome.unwrap_or_else(|failure| codec.failure(py, failure));
@@ -186,13 +193,14 @@ impl Driver {
         self.runner.host().end_request(py)
     }
 
-    /// Begins a checkpoint: see [`Saver::begin`].
+    /// Begins a checkpoint by saving the changed objects: see [`Saver::begin`].
     pub(crate) fn save(&self, py: Python<'_>, saver: &mut Saver) -> PyResult<Result<(), Unsaved>> {
         let runner = &self.runner;
         saver.begin(py, runner.objects(), runner.activity(), runner.rules(), self.clock_ms())
     }
 
-    /// Takes over an object that has no record yet, with the mappings that were created for it.
+    /// Adds an object that so far exists only in Python's memory, together with its `SortedDict`s.
+    /// This is the default object of a new cluster, or an object of cluster version 1.
     pub(crate) fn adopt(&self, py: Python<'_>, adopted: Adopted<'_>) -> PyResult<()> {
         let Adopted { class_name, name, unstored } = adopted;
         let objects = self.objects();
@@ -200,7 +208,8 @@ impl Driver {
         let object = objects.adopt(&key, &unstored.contents)?;
         mappings::adopt(objects, &object, &unstored.mappings, 1)?;
         drop(unstored);
-        // Version 1 has checked no keys. An object with an invalid one is left out.
+        // Cluster version 1 did not check the keys of indexes. So an invalid key is only reported,
+        // and its object is left out of the index.
         if let Err(error) = index_entries::update(py, objects, &object, |_, _| Ok(())) {
             error.display(py);
         }
@@ -212,7 +221,7 @@ impl Driver {
         self.runner.objects()
     }
 
-    /// Returns what the functions of `concoord` must use while this driver runs.
+    /// Returns the handle through which functions such as `concoord.get` reach this driver.
     pub(crate) fn running(&self) -> Running {
         Running::new(Arc::clone(&self.runner))
     }
@@ -226,7 +235,8 @@ impl Driver {
         self.runner.context().clock_ms()
     }
 
-    /// Returns the log time at which the next entry is needed.
+    /// Returns the log time at which the driver needs another entry for its background work, such
+    /// as timers and cascades; `None` if it has no such work.
     pub(crate) fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
         let objects = self.objects();
         if objects.headers().find_cascade(objects.classes(), |_| true).is_some() {
@@ -237,7 +247,8 @@ impl Driver {
         Ok([self.timers.wake_at(py)?, frees_at].into_iter().flatten().min())
     }
 
-    /// Runs the call of a client. `key` is that of its object, if that is known already.
+    /// Runs the call of a client. `key` identifies the called object, if that was looked up
+    /// already.
     fn call(
         &self,
         py: Python<'_>,
@@ -253,15 +264,17 @@ impl Driver {
         }
     }
 
-    /// Runs the timers and hooks of an object that are late, before a call sees it.
+    /// Runs the overdue timers of an object and its hooks for ended sessions, before `call` sees
+    /// the object.
     fn catch_up(&self, py: Python<'_>, key: &Key, call: &MethodCall) -> PyResult<()> {
         self.runner.activity().mark_call(call);
         self.timers.fire_overdue(py, key)?;
         self.session_ends.call_lost_hook(py, key)
     }
 
-    /// Catches up on all objects of a transaction before it begins. Late timers and hooks must not be
-    /// undone, or see half a transaction.
+    /// Runs the late timers and hooks of all objects of a transaction, before the transaction
+    /// begins. If they ran inside of it, they could be undone with it, or see only half of its
+    /// changes.
     fn catch_up_parts(&self, py: Python<'_>, transaction: &HostedStep) -> PyResult<()> {
         let mut seen = HashSet::default();
         for part in transaction.parts() {
@@ -274,7 +287,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Runs all that is overdue at the objects that guard a step, since that may end their leases.
+    /// Runs the late timers and hooks of each object whose fencing token guards a call of this
+    /// step. They may end a lease, and so make the token invalid.
     fn catch_up_guards(&self, py: Python<'_>, step: &HostedStep) -> PyResult<()> {
         for part in step.parts() {
             let Some(key) = guarding(part).and_then(|object| self.key(object)) else { continue };
@@ -286,24 +300,28 @@ impl Driver {
         Ok(())
     }
 
-    /// Reads the records of the objects of these calls together, and those that their arguments name.
+    /// Reads ahead the records that these calls will need, in few requests to the store. These are
+    /// the called objects, the objects that guard them, and the objects that the arguments probably
+    /// name.
     fn fetch(&self, calls: &[HostedCall]) {
         let steps = || calls.iter().flat_map(|call| call.step.parts());
         let mut names: Vec<_> =
             steps().filter_map(called).chain(steps().filter_map(guarding)).collect();
-        // `==` calls `memcmp` even for an empty name, which is slow with AVX-512.
+        // Compare the names byte by byte. `==` would call `memcmp` even for an empty name, which is
+        // slow on processors with AVX-512.
         names.dedup_by(|next, last| {
             next.name.bytes().eq(last.name.bytes()) && next.class == last.class
         });
         let named = self.objects().named().predict(steps().filter_map(HostedStep::method_call));
         if names.len() + named.len() > 1 {
-            // An answer of the store has a limited size, so the guesses come last.
+            // The store limits the size of its answer. So ask first for the objects that are
+            // certainly needed, and last for those guessed from arguments.
             let called = names.into_iter().filter_map(|name| self.key(name));
             self.objects().fetch(&Vec::from_iter(called.chain(named)));
         }
     }
 
-    /// Returns `None` if the class is not hosted.
+    /// Returns the key of an object; `None` if its class is not hosted.
     fn key(&self, object: &ObjectName) -> Option<Key> {
         self.objects().classes().key(object).ok()
     }
@@ -314,7 +332,7 @@ impl Driver {
     }
 }
 
-/// Returns the object that a client calls.
+/// Returns the object whose method the step calls for a client; `None` for any other kind of step.
 pub(crate) fn called(step: &HostedStep) -> Option<&ObjectName> {
     step.method_call().map(|call| &call.object)
 }

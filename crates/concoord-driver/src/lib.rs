@@ -1,4 +1,5 @@
-//! The driver runs the code of users: in a worker, and in `LocalObjects`.
+//! The driver runs the Python classes of users. A worker uses it in a cluster, and `LocalObjects`
+//! uses it in the unit tests of a program.
 //!
 //! ```text
 //! replica ─ socket ─▶ worker ─┬─▶ Driver
@@ -14,15 +15,33 @@
 //! Runner: frames, savepoints, outbox, woken calls, notes ─▶ Objects ─▶ Records ─▶ store
 //! ```
 //!
-//! A *step* is what the replica asks for. It runs *units* of user code: the timers and hooks that are
-//! late, and then its own call. A unit may contain others, such as a constructor or an inner call.
-//! `Runner::run` runs them all.
+//! A *step* is one piece of work that the replica asks for, such as the call of a client. A step
+//! runs *units* of user code: first the timers and hooks that are late, and then its own call. A
+//! unit may contain other units, such as a constructor or an inner call. `Runner::run` runs every
+//! unit.
 //!
-//! Python does what is about Python: imports, determinism, migrations, the waits inside of a record,
-//! and the pickles that are not plain. `python::host` declares what the driver calls in Python, and
-//! `calls::functions` declares what Python calls in the driver.
+//! The package `concoord._host` does the work that is specific to Python: imports, determinism,
+//! migrations, the waits of objects, and the pickles that the driver can't write itself.
+//! `python::host` declares what the driver calls in Python, and `calls::functions` declares what
+//! Python calls in the driver.
 //!
 //! `ARCHITECTURE.md` lists the modules as layers. Each module uses only the layers below it.
+//!
+//! # Terms
+//!
+//! The glossary has the general terms. These further terms are used throughout this crate:
+//!
+//! - The *waits* of an object are its parked calls, its timers, and the locks in it that sessions
+//!   own. They are stored in the object's record.
+//! - The *header* of a class is a record with data about all its objects, such as their number.
+//! - A *mapping* is a `SortedDict`. Each of its *items* has a record of its own. An item is *open*
+//!   while a running method may still change its value in memory.
+//! - A *sort key* is the encoding of a key as bytes that sort like the key itself.
+//! - A state is *data-only* if its pickle can be loaded without running code of a user.
+//! - A *before image* is what a savepoint keeps of an object, so that it can undo changes.
+//! - The *sweep* is the cleanup after a session has ended: see `background::session_ends`.
+//! - A *cascade* removes the children of a removed object: see `background::cascades`.
+//! - An object is *set aside* if it failed to load. Timers and the sweep then leave it out.
 //!
 //! # Invariants
 //!

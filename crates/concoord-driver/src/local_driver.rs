@@ -1,4 +1,5 @@
-//! Takes the place of the replica for `LocalObjects`. `_concoord.pyi` describes the methods.
+//! Takes the place of the replica for `LocalObjects`, which runs hosted classes in unit tests
+//! without a cluster. `_concoord.pyi` describes the methods.
 
 use std::sync::Arc;
 
@@ -23,21 +24,21 @@ use crate::python::codec::{Codec, Failure};
 use crate::python::errors::exception;
 use crate::python::host::{Any, Host, Rules, python_class};
 
-/// See `Key` in `_host/local_objects.py`.
+/// The class and the name of an object. This is `Key` in `_host/local_objects.py`.
 #[derive(FromPyObject)]
 struct Key {
     class_name: String,
     name: String,
 }
 
-/// See `Guard` there.
+/// The object and the fencing token that guard a call. This is `Guard` in `_host/local_objects.py`.
 #[derive(FromPyObject)]
 struct LocalGuard {
     key: Key,
     token: u64,
 }
 
-/// See `Call` there.
+/// A call without its arguments. This is `Call` in `_host/local_objects.py`.
 #[derive(FromPyObject)]
 struct Call {
     key: Key,
@@ -45,7 +46,7 @@ struct Call {
     guard: Option<LocalGuard>,
 }
 
-/// The attributes of a [`LocalStep`].
+/// The data attributes of a [`LocalStep`]: the number of the step, its log time, and its caller.
 #[derive(FromPyObject)]
 struct Request {
     number: u64,
@@ -53,7 +54,7 @@ struct Request {
     caller: Caller,
 }
 
-/// See `concoord.Caller`.
+/// Who makes a call. This is `concoord.Caller` in Python.
 #[derive(FromPyObject)]
 struct Caller {
     name: String,
@@ -63,7 +64,8 @@ struct Caller {
 }
 
 python_class! {
-    /// `_host/local_objects.py`. Values stay in Python, so a test gets exceptions with their frames.
+    /// One step of `LocalObjects`: see `_host/local_objects.py`. Its arguments and its result are
+    /// passed as Python values, so a test gets the original exception with its traceback.
     LocalStep {
         fn arguments() -> Arguments<'py>;
         fn returned(value: &Any<'py>);
@@ -96,7 +98,8 @@ impl Codec for LocalStep {
             self.warn(py, error.value(py))?;
         }
         self.returned(py, value)?;
-        // A transaction only looks whether a condition has failed.
+        // Python has the real result now. The driver only needs to know whether it is `False`,
+        // which in a transaction means that a condition has failed.
         Ok(Value::from(!value.is(PyBool::new(py, false))).encode().expect("it is flat"))
     }
 
@@ -177,7 +180,7 @@ impl LocalDriver {
 }
 
 impl LocalDriver {
-    /// Runs a step as an entry of its own. Returns whether it has succeeded.
+    /// Runs a step as if it were a log entry of its own. Returns whether the step has succeeded.
     fn apply(&self, local: &Any<'_>, step: impl FnOnce(&Request) -> HostedStep) -> PyResult<bool> {
         let py = local.py();
         let request: Request = local.extract()?;
