@@ -1,8 +1,10 @@
-//! Sums up the value of a record, so that replicas can compare it without sending it.
+//! Computes the *outline* of a record: a hash of its whole value, and a hash of each attribute.
+//! Replicas exchange outlines to compare their records without sending them.
 //!
-//! Equal values may have different pickles. So the pickle is read as a graph of objects, and that is
-//! hashed: [`shapes`] says what counts of each object, and [`hashes`] combines that, also in cycles.
-//! [`names`] finds the attributes, each of which gets its own hash.
+//! Equal values may have different pickles, so a hash of the bytes would not do. Instead, the
+//! pickle is read as a graph of objects, and that graph is hashed. [`shapes`] decides which
+//! properties of each object go into the hash. [`hashes`] combines them, even if the graph has
+//! cycles. [`names`] finds the attributes.
 //!
 //! | makes no difference | makes a difference |
 //! | --- | --- |
@@ -13,7 +15,8 @@
 //! | the bits of a NaN, which depend on the processor | the sign of zero |
 //! | the marker of a large object | any other bytes after a pickle |
 //!
-//! Replicas of different releases compare these hashes, so the method is part of their protocol.
+//! Replicas of different releases compare these hashes. So the way to compute them is part of the
+//! protocol, and must not change.
 
 mod hashes;
 mod names;
@@ -29,34 +32,39 @@ use self::names::ObjectRecord;
 use self::shapes::{Node, hash_pair};
 use crate::reader::Pickle;
 
-/// Maximum number of names in an outline.
+/// An [`Outline`] has hashes for at most this many attributes.
 const NAMES_MAX: usize = 64;
 
-/// Longer names are cut.
+/// An [`Outline`] keeps at most this many bytes of an attribute's name.
 const NAME_BYTES_MAX: usize = 48;
 
-/// A larger pickle counts as bytes. Reading one takes up to 17 times its size in memory.
+/// A pickle with more bytes than this is not parsed, but hashed as plain bytes. Parsing a pickle
+/// takes up to 17 times its size in memory.
 const PICKLE_BYTES_MAX: usize = 16 << 20;
 
-/// Each pickle of a worker begins with this instruction.
+/// The opcode with which every pickle of a worker begins.
 const PROTO: u8 = 0x80;
 
-/// Follows the pickle of a large object.
+/// The marker that a worker appends to the pickle of a large object.
 const LARGE: &[u8] = b"L";
 
-/// What a record's value is, whichever pickle encodes it. A few KiB at most.
+/// A digest of a record's value: one hash of the whole value, and one hash for each attribute.
+/// Equal values have equal outlines, even if their pickles differ. An outline takes a few KiB at
+/// most.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outline {
-    /// Covers the whole value.
+    /// The hash of the whole value.
     hash: u64,
-    /// The hashes of the attributes whose names sort first.
+    /// The hash of each attribute, by its name. If there are too many attributes, only the names
+    /// that sort first are kept.
     attributes: BTreeMap<String, u64>,
-    /// Whether further attributes are left out.
+    /// Whether the value has further attributes, which did not fit into `attributes`.
     has_more: bool,
 }
 
 impl Outline {
-    /// Never fails: a very large pickle, and one that it does not understand, count as bytes.
+    /// Computes the outline of a record's value. This never fails: a value that is very large, or
+    /// is not a valid pickle, is hashed as plain bytes.
     #[must_use]
     pub fn of(value: &[u8]) -> Self {
         if value.len() > PICKLE_BYTES_MAX {
@@ -68,16 +76,18 @@ impl Outline {
         }
     }
 
-    /// Whether both stand for equal values.
+    /// Whether the two outlines were computed from equal values.
     #[must_use]
     pub const fn is_same(&self, other: &Self) -> bool {
         self.hash == other.hash
     }
 
-    /// Returns the sorted names of the attributes of the hosted instance that differ or that only one
-    /// has. Other parts of its record have names in parentheses, such as `(timers)`.
+    /// Returns the sorted names of the attributes that differ between the two objects, or that only
+    /// one of them has. Other parts of an object's record have names in parentheses, such as
+    /// `(timers)`.
     ///
-    /// The list may be empty although the values differ.
+    /// The list may be empty although the values differ, because an outline has only a limited
+    /// number of attributes.
     #[must_use]
     pub fn differing_attributes(&self, other: &Self) -> Vec<String> {
         let names: BTreeSet<_> = self.attributes.keys().chain(other.attributes.keys()).collect();
@@ -106,7 +116,8 @@ impl Outline {
 
     fn add(&mut self, name: &str, hash: u64) {
         let short = name.get(..name.floor_char_boundary(NAME_BYTES_MAX)).unwrap_or_default();
-        // Parts may share a name. A sum doesn't depend on their order.
+        // Several parts may have the same name, for example after the names are cut. Add their
+        // hashes, because a sum doesn't depend on their order.
         let sum = self.attributes.entry(short.to_owned()).or_default();
         *sum = sum.wrapping_add(hash_pair(xxh3_64(name.as_bytes()), hash));
         if self.attributes.len() > NAMES_MAX {
@@ -115,15 +126,17 @@ impl Outline {
         }
     }
 
-    /// Whether an attribute with this name would be listed.
+    /// Whether this outline would list an attribute with this name, if the value had one. False if
+    /// the name sorts after the point where the list was cut.
     fn covers(&self, name: &str) -> bool {
         let last = self.attributes.keys().next_back();
         !self.has_more || last.is_some_and(|last| name <= last.as_str())
     }
 }
 
-/// Returns `None` unless the value is a pickle and nothing else. Some records are texts or sort keys,
-/// whose first bytes may look like a pickle.
+/// Parses `value` if all of it is one pickle, apart from the marker of a large object. Otherwise
+/// returns `None`. Some records are texts or sort keys, whose first bytes may happen to look like a
+/// pickle.
 fn whole_pickle(value: &[u8]) -> Option<Pickle<'_>> {
     if value.first() != Some(&PROTO) {
         return None;

@@ -1,14 +1,15 @@
 //! Reads Python's pickles as data, without Python.
 //!
-//! A pickle is a program for a stack machine that imports classes and calls them. This machine only
-//! notes which class would be called, and with what. So it runs no code, and needs none of the
-//! classes. It knows the instructions that protocol 5 writes.
+//! A pickle is a program for a stack machine that imports classes and calls them. The machine in
+//! this module only notes which class would be called, and with which arguments. So it runs no
+//! code, and needs none of the classes. It knows the opcodes that protocol 5 writes.
 
 use std::io;
 
 use num_bigint::BigInt;
 
-/// Maximum bytes of the name of a module, a class or an attribute. Each instance repeats these.
+/// Maximum bytes of the name of a module, a class or an attribute. A pickle stores a name once, but
+/// a reader may repeat it for each instance, so its length must be limited.
 const NAME_BYTES_MAX: usize = 512;
 
 /// The objects in a pickle. They may refer to each other in cycles.
@@ -16,11 +17,11 @@ const NAME_BYTES_MAX: usize = 512;
 pub struct Pickle<'a> {
     objects: Vec<Object<'a>>,
     root: Id,
-    /// The bytes after its end.
+    /// The bytes that follow the end of the pickle.
     pub(crate) rest: &'a [u8],
 }
 
-/// Names an object of a [`Pickle`].
+/// Identifies an object within one [`Pickle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Id(pub(crate) usize);
 
@@ -31,13 +32,13 @@ pub enum Object<'a> {
     None,
     /// A `bool`.
     Bool(bool),
-    /// An `int` that fits, however the pickle encodes it.
+    /// An `int` that fits into 64 bits, whichever opcode the pickle uses for it.
     Int(i64),
-    /// Any other `int`.
+    /// An `int` that does not fit into 64 bits.
     BigInt(BigInt),
     /// A `float`.
     Float(f64),
-    /// UTF-8, which may contain surrogates.
+    /// A `str`, as UTF-8. The bytes may encode surrogates, and so need not be valid UTF-8.
     Str(&'a [u8]),
     /// A `bytes`.
     Bytes(&'a [u8]),
@@ -51,18 +52,19 @@ pub enum Object<'a> {
     Set(Vec<Id>),
     /// A `frozenset`.
     FrozenSet(Vec<Id>),
-    /// Keys and values in turn.
+    /// A `dict`, as one list in which keys and values alternate.
     Dict(Vec<Id>),
     /// The module and the name of a class or a function.
     Global(&'a str, &'a str),
-    /// A class that `copyreg.add_extension` has numbered.
+    /// A class that the pickle names by the number that `copyreg.add_extension` has given it.
     Extension(u64),
-    /// Any other object.
+    /// Any other object. The pickle creates it by calling a class or a function.
     Instance(Box<Instance>),
 }
 
 impl<'a> Object<'a> {
-    /// Returns a text that is short enough for a name.
+    /// Returns the text of a `str` that is short enough to be a name, and `None` for any other
+    /// object.
     #[must_use]
     pub fn name(&self) -> Option<&'a str> {
         let Self::Str(name) = *self else { return None };
@@ -70,22 +72,25 @@ impl<'a> Object<'a> {
     }
 }
 
-/// The result of a call, and what was done to it.
+/// An object that the pickle would create by a call, with the state and the items that it would
+/// then get.
 #[derive(Debug)]
 pub struct Instance {
-    /// The class or the function that is called.
+    /// The class or the function that would be called.
     pub class: Id,
-    /// Whether only `__new__` is called, as for a named tuple.
+    /// Whether only `__new__` of the class would be called, and not `__init__`, as for a named
+    /// tuple.
     pub is_new: bool,
     /// The tuple of arguments.
     pub args: Id,
     /// The dict of keyword arguments.
     pub kwargs: Option<Id>,
-    /// What `__setstate__` would get.
+    /// The state that `__setstate__` would get.
     pub state: Option<Id>,
-    /// What is appended to it.
+    /// The items that would be appended to the object, as for a subclass of `list`.
     pub items: Vec<Id>,
-    /// The keys and values that are set in it, in turn.
+    /// The entries that would be set in the object, as for a subclass of `dict`. Keys and values
+    /// alternate.
     pub entries: Vec<Id>,
 }
 
@@ -93,7 +98,7 @@ impl<'a> Pickle<'a> {
     /// Reads a pickle. Bytes after its end are ignored.
     ///
     /// # Errors
-    /// If it is invalid.
+    /// If the bytes are not a valid pickle, or have an opcode that this reader does not know.
     pub fn read(bytes: &'a [u8]) -> io::Result<Self> {
         let mut machine = Machine { rest: bytes, ..Machine::default() };
         let root = machine.run().ok_or_else(|| {
@@ -109,7 +114,8 @@ impl<'a> Pickle<'a> {
         self.root
     }
 
-    /// Returns the items of a tuple, a named tuple, a list or a set, and none for anything else.
+    /// Returns the items of a tuple, a named tuple, a list or a set. The result is empty for any
+    /// other object.
     #[must_use]
     pub fn items(&self, id: Id) -> &[Id] {
         let named = self.instance(id).filter(|instance| instance.is_new);
@@ -124,7 +130,7 @@ impl<'a> Pickle<'a> {
         items
     }
 
-    /// Returns the item of a tuple that has only one.
+    /// Returns the item of a tuple of length 1, and `None` for any other object.
     #[must_use]
     pub fn single(&self, id: Id) -> Option<Id> {
         if let Object::Tuple(items) = self.get(id)
@@ -136,25 +142,25 @@ impl<'a> Pickle<'a> {
         }
     }
 
-    /// Returns what the `__setstate__` of an instance would get.
+    /// Returns the state that `__setstate__` of an instance would get, if the instance has a state.
     #[must_use]
     pub fn state(&self, id: Id) -> Option<Id> {
         self.instance(id)?.state
     }
 
-    /// Returns a `str`.
+    /// Returns the text of a `str` that is valid UTF-8, and `None` for any other object.
     #[must_use]
     pub fn text(&self, id: Id) -> Option<&'a str> {
         if let Object::Str(text) = self.get(id) { str::from_utf8(text).ok() } else { None }
     }
 
-    /// Returns a small `int`.
+    /// Returns the value of an `int` that fits into an `i64`, and `None` for any other object.
     #[must_use]
     pub fn int(&self, id: Id) -> Option<i64> {
         if let Object::Int(int) = self.get(id) { Some(*int) } else { None }
     }
 
-    /// Returns an `int` from 0 to 2^64 - 1.
+    /// Returns the value of an `int` from 0 to 2^64 - 1, and `None` for any other object.
     #[must_use]
     pub fn unsigned(&self, id: Id) -> Option<u64> {
         if let Object::BigInt(int) = self.get(id) {
@@ -173,7 +179,7 @@ impl<'a> Pickle<'a> {
         Some(format!("{module}.{name}"))
     }
 
-    /// Returns the result of a call.
+    /// Returns the object as an [`Instance`], if the pickle would create it by a call.
     #[must_use]
     pub fn instance(&self, id: Id) -> Option<&Instance> {
         if let Object::Instance(instance) = self.get(id) { Some(instance) } else { None }
@@ -183,7 +189,7 @@ impl<'a> Pickle<'a> {
         self.objects.len()
     }
 
-    /// Returns any object.
+    /// Returns the object with this id.
     ///
     /// # Panics
     /// May panic for an id of another pickle.
@@ -193,13 +199,15 @@ impl<'a> Pickle<'a> {
     }
 }
 
-/// Each method returns `None` if the pickle is invalid.
+/// The stack machine that executes the opcodes of a pickle. Each method returns `None` if the
+/// pickle is invalid.
 #[derive(Default)]
 struct Machine<'a> {
     rest: &'a [u8],
     objects: Vec<Object<'a>>,
     stack: Vec<Id>,
-    /// The heights of the stack at which the parts of containers begin.
+    /// For each `MARK` opcode that is not yet consumed, the height that the stack had. The items of
+    /// a container begin there.
     marks: Vec<usize>,
     memo: Vec<Id>,
 }
@@ -207,7 +215,7 @@ struct Machine<'a> {
 impl<'a> Machine<'a> {
     fn run(&mut self) -> Option<Id> {
         loop {
-            // The names are those of the module `pickletools`.
+            // The comments give the names that the opcodes have in Python's module `pickletools`.
             match self.number(1)? as u8 {
                 b'.' => return self.stack.pop(),                              // STOP
                 0x80 => drop(self.take(1)?),                                  // PROTO
@@ -281,7 +289,9 @@ impl<'a> Machine<'a> {
     }
 
     fn pop(&mut self) -> Option<()> {
-        // A function that sets a state is called with the instance below it, and its result dropped.
+        // A class may have a separate function that sets its state. The pickle then calls that
+        // function with the instance and the state, and drops the result. Treat this pattern like
+        // the opcode `BUILD`.
         let dropped = self.stack.pop()?;
         if let Some(Object::Instance(call)) = self.objects.get(dropped.0)
             && let Some(Object::Tuple(args)) = self.objects.get(call.args.0)
@@ -331,7 +341,7 @@ impl<'a> Machine<'a> {
         self.objects.get_mut(self.stack.last()?.0)
     }
 
-    /// Takes the objects above the last mark.
+    /// Pops and returns all objects that were pushed since the last `MARK` opcode.
     fn marked(&mut self) -> Option<Vec<Id>> {
         let mark = self.marks.pop()?;
         self.last(self.stack.len().checked_sub(mark)?)
@@ -341,13 +351,14 @@ impl<'a> Machine<'a> {
         Some(self.stack.drain(self.stack.len().checked_sub(count)?..).collect())
     }
 
-    /// Takes bytes that follow their length.
+    /// Reads a length that takes `length_bytes` bytes, and then returns as many bytes as that
+    /// length says.
     fn counted(&mut self, length_bytes: usize) -> Option<&'a [u8]> {
         let length = self.number(length_bytes)?;
         self.take(length.try_into().ok()?)
     }
 
-    /// Takes a little-endian number.
+    /// Reads a little-endian number that takes this many bytes.
     fn number(&mut self, bytes: usize) -> Option<u64> {
         Some(self.take(bytes)?.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte)))
     }

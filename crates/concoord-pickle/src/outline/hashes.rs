@@ -1,18 +1,26 @@
-//! Hashes the nodes of a graph, whichever of them are shared and wherever the search begins.
+//! Hashes the nodes of a graph that may have cycles. A hash depends neither on whether equal nodes
+//! are shared or repeated, nor on the node at which the search begins.
 //!
-//! A search in depth finds the strongly connected components (Tarjan, 1972), each after all that it
-//! refers to. A node outside of cycles gets its *signature*: the hash of its label and of the hashes of
+//! Each node has a *label*, which covers its type and its own data, and *parts*, which are the
+//! nodes that it refers to. The *signature* of a node is the hash of its label and of the hashes of
 //! its parts.
 //!
-//! The nodes of a component with cycles get *colours*. At first all have the same. In each round, the
-//! signature of a node becomes its colour, until that separates no more nodes. The hash of a node then
-//! combines its colour with the set of all colours in the component. A set doesn't count nodes, so
-//! repeating one changes nothing. A repetition may also lie outside of the component. It is recognized
-//! by its signature, and gets the hash of the node that it repeats.
+//! A depth-first search finds the strongly connected components (Tarjan, 1972). It completes each
+//! component after all the components that it refers to. The hash of a node outside of any cycle is
+//! simply its signature.
 //!
-//! The number of rounds is limited, so that the time stays proportional to the size. So two components
-//! count as equal if they have the same surroundings of that depth, as two doubly linked lists of 100
-//! and of 101 zeros do. A value that only one of them has is always found.
+//! In a component with cycles, the nodes are told apart by *colours*, as in colour refinement. At
+//! first, all nodes have the same colour. In each round, every node gets its signature as its new
+//! colour, computed from the colours of its parts. The rounds end when the number of colours stops
+//! growing. The hash of a node then combines its colour with the set of all colours in the
+//! component. A set does not count how often a colour occurs, so repeating a node changes nothing.
+//! A repeated node may also lie outside of the component. Such a node is recognized by its
+//! signature, and gets the hash of the node that it repeats.
+//!
+//! The number of rounds is limited, so that the time stays proportional to the size of the graph.
+//! Two components therefore count as equal if their nodes look the same up to that depth. An
+//! example is two doubly linked lists, of 100 and of 101 zeros. But a value that occurs in only one
+//! of the components is always noticed.
 
 use std::collections::BTreeMap;
 
@@ -21,29 +29,34 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::shapes::{Graph, Node, Order, Shape, hash_pair};
 use crate::reader::{Id, Pickle};
 
-/// Maximum rounds for a component. A step from an instance to the next one takes two.
+/// The maximum number of rounds in which the nodes of a cycle are told apart. Each round looks one
+/// reference further. Getting from one instance to the next takes two rounds, because its dict of
+/// attributes lies between them.
 const ROUNDS_MAX: usize = 32;
 
-/// The hashes of the nodes of one pickle.
+/// Computes and remembers the hashes of the nodes of one pickle.
 pub(super) struct Hashes<'a> {
     graph: Graph<'a>,
     marks: Marks,
-    /// The nodes from the start of the search to the present one.
+    /// The stack of the depth-first search: the nodes from its start to the present node.
     path: Vec<Visit>,
-    /// The parts of the nodes of the path.
+    /// The parts (the child nodes) of all nodes in `path`, in one list.
     parts: Vec<Node>,
-    /// The nodes that were found, and whose components are not complete.
+    /// The nodes that the search has reached, but whose strongly connected component is not
+    /// complete yet.
     open: Vec<Node>,
-    /// The hashes of the nodes in cycles, by their signatures.
+    /// The final hash of each node in a cycle, by its signature. An equal node outside of the cycle
+    /// has the same signature, and must get the same hash.
     in_cycles: BTreeMap<u64, u64>,
 }
 
-/// A node whose parts are being searched.
+/// A node on the stack of the depth-first search, whose children are still being searched.
 struct Visit {
     shape: Shape,
-    /// Its position among the open nodes.
+    /// The position of this node in `Hashes::open`.
     position: usize,
-    /// The lowest position of an open node that its parts lead to; `usize::MAX` if there is none.
+    /// The lowest position in `Hashes::open` that can be reached from this node's children
+    /// (Tarjan's "lowlink"); `usize::MAX` if they reach no open node.
     lowest: usize,
     first_part: usize,
     next_part: usize,
@@ -61,7 +74,7 @@ impl<'a> Hashes<'a> {
         }
     }
 
-    /// Returns the hash of a node. No node is searched twice.
+    /// Returns the hash of a node. Hashes are remembered, so later calls search no node again.
     pub(super) fn of(&mut self, node: Node) -> u64 {
         if self.marks.stage(node) == Stage::New {
             self.enter(node);
@@ -124,7 +137,8 @@ impl<'a> Hashes<'a> {
             distinct.sort_unstable();
             distinct.dedup();
             if distinct.len() == colour_count || round == ROUNDS_MAX {
-                // These are one round ahead, so they also cover how the colours are connected.
+                // Hash the set of the new colours. They are one round ahead of `colours`, so they
+                // also cover how the nodes of those colours refer to each other.
                 break distinct.into_iter().fold(0, hash_pair);
             }
             colours = next;
@@ -151,17 +165,20 @@ impl<'a> Hashes<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     New,
-    /// The number of the node is its position among the open nodes.
+    /// The search has reached the node, but has no hash for it yet. Its entry in `Marks::numbers`
+    /// is its position in `Hashes::open`.
     Open,
-    /// The number of the node is its hash, or its colour while its component is being hashed.
+    /// The node's entry in `Marks::numbers` is its hash. While the node's cycle is being hashed,
+    /// the entry is its provisional hash (its colour).
     Hashed,
 }
 
-/// What is known of each node.
+/// The state of the search for each node: its stage, and a number whose meaning depends on that
+/// stage.
 struct Marks {
     stages: Vec<Stage>,
     numbers: Vec<u64>,
-    /// Room for the input of one hash.
+    /// A reusable buffer for the input of one hash.
     buffer: Vec<[u8; 8]>,
 }
 
@@ -190,7 +207,9 @@ impl Marks {
     }
 
     fn signature(&mut self, shape: Shape, parts: &[Node]) -> u64 {
-        // A sum doesn't depend on the order. Its terms are hashed, since a label may be a small number.
+        // For an unordered container, add up the hashes of the parts, because a sum doesn't depend
+        // on their order. Hash each term again first: the hash of an empty container is just a
+        // small number, so sums could collide.
         let sum = match shape.order {
             Order::Fixed => return self.hash_in_order(shape.label, parts),
             Order::AnyOfParts => {

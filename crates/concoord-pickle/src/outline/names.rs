@@ -1,12 +1,16 @@
-//! Names the parts of the record of an object.
+//! Splits the record of an object into named parts, so that a comparison can say which parts
+//! differ.
 //!
-//! `_host/state/records.py` writes that record as a tuple: the instance, its waits, how many ends of
-//! sessions it has seen, and perhaps the list of its other records. No other pickle in a table has three
-//! or four parts: items and entries of indexes are pairs, and headers are longer.
+//! `_host/state/records.py` writes that record as a tuple of three or four elements. These are the
+//! instance, its *waits* (parked calls, timers and locks), the number of ended sessions that it has
+//! been told about, and optionally the list of its index entries and `SortedDict`s. No other pickle
+//! in a table is a tuple of that length: items and index entries are pairs, and the header of a
+//! class is longer.
 
 use crate::reader::{Id, Object, Pickle};
 
-/// The parts of the waits, in the order of `State` in `_host/waits.py`. The failed timers follow.
+/// The names for the elements of an object's waits (its parked calls, timers and locks), in the
+/// order of `State` in `_host/waits.py`. Any further element holds the failed timers.
 const WAITS: [&str; 5] = [
     "(parked calls)",
     "(timers)",
@@ -19,13 +23,14 @@ const FAILED_TIMERS: &str = "(failed timers)";
 const SESSIONS_SEEN: &str = "(ended sessions)";
 const EXTRA_RECORDS: &str = "(indexes and mappings)";
 
-/// Only the state of a pydantic model has this key.
+/// A key that identifies the pickled state of a pydantic model. No other state has it.
 const MODEL_KEY: &str = "__pydantic_fields_set__";
 
-/// The keys in the state of a model whose values have attributes.
+/// The keys in the pickled state of a pydantic model whose values are dicts of the model's
+/// attributes.
 const MODEL_PARTS: [&str; 3] = ["__dict__", "__pydantic_extra__", "__pydantic_private__"];
 
-/// An attribute, or another part of a record.
+/// An attribute of an object, or another named part of its record, such as its timers.
 pub(super) struct Part<'a> {
     pub(super) name: &'a str,
     pub(super) value: Id,
@@ -33,7 +38,8 @@ pub(super) struct Part<'a> {
 
 pub(super) struct ObjectRecord<'a> {
     pickle: &'a Pickle<'a>,
-    /// The instance, or a tuple with the result of its `__concoord_snapshot__`.
+    /// The pickled instance. If its class has `__concoord_snapshot__`, this is instead a tuple
+    /// whose only item is the result of that method.
     object: Id,
     waits: Id,
     sessions_seen: Id,
@@ -41,7 +47,8 @@ pub(super) struct ObjectRecord<'a> {
 }
 
 impl<'a> ObjectRecord<'a> {
-    /// Returns `None` for any other kind of record.
+    /// Interprets a pickle as the record of an object. Returns `None` if it is another kind of
+    /// record, such as an item or a header.
     pub(super) fn of(pickle: &'a Pickle<'a>) -> Option<Self> {
         let Object::Tuple(items) = pickle.get(pickle.root()) else { return None };
         let (&[object, waits, sessions_seen], rest) = items.split_first_chunk()?;
@@ -51,7 +58,8 @@ impl<'a> ObjectRecord<'a> {
         Some(Self { pickle, object, waits, sessions_seen, extra_records: rest.first().copied() })
     }
 
-    /// Returns the hosted instance, unless the record has a snapshot in its place.
+    /// Returns the instance of the hosted class; `None` if the record has the result of
+    /// `__concoord_snapshot__` instead.
     pub(super) fn host(&self) -> Option<Id> {
         self.pickle.instance(self.object)?;
         Some(self.object)
@@ -61,7 +69,8 @@ impl<'a> ObjectRecord<'a> {
         let mut parts = self.attributes();
         let names = WAITS.into_iter().chain(std::iter::repeat(FAILED_TIMERS));
         for (name, &value) in names.zip(self.pickle.items(self.waits)) {
-            // An empty part is the same as having no waits at all.
+            // Leave out an empty part, such as an empty list of timers. It must not differ from a
+            // record that stores no waits at all.
             if !self.is_empty(value) {
                 parts.push(Part { name, value });
             }
@@ -74,7 +83,8 @@ impl<'a> ObjectRecord<'a> {
     fn attributes(&self) -> Vec<Part<'a>> {
         let object = self.pickle.single(self.object).unwrap_or(self.object);
         let state = self.pickle.state(object).unwrap_or(object);
-        // The `__dict__` and the slots.
+        // The state of an instance with slots is a pair of dicts: its `__dict__`, and the values of
+        // its slots.
         if let Object::Tuple(dicts) = self.pickle.get(state)
             && dicts.len() == 2
         {
@@ -91,7 +101,8 @@ impl<'a> ObjectRecord<'a> {
         parts
     }
 
-    /// Returns the entries of a dict whose keys are names, and none for anything else.
+    /// Returns the entries of a dict whose keys are short texts, as named parts. Returns nothing if
+    /// `id` is not a dict.
     fn entries(&self, id: Id) -> impl Iterator<Item = Part<'a>> {
         let pickle = self.pickle;
         let entries = if let Object::Dict(it) = pickle.get(id) { it.as_slice() } else { &[] };

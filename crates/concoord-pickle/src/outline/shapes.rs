@@ -1,44 +1,52 @@
-//! Says what counts of an object: a label, its parts, and whether their order matters.
+//! Decides what goes into the hash of a pickled object: a *label* for its type and its own data,
+//! its *parts* (the objects that it refers to), and whether the order of the parts matters.
 //!
-//! A pickle doesn't say what a class does with its arguments and its state. Two cases go by their
-//! form. In both, a class with its own format may have the same form, and a difference in nothing but
-//! that order is then missed. The alternative is to repair sound replicas again and again.
+//! A pickle doesn't say what a class does with its arguments and its state, and so whether their
+//! order matters. In the two cases below, this module concludes from the form of the pickle that
+//! the order does not matter. A class with its own pickle format may have the same form. If two
+//! such values differ only in that order, the difference is missed. That is the lesser harm:
+//! otherwise correct replicas would be repaired again and again.
 //!
-//! - **Attributes.** A state that is a dict with only texts as keys counts as attributes, in any order.
-//!   Sound replicas may have different orders: a read fills a `cached_property` on one of them, and a
-//!   later call on the others.
-//! - **Subclasses of sets.** They are pickled as a call of the class with one list. So the order of such
-//!   a list is ignored, unless it has an item that no set can contain.
+//! - **Attributes.** If the state of an instance is a dict with only texts as keys, it counts as
+//!   attributes, in any order. Correct replicas may have different orders. For example, a read
+//!   fills a `cached_property` on one replica, and a later call fills it on the others.
+//! - **Subclasses of sets.** These are pickled as a call of the class with one list. So the order
+//!   of such a list is ignored, unless the list has an item that no set could contain.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::reader::{Id, Instance, Object, Pickle};
 
-/// The keys in the state of a pydantic model whose values have attributes in no fixed order.
+/// The keys in the pickled state of a pydantic model whose values are dicts of attributes. The
+/// order of these dicts is ignored.
 const MODEL_ATTRIBUTES: [&[u8]; 2] = [b"__dict__", b"__pydantic_private__"];
 
-/// An object, and what it stands for where it is used.
+/// A node of the graph that is hashed: an object of the pickle, and the role in which it is used.
+/// The role decides whether the order of its parts matters.
 #[derive(Clone, Copy)]
 pub(super) struct Node {
     id: Id,
     role: Role,
 }
 
-/// Besides `Value`, only one role is possible for each type of object.
+/// How an object is used. Each type of object can have at most one role besides `Value`, so an
+/// object has at most two nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
     Value,
-    /// A dict or a tuple that is the state of an instance.
+    /// A dict or a tuple that is the state of an instance. The order of the attributes in it is
+    /// ignored.
     State,
-    /// A list with the elements of a set.
+    /// A list that probably holds the elements of a subclass of `set`. Its order is ignored.
     Elements,
-    /// The hosted instance with its contents. As a `Value`, it is only a reference to itself. Otherwise
-    /// each attribute that leads back to it would differ as soon as any does.
+    /// The hosted instance at the root of the record, with all its attributes. Where an attribute
+    /// refers back to that instance, the role is `Value`, and the hash is a constant. Otherwise a
+    /// difference in one attribute would also show in every attribute that refers back.
     Host,
 }
 
 impl Node {
-    /// Maximum number of nodes for one object.
+    /// Maximum number of nodes for one object: one in the role `Value`, and one in another role.
     pub(super) const PER_OBJECT: usize = 2;
 
     pub(super) const fn value(id: Id) -> Self {
@@ -49,16 +57,16 @@ impl Node {
         Self { id, role: Role::Host }
     }
 
-    /// Returns a number that no other node has.
+    /// Returns a unique index for this node, for use in arrays.
     pub(super) fn number(self) -> usize {
         self.id.0 * Self::PER_OBJECT + usize::from(self.role != Role::Value)
     }
 }
 
-/// All that counts of a node besides its parts.
+/// Everything that goes into the hash of a node, apart from the hashes of its children.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
-    /// The hash of its type and of its own data.
+    /// A hash of the node's type and of its own data, such as the value of a number.
     pub(super) label: u64,
     pub(super) order: Order,
 }
@@ -66,13 +74,15 @@ pub(super) struct Shape {
 #[derive(Clone, Copy)]
 pub(super) enum Order {
     Fixed,
-    /// The parts may have any order.
+    /// The order of the children does not affect the hash, as for the elements of a set.
     AnyOfParts,
-    /// The parts are pairs, which may have any order.
+    /// The children form pairs of a name and a value. The order of the pairs does not affect the
+    /// hash.
     AnyOfPairs,
 }
 
-/// Labels contain these numbers.
+/// The type of a node. These numbers go into the hashes that replicas compare, so they must not
+/// change.
 #[derive(Clone, Copy)]
 enum Kind {
     None = 1,
@@ -110,15 +120,15 @@ pub(super) fn hash_pair(first: u64, second: u64) -> u64 {
     xxh3_64([first.to_le_bytes(), second.to_le_bytes()].as_flattened())
 }
 
-/// The nodes of a pickle.
+/// A pickle, seen as a graph of nodes to hash.
 pub(super) struct Graph<'a> {
     pub(super) pickle: &'a Pickle<'a>,
-    /// The hosted instance.
+    /// The instance of the hosted class, if the pickle is the record of an object.
     pub(super) host: Option<Id>,
 }
 
 impl Graph<'_> {
-    /// Returns the shape of a node, and appends its parts.
+    /// Returns the shape of a node, and appends the node's children to `parts`.
     pub(super) fn describe(&self, node: Node, parts: &mut Vec<Node>) -> Shape {
         if node.role == Role::Value && self.host == Some(node.id) {
             return Kind::HostReference.with(&[]);
@@ -177,7 +187,8 @@ impl Graph<'_> {
         parts.extend(instance.kwargs.map(Node::value));
         parts.extend(instance.state.map(|state| self.state(state)));
         parts.extend(instance.items.iter().chain(&instance.entries).copied().map(Node::value));
-        // These tell which part is which.
+        // The children above are one flat list, in which some are optional. Hash these flags and
+        // counts too, so that it is clear which child is which.
         let layout = [
             u64::from(instance.is_new),
             u64::from(self.elements(instance).is_some()),
@@ -193,7 +204,8 @@ impl Graph<'_> {
         Node { id, role: if may_have_names { Role::State } else { Role::Value } }
     }
 
-    /// Returns the only argument of an instance that has the form of a subclass of a set.
+    /// If an instance is pickled like a subclass of `set`, as a call of its class with one list,
+    /// returns that list.
     fn elements(&self, instance: &Instance) -> Option<Node> {
         if instance.is_new || !instance.items.is_empty() || !instance.entries.is_empty() {
             return None;
@@ -201,7 +213,8 @@ impl Graph<'_> {
         let id = self.pickle.single(instance.args)?;
         let Object::List(_) = self.pickle.get(id) else { return None };
         let Object::Global(module, _) = self.pickle.get(instance.class) else { return None };
-        // The built-in sets have their own instructions. This is an exception or an iterator.
+        // The built-in sets have opcodes of their own. So a built-in class with one list is an
+        // exception or an iterator, for which the order matters.
         if *module == "builtins" {
             return None;
         }
@@ -218,7 +231,8 @@ impl Graph<'_> {
         })
     }
 
-    /// Whether a state consists of the `__dict__` and the slots.
+    /// Whether a tuple is the state of an instance with slots: its `__dict__` or `None`, and a dict
+    /// with the values of the slots.
     fn has_slots(&self, state: &[Id]) -> bool {
         let &[dict, slots] = state else { return false };
         matches!(self.pickle.get(dict), Object::Dict(_) | Object::None)

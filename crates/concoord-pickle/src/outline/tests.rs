@@ -15,12 +15,13 @@ fn differing([first, second]: [&[u8]; 2]) -> Vec<String> {
     first.differing_attributes(&second)
 }
 
-/// Returns a pickle with these instructions.
+/// Returns a pickle of protocol 5 that consists of these opcodes.
 fn program(instructions: &[&[u8]]) -> Vec<u8> {
     [b"\x80\x05", instructions.concat().as_slice(), b"."].concat()
 }
 
-/// Returns the record of a snapshot that is a dict.
+/// Returns the record of an object whose `__concoord_snapshot__` has returned a dict with these
+/// entries.
 fn snapshot(entries: impl Iterator<Item = (String, u8)>) -> Vec<u8> {
     let entry = |(name, value): (String, u8)| {
         [&[0x8c, name.len() as u8], name.as_bytes(), &[b'K', value]].concat()
@@ -100,7 +101,8 @@ fn names_are_limited() {
     let outline = Outline::of(&all);
     assert_eq!(outline.attributes.len(), NAMES_MAX);
     assert!(outline.attributes.keys().all(|name| name.len() <= NAME_BYTES_MAX));
-    // The second outline has room for one more name, which is no difference.
+    // The second value lacks the first attribute, so its list of 64 names includes one later name.
+    // That later name must not be reported as a difference.
     let names = differing([&all, &snapshot((1..500).map(entry))]);
     assert_eq!(names, [format!("000{}", "é".repeat(22))]);
     assert!(differing([&all, &snapshot((0..499).map(entry))]).is_empty());
@@ -112,13 +114,14 @@ fn deep_lists_need_no_recursion() {
     let nested = |last| program(&[b"]\x94", &b"]".repeat(depth), last, &b"a".repeat(depth + 1)]);
     assert!(whole_pickle(&nested(b"K\x01")).is_some());
     assert!(!is_same(&nested(b"K\x01"), &nested(b"K\x02")));
-    // The innermost list contains the outermost, and a number.
+    // Now with a cycle: the innermost list contains a tuple of the outermost list and a number.
     assert!(!is_same(&nested(b"h\x00K\x01\x86"), &nested(b"h\x00K\x02\x86")));
 }
 
 #[test]
 fn shared_parts_are_hashed_once() {
-    // `x = (x, x)`, 200 times.
+    // The opcodes for 200 rounds of `x = (x, x)`. Without sharing, the value would have 2^200
+    // parts.
     let levels: Vec<u8> = (0..200).flat_map(|level| [0x94, b'h', level, 0x86]).collect();
     let first = program(&[b"K\x01", &levels]);
     assert!(is_same(&first, &program(&[b"M\x01\x00", &levels])));
@@ -139,7 +142,8 @@ fn truncated_or_changed_pickles_cause_no_panic() {
     }
 }
 
-/// Replicas of different releases must agree.
+/// Replicas of different releases compare these hashes, so a change of the code must not change
+/// them.
 #[test]
 fn hashes_stay_as_they_are() {
     let samples = DISTINCT.into_iter().chain(OBJECTS_WITH_CYCLES).chain(MODELS);

@@ -1,4 +1,5 @@
-//! Pickles that Python 3.11 has written: `pickle.dumps(expression, 5)`, in a module `m` with this code.
+//! Sample pickles that Python 3.11 has written. The comment above each pickle is the Python
+//! expression that was passed to `pickle.dumps(expression, 5)`, in a module `m` with this code:
 //!
 //! ```python
 //! class A:
