@@ -1,4 +1,5 @@
-//! Converts interfaces to the tuples of `concoord._base.interface`, and back.
+//! Converts the interface of a class (its methods and their parameters) between Rust and the types
+//! in `concoord._base.interface`.
 
 use concoord_protocol::interface::{Interface, Method, Parameter, ParameterKind};
 use pyo3::exceptions::PyValueError;
@@ -6,10 +7,11 @@ use pyo3::prelude::*;
 
 type ParameterTuple = (String, u8, Option<String>, String);
 type MethodTuple = (String, String, Vec<ParameterTuple>, String, bool);
-/// Class, docstring, methods.
+/// An interface as Python receives it: the name of the class, its docstring, and its methods.
 pub type InterfaceTuple = (String, String, Vec<MethodTuple>);
 
-/// In the order of the values of `inspect.Parameter.kind`.
+/// The kinds of parameters. The position of each kind is its number in Python's
+/// `inspect.Parameter.kind`.
 const KINDS: [ParameterKind; 5] = [
     ParameterKind::PositionalOnly,
     ParameterKind::PositionalOrKeyword,
@@ -18,7 +20,7 @@ const KINDS: [ParameterKind; 5] = [
     ParameterKind::VarKeyword,
 ];
 
-/// Converts an interface for Python.
+/// Converts an interface to nested tuples, which Python can receive.
 pub fn to_python(interface: &Interface) -> InterfaceTuple {
     let parameter = |Parameter { name, kind, default, annotation }: &Parameter| {
         let kind = KINDS.iter().position(|each| each == kind).expect("all kinds are listed");
@@ -33,7 +35,7 @@ pub fn to_python(interface: &Interface) -> InterfaceTuple {
     (interface.class.clone(), interface.doc.clone(), methods)
 }
 
-/// An `Interface` of Python.
+/// The fields of a Python `Interface` object. `try_into` converts them to the Rust [`Interface`].
 #[derive(FromPyObject)]
 pub struct PythonInterface {
     name: String,

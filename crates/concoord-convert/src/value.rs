@@ -1,9 +1,10 @@
 //! Encodes Python objects, and converts [`Value`]s to Python objects.
 //!
 //! An object can be encoded if its exact type is a type of [`Value`], or if it is a dataclass,
-//! pydantic model, attrs class, named tuple, enum member or exception. A few common types are
-//! encoded as instances. Other subclasses would arrive as instances of their base class. They raise a
-//! `TypeError` that says how to convert them. `bytearray` and `memoryview` are encoded as `bytes`.
+//! pydantic model, attrs class, named tuple, enum member or exception. A few further types, such as
+//! `deque` and `range`, are called *common values*, and are encoded as instances. Any other
+//! subclass would arrive as an instance of its base class, so it raises a `TypeError` that says how
+//! to convert it. `bytearray` and `memoryview` are encoded as `bytes`.
 
 mod common;
 mod decoder;
@@ -33,14 +34,17 @@ pub use self::raised::encode_raised;
 pub use self::sketch::{sketch, sketch_arguments};
 use self::unencodable::Unencodable;
 
-/// The limit for values that stay in this process.
+/// The limit for the encoded size of a value that is not sent to a cluster, but stays in this
+/// process.
 const LOCAL_LIMIT: SizeLimit = SizeLimit::of(256 << 20);
 
-/// In version 1, the error for a large result has its exact size, and a part without an encoding
-/// takes precedence. Release 2.0 needs many gigabytes to get as far as this limit.
+/// The limit for a result in cluster version 1. That version's error must state the exact size of a
+/// result that is too large, and an error for a part without an encoding takes precedence. So the
+/// encoder keeps counting beyond the limit, up to 1 GiB. Release 2.0 needs many gigabytes of memory
+/// to get that far.
 const V1_RESULT_LIMIT: SizeLimit = SizeLimit::of(RESULT_BYTES_MAX).counted_up_to(1 << 30);
 
-/// The receiver of arguments.
+/// Where the arguments of a call go. This decides their size limit, and whether sets are sorted.
 #[derive(Clone, Copy)]
 pub enum Receiver {
     /// An object in a cluster.
@@ -49,21 +53,23 @@ pub enum Receiver {
     Local,
 }
 
-/// Encodes a value as CBOR, as in messages. Times have only their offsets.
+/// Encodes a value as CBOR, as in messages. A `datetime` keeps only the offset of its time zone,
+/// with a warning if the zone has a name.
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub fn encode<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
     Ok(PyBytes::new(value.py(), &encode_whole(value, Zones::OffsetWithWarning, Common::Sent)?))
 }
 
-/// As [`encode`], without its warning of a time that loses the name of its zone.
+/// As [`encode`], but without the warning for a `datetime` that loses the name of its time zone.
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub(crate) fn encode_quietly<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
     Ok(PyBytes::new(value.py(), &encode_whole(value, Zones::Offset, Common::Sent)?))
 }
 
-/// As [`encode`], without its warning. Common values have the error for a client that can't get them.
+/// As [`encode`], but without the warning about time zones. Each value that older clients can't
+/// decode, such as a `deque`, also carries the error message that such a client gets instead.
 pub fn encode_with_errors(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
     encode_whole(value, Zones::Offset, Common::WithError)
 }
@@ -84,8 +90,8 @@ pub(crate) fn encode_within<'py>(
     encode_with(value, bytes_max, Zones::Offset)
 }
 
-/// Encodes the value of a job or an event, or returns `None` as soon as it exceeds the limit. It warns
-/// of a time that loses the name of its zone.
+/// Encodes the value of a job or an event, or returns `None` as soon as it exceeds `bytes_max`.
+/// Warns if a `datetime` loses the name of its time zone.
 #[pyfunction]
 #[pyo3(signature = (value, bytes_max, /))]
 pub fn encode_to_store<'py>(
@@ -109,7 +115,8 @@ fn encode_with<'py>(
     }
 }
 
-/// Returns the size of a value as a result of release 2.2, which lacks common values.
+/// Returns how many bytes a value takes as a result of release 2.2; `None` if that exceeds
+/// `bytes_max`. Fails for the types that release 2.2 can't encode, such as a `deque`.
 #[pyfunction]
 #[pyo3(signature = (value, bytes_max, /))]
 pub(crate) fn basic_size(value: &Bound<'_, PyAny>, bytes_max: usize) -> PyResult<Option<usize>> {
@@ -129,7 +136,7 @@ pub(crate) fn decode<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py
     Decoder::Strict.object(py, &value)
 }
 
-/// Decodes the value of an event, as the result of a call would be.
+/// Decodes the value of an event, by the same rules as the result of a call.
 #[pyfunction]
 #[pyo3(signature = (encoded, /))]
 pub(crate) fn decode_event<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py, PyAny>> {
@@ -217,7 +224,8 @@ pub fn encode_arguments<'py>(
     encoder.with(Zones::Named).run(write).map_err(|error| error.raise(py, too_large))
 }
 
-/// Converts the result of a client's call.
+/// Converts the result of a client's call to a Python object. A part that Python can't represent
+/// becomes a stand-in.
 pub fn to_python<'py>(py: Python<'py>, value: &Value) -> PyResult<Bound<'py, PyAny>> {
     Decoder::Lenient.object(py, value)
 }
@@ -245,7 +253,8 @@ pub fn own_error(py: Python<'_>, class: &str, words: String) -> PyErr {
     error.map_or_else(|error| error, PyErr::from_value)
 }
 
-/// Types that are written in Python, or in other modules. They are imported at their first use.
+/// The Python classes that the encoding supports and that pyo3 has no types for. They are imported
+/// at their first use.
 struct Library {
     datetime: Py<PyType>,
     date: Py<PyType>,
@@ -263,7 +272,8 @@ impl Library {
             let class = |module: &str, name: &str| -> PyResult<Py<PyType>> {
                 Ok(py.import(module)?.getattr(name)?.cast_into::<PyType>()?.unbind())
             };
-            // Get the class from an instance, because a worker replaces the classes of the module.
+            // Get the class from one of its instances. A worker replaces the classes in the module
+            // `datetime`, and the original class is needed here.
             let of_instance = |module: &str, name: &str| -> PyResult<Py<PyType>> {
                 Ok(py.import(module)?.getattr(name)?.getattr("min")?.get_type().unbind())
             };

@@ -1,4 +1,6 @@
-//! Encodes common values, such as a `deque`. `concoord._values.common` has the part in Python.
+//! Encodes *common values*: widely used types for which the encoding has no type of its own, such
+//! as a `deque`, a `range` or an array. Each is encoded as an instance of a class in a reserved
+//! module. `concoord._values.common` takes these values apart.
 
 use concoord_protocol::value::InstanceKind;
 use concoord_protocol::value::common::{ERROR, MODULE};
@@ -7,16 +9,18 @@ use pyo3::prelude::*;
 use super::instance::Named;
 use super::{Encoder, Unencodable, Written};
 
-/// Whether common values have an encoding.
+/// How the encoder treats common values, such as a `deque`. Releases before 2.3 can't decode them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Common {
     Refused,
     Sent,
-    /// Each has the error that an older client gets in place of the result.
+    /// Common values are encoded, each with an error message attached. An older client gets that
+    /// error instead of the result.
     WithError,
 }
 
-/// See `Parts` in Python.
+/// A common value, taken apart into named fields. `Parts` in `concoord._values.common` describes
+/// the fields.
 #[derive(FromPyObject)]
 struct Parts<'py> {
     name: String,
@@ -26,8 +30,8 @@ struct Parts<'py> {
 }
 
 impl<'py> Encoder<'py> {
-    /// Writes an object that is no instance of a class of values. `refusal` is the error if it is not
-    /// common either.
+    /// Writes an object that is not a dataclass, a model or the like, if it is a common value such
+    /// as a `deque`. Otherwise returns the error `refusal`.
     pub(super) fn common(
         &mut self,
         object: &Bound<'py, PyAny>,
@@ -43,7 +47,8 @@ impl<'py> Encoder<'py> {
         if self.common == Common::Refused {
             return Err(refusal);
         }
-        // A view, or an array whose strides are 0, takes less memory than its parts will.
+        // Check the size before taking the value apart. A view, or an array whose strides are 0,
+        // takes little memory itself, but its parts may be huge.
         let least_bytes = module.call_method1("least_bytes", (object,))?;
         let Some(least_bytes) = least_bytes.extract::<Option<usize>>()? else {
             return Err(refusal);

@@ -13,26 +13,28 @@ use pyo3::types::{
 
 use super::Library;
 
-/// Converts values. Other languages can send values that Python refuses, such as the 32nd of a
-/// month or a set of lists; the variants differ in what happens then.
+/// Converts values to Python objects. Other languages can send values that Python refuses, such as
+/// the 32nd day of a month or a set of lists. The variants differ in how they treat such a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Decoder {
-    /// Python's exception is raised.
+    /// An invalid value raises the exception that Python raises for it.
     Strict,
-    /// Like `Strict`, and models must satisfy their constraints. Arguments of methods are converted
-    /// so.
+    /// Like `Strict`, but pydantic models must also satisfy their constraints. This is used for the
+    /// arguments of methods.
     Checking,
-    /// A stand-in takes the place of that part. The results of a client are converted so: an
-    /// exception would make all items of a `Map` unreadable, and put the item back into a `Queue`.
+    /// An invalid part of a value becomes a stand-in object. This is used for the results that a
+    /// client gets. An exception would make all items of a `Map` unreadable, and would put an item
+    /// back into its `Queue`.
     Lenient,
 }
 
 impl Decoder {
-    /// Converts a value.
+    /// Converts a value to a Python object.
     pub fn object<'py>(self, py: Python<'py>, value: &Value) -> PyResult<Bound<'py, PyAny>> {
         match self.create(py, value) {
             Err(error) if self == Self::Lenient && is_about_value(py, &error) => {
-                // Python reads fewer spellings of dates and times than the gateway accepts.
+                // Python accepts fewer spellings of dates and times than the gateway does. So try
+                // again with the normal spelling.
                 if let Some(Ok(object)) = value.normal_spelling().map(|it| self.create(py, &it)) {
                     return Ok(object);
                 }
@@ -101,7 +103,8 @@ impl Decoder {
     }
 }
 
-/// Whether the value has caused an exception, rather than a signal or a lack of memory.
+/// Whether `error` was caused by the value that was converted, rather than by a signal or a lack of
+/// memory.
 fn is_about_value(py: Python<'_>, error: &PyErr) -> bool {
     error.is_instance_of::<PyValueError>(py)
         || error.is_instance_of::<PyTypeError>(py)
@@ -120,7 +123,7 @@ fn from_iso<'py>(py: Python<'py>, class: &Py<PyType>, text: &str) -> PyResult<Bo
     class.bind(py).call_method1("fromisoformat", (text,))
 }
 
-/// Python 3.10 does not accept `Z` as the offset of UTC.
+/// Replaces a final `Z` by `+00:00`, because Python 3.10 does not accept `Z` as the offset of UTC.
 fn utc(text: &str) -> String {
     text.strip_suffix('Z').map_or_else(|| text.to_owned(), |local| format!("{local}+00:00"))
 }

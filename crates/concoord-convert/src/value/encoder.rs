@@ -24,7 +24,8 @@ use super::Library;
 use super::common::Common;
 use super::unencodable::{Unencodable, brief};
 
-/// The size from which on an object is remembered, in bytes. Smaller ones are encoded again.
+/// The encoder remembers the position of each object whose encoding has at least this many bytes,
+/// and copies those bytes if the object occurs again. Smaller objects are simply encoded again.
 const REMEMBERED_BYTES_MIN: usize = 1 << 10;
 
 pub(super) type Written = Result<(), Unencodable>;
@@ -32,25 +33,28 @@ pub(super) type Written = Result<(), Unencodable>;
 /// The order in which the elements of sets are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SetOrder {
-    /// Equal sets have equal bytes.
+    /// The elements are sorted, so that equal sets have equal encodings.
     Sorted,
-    /// The order of iteration, on which that of a decoded set depends.
+    /// The elements keep the order in which Python iterates over them. That order influences the
+    /// order of the decoded set.
     Iterated,
 }
 
-/// What is written of the time zone of a `datetime`.
+/// How much of the time zone of a `datetime` is encoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Zones {
-    /// Any release reads that.
+    /// Only the offset from UTC, which all releases can read.
     Offset,
-    /// The same, with a warning if the zone has a name.
+    /// Only the offset from UTC, with a warning if the zone has a name that is lost.
     OffsetWithWarning,
-    /// The name follows the offset: see [`concoord_protocol::value::zones`].
+    /// The offset from UTC, followed by the name of the zone: see
+    /// [`concoord_protocol::value::zones`].
     Named,
 }
 
 impl Zones {
-    /// Returns what the answers of hosted methods have.
+    /// Returns how time zones are encoded in the results and exceptions of hosted methods, in this
+    /// cluster version.
     pub(super) fn of_answers(version: Version) -> Self {
         if version < Version::V4 { Self::Offset } else { Self::Named }
     }
@@ -61,8 +65,9 @@ pub(super) struct Encoder<'py> {
     set_order: SetOrder,
     zones: Zones,
     pub(super) common: Common,
-    /// The positions of large objects, by their address and depth. The reference to an object keeps
-    /// others from getting its address.
+    /// Where each large object was written in the output, by the object's address and nesting
+    /// depth. Each entry also holds a reference to the object, so that no other object can get its
+    /// address.
     remembered: BTreeMap<(usize, usize), (Range<usize>, Bound<'py, PyAny>)>,
 }
 
@@ -86,7 +91,7 @@ impl<'py> Encoder<'py> {
         Self { common, ..self }
     }
 
-    /// Returns the bytes that `write` writes.
+    /// Lets `write` use this encoder, and returns the encoded bytes.
     pub(super) fn run(
         mut self,
         write: impl FnOnce(&mut Self) -> Written,
@@ -95,13 +100,13 @@ impl<'py> Encoder<'py> {
         Ok(self.to.finish()?)
     }
 
-    /// Writes an object that is inside of `depth` others.
+    /// Writes an object. `depth` is the number of containers around it.
     pub(super) fn object(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         if depth > VALUE_DEPTH_MAX {
             return Err(Unencodable::too_deep());
         }
         self.to.check(1)?;
-        // In the order of how common the types are.
+        // The most frequent types are tested first.
         let value = if object.is_none() {
             Value::None
         } else if object.is_exact_instance_of::<PyBool>() {
@@ -124,7 +129,8 @@ impl<'py> Encoder<'py> {
     /// Writes an object, or its `repr` if the object has no encoding.
     pub(super) fn object_or_repr(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let start = self.to.size();
-        // Readers of release 2.2 expect the `repr` of a common value.
+        // Write a value such as a `deque` as its `repr` here. Clients of release 2.2 expect that,
+        // and could not decode the value itself.
         let common = std::mem::replace(&mut self.common, Common::Refused);
         let written = self.object(object, depth);
         self.common = common;
@@ -153,7 +159,8 @@ impl<'py> Encoder<'py> {
     }
 
     fn str(&mut self, text: &Bound<'py, PyString>) -> Written {
-        // Python may have to create the UTF-8.
+        // Check the length first, because getting the UTF-8 may make Python allocate a copy of the
+        // whole text.
         self.to.check(text.len()?)?;
         self.to.str(text.to_str().map_err(|_| {
             Unencodable::value("cannot encode a str with a lone surrogate: it is not Unicode text")
@@ -176,7 +183,8 @@ impl<'py> Encoder<'py> {
         Ok(())
     }
 
-    /// Forgets the objects that were written since this position, because their bytes are gone.
+    /// Forgets the positions of the objects that were written from `start` on, because those bytes
+    /// were removed or reordered.
     fn forget_from(&mut self, start: usize) {
         if self.to.size() - start >= REMEMBERED_BYTES_MIN {
             self.remembered.retain(|_, (position, _)| position.start < start);
@@ -228,7 +236,8 @@ impl<'py> Encoder<'py> {
             }
             index += 1;
         }
-        // The encoding of an item may run Python code, and so let other threads run.
+        // The collection may have changed meanwhile: encoding an item may run Python code, which
+        // lets other threads run.
         if index != count {
             return Err(Unencodable::value("its size changed while it was encoded"));
         }
@@ -253,7 +262,8 @@ impl<'py> Encoder<'py> {
         Ok(())
     }
 
-    /// Returns what follows the offset of a `datetime`.
+    /// Returns the text to append after the UTC offset of a `datetime`: the name of its zone, or
+    /// nothing.
     fn zone_of(&self, time: &Bound<'py, PyAny>) -> PyResult<String> {
         static SUFFIX: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         static WARN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
@@ -268,7 +278,7 @@ impl<'py> Encoder<'py> {
         }
     }
 
-    /// Warns if a `time` loses its zone.
+    /// Warns if the encoding of a `datetime.time` would lose its time zone.
     fn check_zone_of_time(&self, time: &Bound<'py, PyAny>) -> PyResult<()> {
         static CHECK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         match self.zones {

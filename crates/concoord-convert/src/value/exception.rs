@@ -1,6 +1,6 @@
-//! Converts exceptions. They are encoded as the name of their class, their arguments and
-//! attributes. `concoord._values.exceptions` has the part in Python. It never imports a module that a peer
-//! names.
+//! Converts exceptions. An exception is encoded as the name of its class, its arguments and its
+//! attributes. `concoord._values.exceptions` does the Python part of this work. It never imports a
+//! module that the sender names.
 
 use concoord_protocol::value::{Collection, Exception, ExceptionDetails};
 use pyo3::exceptions::PyBaseException;
@@ -18,7 +18,7 @@ pub(super) struct Parts<'py> {
     pub(super) name: String,
     #[pyo3(item(2))]
     pub(super) args: Vec<Bound<'py, PyAny>>,
-    /// The built-in base classes.
+    /// The names of the built-in classes from which the exception's class inherits.
     #[pyo3(item(3))]
     pub(super) bases: Vec<String>,
     #[pyo3(item(4))]
@@ -43,8 +43,9 @@ impl<'py> Encoder<'py> {
         self.exception_parts(&Parts::of(exception)?, depth, Self::object, String::new)
     }
 
-    /// Writes an exception, each argument and attribute with `write`. Calls `traceback` only after
-    /// the arguments have proved to fit, since it contains them as text.
+    /// Writes an exception, and uses `write` for each of its arguments and attributes. Calls
+    /// `traceback` only after the arguments have proved to fit the size limit, because the
+    /// traceback's text contains them too.
     pub(super) fn exception_parts(
         &mut self,
         parts: &Parts<'py>,
@@ -83,8 +84,8 @@ impl Decoder {
         py.import("concoord._values.exceptions")?.call_method1("deserialize_exception", parts)
     }
 
-    /// Returns the error to raise for an exception that a method raised on the replica. Its cause
-    /// contains the traceback of the replica.
+    /// Converts an exception that a method has raised on a replica into the error that the client
+    /// raises. The error's `__cause__` has the traceback from the replica.
     pub fn raise(self, py: Python<'_>, exception: &Exception) -> PyErr {
         let error = match self.exception(py, exception) {
             Ok(object) => PyErr::from_value(object),

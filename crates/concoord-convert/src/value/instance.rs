@@ -1,5 +1,5 @@
-//! Converts instances of dataclasses, models, named tuples and enums. `concoord._values.instances` has the
-//! part in Python.
+//! Converts instances of dataclasses, models, named tuples and enums. `concoord._values.instances`
+//! does the Python part of this work.
 
 use concoord_protocol::value::{Instance, InstanceKind, Value};
 use pyo3::exceptions::PyValueError;
@@ -10,13 +10,15 @@ use pyo3::types::PyList;
 
 use super::{Decoder, Encoder, Unencodable, Written};
 
-/// Attributes by name.
+/// The attributes of an object, as pairs of a name and a value.
 pub(super) type Named<'py> = Vec<(String, Bound<'py, PyAny>)>;
 
-/// Kind, hashable, ordered, module, name, fields, other attributes.
+/// An instance as Python takes it apart: its kind, whether it is hashable, whether it is ordered,
+/// the module and the name of its class, its fields, and its other attributes.
 type Parts<'py> = (usize, bool, bool, String, String, Named<'py>, Named<'py>);
 
-/// An import for each instance would take longer than its conversion.
+/// Returns the module `concoord._values.instances`. It is cached, because importing it for each
+/// instance would take longer than the conversion.
 fn in_python(py: Python<'_>) -> PyResult<&Bound<'_, PyModule>> {
     static MODULE: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
     let import = || py.import("concoord._values.instances").map(Bound::unbind);
@@ -24,7 +26,8 @@ fn in_python(py: Python<'_>) -> PyResult<&Bound<'_, PyModule>> {
 }
 
 impl<'py> Encoder<'py> {
-    /// Writes a dataclass, model, named tuple or enum member. Any other object may be a common value.
+    /// Writes a dataclass, model, named tuple or enum member. Any other object is tried as a common
+    /// value, such as a `deque`.
     pub(super) fn instance(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let py = object.py();
         let records = in_python(py)?;
@@ -40,13 +43,15 @@ impl<'py> Encoder<'py> {
             .get(kind)
             .ok_or_else(|| PyValueError::new_err("there are four kinds of instances"))?;
         self.to.begin_instance((kind, hashable, ordered), &module, &name);
-        // A member is found by its name. Its value is for programs that lack the class.
+        // The receiver finds an enum member by its name. The member's value is only for programs
+        // that lack the class, so its `repr` will do if it has no encoding.
         let field = if kind == InstanceKind::Enum { Self::object_or_repr } else { Self::object };
         self.attributes(&fields, depth, field)?;
         self.attributes(&uncompared, depth, Self::object)
     }
 
-    /// Writes the attributes of an object at this depth, each with `write`.
+    /// Writes the attributes of an object that is nested `depth` deep, and uses `write` for each
+    /// value.
     pub(super) fn attributes(
         &mut self,
         attributes: &[(String, Bound<'py, PyAny>)],
@@ -64,7 +69,8 @@ impl<'py> Encoder<'py> {
 }
 
 impl Decoder {
-    /// Creates an instance of the class if that is imported, otherwise a stand-in.
+    /// Creates an instance of the named class, if this process has imported that class. Otherwise
+    /// creates a stand-in object with the same fields.
     pub(super) fn instance<'py>(
         self,
         py: Python<'py>,

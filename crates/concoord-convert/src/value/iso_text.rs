@@ -1,10 +1,12 @@
-//! Writes the usual kinds of `datetime` as `isoformat` does, which takes several times as long.
+//! A fast path for the most frequent kinds of `datetime`. It writes the same text as Python's
+//! `isoformat`, which takes several times as long.
 
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 
-/// Returns `None` unless the time is naive, or has the zone `timezone.utc`.
+/// Returns the ISO 8601 text of a `datetime` that has no time zone, or has the zone `timezone.utc`.
+/// Returns `None` for any other zone.
 pub(super) fn of_datetime(time: &Bound<'_, PyAny>) -> PyResult<Option<String>> {
     static UTC: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let py = time.py();

@@ -1,7 +1,9 @@
-//! Converts the keys of a dict or the elements of a set, and limits those with the same hash.
+//! Converts the keys of a dict or the elements of a set, and limits how many of them may have the
+//! same hash.
 //!
-//! Python compares each key with all others of the same hash, and a sender can choose the hash of
-//! numbers and of all values that contain them. Without a limit, the time would be quadratic.
+//! Python compares each key with all other keys of the same hash. A sender can choose the hash of
+//! numbers, and of all values that contain numbers. Without a limit, a sender could therefore make
+//! the conversion take quadratic time.
 
 use concoord_protocol::value::Value;
 use pyo3::exceptions::PyValueError;
@@ -9,15 +11,17 @@ use pyo3::prelude::*;
 
 use super::Decoder;
 
-/// Maximum number of keys with the same hash. Ordinary values have a few: `hash(-1) == hash(-2)`.
+/// Maximum number of keys with the same hash. Ordinary data has a few such keys: for example,
+/// `hash(-1) == hash(-2)`.
 const COLLIDING_KEYS_MAX: usize = 64;
 
-/// Maximum encoded bytes of keys with the same hash. A single comparison of large keys may take
-/// quadratic time, too: of nested frozensets, or of an `int` and a `Decimal`.
+/// Maximum total size of the encoded keys with the same hash. Even one comparison of two large keys
+/// may take quadratic time, for example of nested frozensets, or of an `int` and a `Decimal`.
 const COLLIDING_BYTES_MAX: usize = 2 << 10;
 
 impl Decoder {
-    /// Converts the keys. Raises `ValueError` if they exceed a limit.
+    /// Converts the keys of a dict or set. Raises `ValueError` if too many or too large keys have
+    /// the same hash.
     pub(super) fn keys<'py, 'a>(
         self,
         py: Python<'py>,
@@ -27,8 +31,8 @@ impl Decoder {
         let mut hashes = Vec::new();
         for key in keys {
             let object = self.object(py, key)?;
-            // The common keys need no check: texts and bytes use SipHash, and at most ten integers of
-            // 64 bits share a hash.
+            // The most frequent keys need no check. Texts and bytes use SipHash, whose collisions a
+            // sender can't choose, and at most ten integers of 64 bits share a hash.
             if !matches!(key, Value::Str(_) | Value::Bytes(_) | Value::Int(_)) {
                 hashes.push((object.hash()?, key));
             }

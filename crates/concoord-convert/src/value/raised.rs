@@ -1,7 +1,7 @@
 //! Encodes the exception that a hosted method has raised, so that it always reaches the caller.
 //!
 //! If an argument or attribute has no encoding, its `repr` takes its place. If the exception is too
-//! large for a reply, its large parts are cut, and say so.
+//! large for a reply, its large parts are shortened, with a remark that says so.
 
 use bytes::Bytes;
 use concoord_protocol::limits::RESULT_BYTES_MAX;
@@ -19,7 +19,8 @@ const TRACEBACK_BYTES_MAX: usize = 32 << 10;
 /// Limit for each argument and attribute of an exception that is too large, in bytes.
 const PART_BYTES_MAX: usize = 16 << 10;
 
-/// Limit for the number of its arguments, and of its attributes.
+/// An exception that is too large keeps at most this many arguments, and at most this many
+/// attributes.
 const PARTS_MAX: usize = 64;
 
 /// Encodes an exception in at most [`RESULT_BYTES_MAX`] bytes.
@@ -56,13 +57,15 @@ fn encode<'py>(
     write: impl Fn(&mut Encoder<'py>, &Bound<'py, PyAny>, usize) -> Written,
     traceback: impl FnOnce() -> String,
 ) -> Result<Bytes, Unencodable> {
-    // The depth is 1, so that the exception can be passed on as an argument.
+    // Start at depth 1. The exception then stays within the nesting limit if the client passes it
+    // on as an argument.
     Encoder::new(SizeLimit::of(RESULT_BYTES_MAX), SetOrder::Sorted)
         .with(zones)
         .run(|encoder| encoder.exception_parts(parts, 1, write, traceback))
 }
 
-/// Writes an argument or attribute if it is small, or else its beginning.
+/// Writes an argument or attribute of an exception. If it exceeds [`PART_BYTES_MAX`], writes only
+/// its beginning.
 fn cut<'py>(encoder: &mut Encoder<'py>, part: &Bound<'py, PyAny>, depth: usize) -> Written {
     let small = Encoder::new(SizeLimit::of(PART_BYTES_MAX), SetOrder::Sorted);
     if let Ok(bytes) = small.run(|small| small.object_or_repr(part, depth)) {
@@ -83,7 +86,8 @@ fn traceback(exception: &Bound<'_, PyBaseException>, function: &str, version: Ve
     if version < Version::V2 {
         return text.split_off(text.ceil_char_boundary(text.len() - TRACEBACK_BYTES_MAX));
     }
-    // The frames are at the beginning if the message is long, and the cause is at the end if not.
+    // Cut the middle, and keep both ends. If the message is long, the stack frames are at the
+    // beginning. If the stack is deep, the actual error is at the end.
     let start = text.floor_char_boundary(TRACEBACK_BYTES_MAX / 2);
     let end = text.ceil_char_boundary(text.len() - TRACEBACK_BYTES_MAX / 2);
     text.replace_range(start..end, &format!("\n[{} bytes were cut]\n", end - start));

@@ -1,7 +1,9 @@
-//! Converts the beginning of any Python object to a value, for the history.
+//! Makes a *sketch* of any Python object for the history of calls: a value that has only the
+//! object's beginning.
 //!
-//! Only some replicas may keep a history, so this must have no effect. It runs no code of users,
-//! never fails, and takes the same time for any size. Other objects appear as `<Class>`.
+//! Only some replicas may keep a history, so making a sketch must have no effect on the objects. It
+//! runs no code of users, never fails, and takes a bounded time for an object of any size. An
+//! object that can't be read in that way appears as `<Class>`.
 
 use bytes::Bytes;
 use concoord_protocol::history::{KEPT_BYTES_MAX, OMISSION};
@@ -18,12 +20,13 @@ use pyo3::{PyTypeInfo, intern};
 
 use super::{Library, encode_result};
 
-/// A sketch ends after so many items, and each string after about so many bytes. That is more than a
-/// record keeps, so the record knows that it is cut.
+/// A sketch (the shortened value for the history) has at most this many items, and each string in
+/// it has about this many bytes at most. That is more than a history record keeps, so the record
+/// can tell that the value was cut.
 const LENGTH_MAX: usize = KEPT_BYTES_MAX + 1;
 
-/// It also ends after so many bytes of strings and names. A worker holds the sketches of all inner
-/// calls of a step.
+/// A sketch also ends once its strings and names have this many bytes in total. This bounds the
+/// memory, since a worker holds the sketches of all inner calls of a step at once.
 const STRING_BYTES_MAX: usize = 4 * LENGTH_MAX;
 
 const DEPTH_MAX: usize = 8;
@@ -31,12 +34,12 @@ const DEPTH_MAX: usize = 8;
 /// The attributes of a class that name the fields of dataclasses and models.
 const FIELD_LISTS: [&str; 3] = ["__dataclass_fields__", "__pydantic_fields__", "model_fields"];
 
-/// Returns the encoded sketch of an object.
+/// Encodes the beginning of an object, for the history.
 pub fn sketch(object: &Bound<'_, PyAny>) -> Bytes {
     Sketch::default().value(object, 0).encode().unwrap_or_default()
 }
 
-/// Returns the encoded sketch of arguments.
+/// Encodes the beginning of a call's arguments, for the history.
 pub fn sketch_arguments(args: &Bound<'_, PyTuple>, kwargs: &Bound<'_, PyDict>) -> Bytes {
     let mut sketch = Sketch::default();
     let positional = sketch.items(args.iter(), 0);
@@ -55,13 +58,14 @@ impl Sketch {
         self.items < LENGTH_MAX && self.string_bytes < STRING_BYTES_MAX
     }
 
-    /// Counts the bytes of a string, and returns them.
+    /// Adds the length of `bytes` to the total for [`STRING_BYTES_MAX`], and returns `bytes`
+    /// unchanged.
     fn counted<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
         self.string_bytes += bytes.len();
         bytes
     }
 
-    /// Counts the beginning of a text, and returns it.
+    /// Returns the beginning of a text, and adds its length to the total for [`STRING_BYTES_MAX`].
     fn text(&mut self, text: &str) -> String {
         let beginning = text.split_at(text.ceil_char_boundary(LENGTH_MAX)).0;
         self.string_bytes += beginning.len();
@@ -108,7 +112,8 @@ impl Sketch {
             Value::FrozenSet(self.items(set.iter(), depth))
         } else if is_scalar(object)? {
             let encoded = encode_result(object, Version::V2)?;
-            // The beginning of a long number would be another number.
+            // Leave out a long number instead of cutting it, because its beginning would look like
+            // another number.
             let is_short = encoded.len() < LENGTH_MAX;
             return Ok(is_short.then(|| Value::decode(self.counted(&encoded)).ok()).flatten());
         } else {
@@ -163,9 +168,10 @@ impl Sketch {
     }
 }
 
-/// Returns as much of a string as a sketch needs.
+/// Returns the first [`LENGTH_MAX`] elements of a `str` or `bytes`.
 fn beginning<'py>(string: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    // Each `PySlice::new` leaks its bounds.
+    // Create the slice only once, because each call of `PySlice::new` leaks the objects for its
+    // bounds.
     static SLICE: PyOnceLock<Py<PySlice>> = PyOnceLock::new();
     let py = string.py();
     let slice = SLICE.get_or_init(py, || PySlice::new(py, 0, LENGTH_MAX as isize, 1).unbind());
@@ -176,7 +182,8 @@ fn named((name, value): (Value, Value)) -> Option<(String, Value)> {
     if let Value::Str(name) = name { Some((name, value)) } else { None }
 }
 
-/// Whether only code of the standard library encodes an object.
+/// Whether `object` is a number, a date, a time or a UUID whose encoding runs only code of the
+/// standard library.
 fn is_scalar(object: &Bound<'_, PyAny>) -> PyResult<bool> {
     let (py, class) = (object.py(), object.get_type());
     let Library { datetime, date, time, timedelta, decimal, uuid, .. } = Library::of(py)?;
@@ -189,7 +196,7 @@ fn is_scalar(object: &Bound<'_, PyAny>) -> PyResult<bool> {
         || object.is_exact_instance_of::<PyComplex>())
 }
 
-/// Reads an attribute of a class, without the code of its metaclass.
+/// Reads an attribute of a class through `type` itself, so that no code of a custom metaclass runs.
 fn own_attribute<'py>(class: &Bound<'py, PyAny>, name: &str) -> PyResult<Bound<'py, PyAny>> {
     let of_type = PyType::type_object(class.py()).getattr(intern!(class.py(), "__dict__"))?;
     of_type.get_item(name)?.call_method1(intern!(class.py(), "__get__"), (class,))
@@ -203,13 +210,14 @@ fn class_name(class: &Bound<'_, PyType>) -> PyResult<String> {
     own_text(class, "__qualname__")
 }
 
-/// Finds what a class or one of its bases defines.
+/// Looks up `name` in the `__dict__` of a class and of its bases, without running any descriptor.
 fn class_attribute<'py>(class: &Bound<'py, PyType>, name: &str) -> Option<Bound<'py, PyAny>> {
     let bases = own_attribute(class, "__mro__").ok()?.cast_into::<PyTuple>().ok()?;
     bases.iter().find_map(|base| own_attribute(&base, "__dict__").ok()?.get_item(name).ok())
 }
 
-/// Reads a slot, or an item of `__dict__`.
+/// Reads a field of an instance from its slot or from its `__dict__`, without running code of its
+/// class.
 fn field<'py>(object: &Bound<'py, PyAny>, name: &str) -> Option<Bound<'py, PyAny>> {
     let stored = |name| {
         let descriptor = class_attribute(&object.get_type(), name)?;

@@ -9,7 +9,8 @@ use pyo3::types::PyType;
 /// Why an object can't be encoded, and where it is in the argument.
 #[derive(Debug)]
 pub(super) struct Unencodable {
-    /// The path to the object, innermost step first.
+    /// Where the object is within the whole value, such as "item 3" in "argument 1". The innermost
+    /// step comes first.
     path: Vec<String>,
     reason: Reason,
 }
@@ -39,8 +40,9 @@ impl Unencodable {
         Self::value(format!("it contains itself, or nests deeper than {VALUE_DEPTH_MAX} levels"))
     }
 
-    /// Creates the error for a type without an encoding. If it is a subclass of a type with an
-    /// encoding, the message says how to convert the object. Otherwise it has the advice.
+    /// Creates the error for a type without an encoding. If the type is a subclass of a type that
+    /// has an encoding, the message says how to convert the object. Otherwise the message includes
+    /// `advice`.
     pub(super) fn class(class: &Bound<'_, PyType>, advice: Option<String>) -> Self {
         const PLAIN: [&str; 9] =
             ["int", "str", "float", "bytes", "list", "tuple", "dict", "set", "frozenset"];
@@ -61,19 +63,20 @@ impl Unencodable {
         if let Reason::Type(reason) = &self.reason { reason } else { "" }
     }
 
-    /// Returns the size, if that is the reason.
+    /// Returns the size of the value, if the error is that the value is too large.
     pub(super) const fn too_large(&self) -> Option<TooLarge> {
         if let Reason::TooLarge(size) = self.reason { Some(size) } else { None }
     }
 
-    /// Adds an outer step to the path.
+    /// Adds to the error's path the container or argument in which the object lies.
     pub(super) fn within(mut self, step: impl Into<String>) -> Self {
         self.path.push(step.into());
         self
     }
 
-    /// Adds an outer step to the path, up to a depth of `STEPS_MAX`. The path of a cycle would
-    /// otherwise have 96 steps. No single part is to blame for the size.
+    /// As [`Self::within`], but only for the outermost `STEPS_MAX` levels: the path into a cycle
+    /// would otherwise have 96 steps. An error about the total size gets no path, because no single
+    /// part is to blame.
     pub(super) fn inside(self, depth: usize, step: impl FnOnce() -> String) -> Self {
         const STEPS_MAX: usize = 8;
         if depth < STEPS_MAX && self.too_large().is_none() { self.within(step()) } else { self }
