@@ -1,8 +1,9 @@
-//! Writes the stubs of `concoord.proxy` and `concoord.aio`, with a class for each class of
-//! `built_in.pyi`.
+//! Writes the type stubs of `concoord.proxy` and `concoord.aio`, with a proxy class for each class
+//! in `built_in.pyi`.
 //!
-//! Python's types can't express "each of these classes, but as a proxy". Type checkers and maturin
-//! need the stubs inside the package, so they go there and not to `OUT_DIR`. Git ignores them.
+//! The stubs are generated because Python's types can't express "each of these classes, but as a
+//! proxy". Type checkers and maturin need the stubs inside the package, so they are written there
+//! and not to `OUT_DIR`. Git ignores them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -52,7 +53,8 @@ NameserverCoord: type[AnyProxy]
 Stack: type[AnyProxy]
 "#;
 
-/// Methods that a proxy for asyncio lacks, since Python can't await them, or has from its base.
+/// The methods that are left out of the stubs for asyncio. Python can't await them, or the proxy
+/// inherits them from its base class.
 const NOT_AWAITED: [&str; 7] =
     ["__init__", "__repr__", "__str__", "__len__", "__contains__", "__enter__", "__exit__"];
 

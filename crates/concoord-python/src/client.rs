@@ -1,4 +1,5 @@
-//! The client of a proxy. It converts values, and releases the interpreter during calls.
+//! The client behind each Python proxy. It converts values, and releases the interpreter lock while
+//! a call waits.
 
 mod durations;
 mod exceptions;
@@ -46,7 +47,7 @@ use self::sent_calls::SentCalls;
 /// A call's method, arguments and keyword arguments.
 type CallTuple<'py> = (Bound<'py, PyString>, Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
 
-/// The text of each source file.
+/// The contents of each source file of the hosted code, by its path.
 type Sources = BTreeMap<String, Vec<u8>>;
 
 /// Limit for timeouts. A larger duration might overflow when it is added to a time.
@@ -56,7 +57,7 @@ const TIMEOUT_SECONDS_MAX: f64 = 1e9;
 #[pyclass(frozen, weakref, module = "concoord._concoord")]
 pub(crate) struct Client {
     client: SharedClient,
-    /// The bootstrap that the client was created with.
+    /// The addresses of the replicas (the bootstrap) that the client was created with.
     #[pyo3(get)]
     bootstrap: String,
     /// How many seconds a call may take.
@@ -65,12 +66,14 @@ pub(crate) struct Client {
     pub(crate) object: ObjectName,
     guard: Option<Guard>,
     creation: Option<Creation>,
-    /// The caller, if it is not the calling thread.
+    /// The number that identifies the caller to the cluster, if the caller is not the calling
+    /// thread.
     thread: Option<u64>,
     proxy: Option<Py<PyType>>,
-    /// Whether gevent or eventlet is active. Native code must not block then.
+    /// Whether gevent or eventlet is active. Native code must not block then, because that would
+    /// stop all green threads.
     is_green: bool,
-    /// The callback for lost locks.
+    /// The callback that is called if a lock of this client is lost.
     listener: OnceLock<Listener>,
 }
 
@@ -108,8 +111,8 @@ impl Client {
         })
     }
 
-    /// Creates a client without an object that connects at its first call, and tries that for its
-    /// whole timeout.
+    /// Creates a client for no particular object. It connects at its first call, and keeps trying
+    /// for its whole timeout, even if all replicas refuse the connection.
     #[staticmethod]
     #[pyo3(signature = (bootstrap, timeout, /))]
     fn patient(py: Python<'_>, bootstrap: String, timeout: f64) -> PyResult<Self> {
@@ -173,7 +176,7 @@ impl Client {
         Ok(Self { object, proxy: Some(proxy), guard: None, creation: None, ..self.copy(py) })
     }
 
-    /// Returns a client for the same object, under another name of its class.
+    /// Returns a client for the same object that uses another name for the object's class.
     #[pyo3(signature = (class_name, /))]
     fn with_class_name(&self, py: Python<'_>, class_name: String) -> Self {
         let object = ObjectName { class: class_name, name: self.object.name.clone() };
@@ -194,7 +197,7 @@ impl Client {
         found.own.into_iter().map(|it| it.class).chain(found.renamed.into_keys()).collect()
     }
 
-    /// Returns a client of this session that names no object.
+    /// Returns a client that shares this session, but is for no particular object.
     fn without_object(&self, py: Python<'_>) -> Self {
         let object = ObjectName::default();
         Self { object, proxy: None, guard: None, creation: None, ..self.copy(py) }
@@ -206,7 +209,7 @@ impl Client {
         Arc::ptr_eq(self.shared(), other.shared())
     }
 
-    /// Encodes a call for a transaction that has `count` others.
+    /// Encodes a call for a transaction that already has `count` calls.
     #[pyo3(signature = (count, method, args, kwargs, /))]
     fn inner_call<'py>(
         &self,
@@ -222,12 +225,14 @@ impl Client {
         to_python(py, &argument(&self.object, name, &arguments, self.guard.as_ref()))
     }
 
-    /// Makes the next call create the object again, if the proxy has arguments.
+    /// If the proxy has arguments for its constructor, makes its next call create the object again
+    /// in case it does not exist.
     fn create_again(&self) {
         self.creation.iter().for_each(Creation::repeat);
     }
 
-    /// Returns a client whose calls run only while the object of `holder` is held under that token.
+    /// Returns a client whose calls run only while `token` is a valid fencing token of the object
+    /// of `holder`.
     #[pyo3(signature = (holder, token, /))]
     fn guarded(&self, py: Python<'_>, holder: &Self, token: u64) -> Self {
         let guard = Some(Guard { object: holder.object.clone(), token });
@@ -250,13 +255,15 @@ impl Client {
         Some((&guard.object.class, &guard.object.name, guard.token))
     }
 
-    /// The encoded arguments for creating the object, and the cluster where it exists.
+    /// The encoded arguments for creating the object, and the id of the cluster in which the object
+    /// is known to exist.
     #[getter]
     fn creation(&self) -> Option<(Vec<u8>, u64)> {
         self.creation.as_ref().map(Creation::to_parts)
     }
 
-    /// Returns a client with the `guard` and the `creation` of another one.
+    /// Returns a client with this `guard` and this `creation`, in the form that the getters of the
+    /// same names return.
     #[pyo3(signature = (guard, creation, /))]
     fn with_parts(
         &self,
@@ -271,7 +278,8 @@ impl Client {
         Self { guard, creation: creation.map(Creation::from_parts), ..self.copy(py) }
     }
 
-    /// Returns a client whose caller is not a thread of this process, but has this number.
+    /// Returns a client whose calls are made on behalf of the caller with this number, instead of
+    /// the calling thread.
     #[pyo3(signature = (thread, /))]
     fn called_by(&self, py: Python<'_>, thread: u64) -> Self {
         Self { thread: Some(NOT_A_THREAD | thread), ..self.copy(py) }
@@ -283,7 +291,8 @@ impl Client {
         &self.object.name
     }
 
-    /// Returns the session's state, the seconds in it, the session number, and the losses.
+    /// Returns the session's state, for how many seconds it has been reconnecting, its number, and
+    /// how many sessions of this client have ended.
     fn health(&self, py: Python<'_>) -> (&'static str, f64, Option<u64>, u64) {
         let SessionHealth { state, session, losses } = py.detach(|| self.client.health());
         let (state, seconds) = match state {
@@ -314,7 +323,8 @@ impl Client {
     /// Releases the latest acquisition of the caller, with the method that matches it.
     pub(crate) fn release(slf: &Bound<'_, Self>) -> PyResult<()> {
         let release = PyString::new(slf.py(), slf.get().release_method(slf.py())?);
-        // A guard could name another acquisition.
+        // Send the release without a guard, because a guard could name another acquisition than the
+        // latest one.
         let unguarded = match slf.get().guard {
             Some(_) => &Bound::new(slf.py(), Self { guard: None, ..slf.get().copy(slf.py()) })?,
             None => slf,
@@ -356,13 +366,14 @@ impl Client {
         method.map_or_else(|| self.with_methods().map(|(_, release)| release), Ok)
     }
 
-    /// Whether any acquisition of the object is lost, or may be.
+    /// Whether any acquisition of the object, such as a held lock, is lost or may have been lost.
     #[getter]
     fn lost(&self) -> bool {
         self.client.ledger_handle().is_lost(&self.object)
     }
 
-    /// Calls `listener` in another thread when an acquisition is lost, or may be.
+    /// Calls `listener` in another thread when an acquisition of the object, such as a held lock,
+    /// is lost or may have been lost.
     #[pyo3(signature = (listener, /))]
     fn on_lost(&self, listener: Py<PyAny>) {
         let call = move || {
@@ -375,7 +386,8 @@ impl Client {
         };
         let (client, object) = (Arc::clone(self.shared()), self.object.clone());
         let number = client.ledger_handle().on_lost(&object, Arc::new(call));
-        // A client has one listener. A second one is dropped here, which unregisters it.
+        // A client has only one listener. If one is set already, the new one is dropped here, which
+        // unregisters it.
         self.listener.set(Listener { client, object, number }).ok();
     }
 
@@ -386,7 +398,7 @@ impl Client {
         interface.map(|it| interface::to_python(&it)).map_err(|error| to_exception(py, &error))
     }
 
-    /// Returns the class of a proxy that names none.
+    /// Asks the replicas for the default class, which is used by proxies that name no class.
     fn default_class(&self, py: Python<'_>) -> PyResult<String> {
         check_client_is_allowed(py)?;
         py.detach(|| self.client.default_class()).map_err(|error| to_exception(py, &error))
@@ -411,7 +423,8 @@ impl Drop for Listener {
     }
 }
 
-/// The client that all objects of a session share. The last one that is dropped closes the session.
+/// The Rust client that all proxies of a session share. Dropping the last reference closes the
+/// session.
 #[derive(Clone)]
 struct SharedClient(Arc<concoord::Client>);
 
@@ -432,7 +445,8 @@ impl Drop for SharedClient {
     }
 }
 
-/// A bit that marks callers which are not threads. Thread numbers are less.
+/// This bit is set in the number of a caller that is not a thread, such as an asyncio task. The
+/// numbers of threads are lower, so the two can't collide.
 const NOT_A_THREAD: u64 = 1 << 48;
 
 fn duration(timeout: f64) -> Duration {
@@ -511,7 +525,8 @@ impl Client {
         result.inspect_err(|_| py.detach(|| this.client.release_undelivered(releasable)))
     }
 
-    /// Encodes a call. The caller is the task with that number, or this thread.
+    /// Encodes a call. Its caller is the asyncio task with the number `task`, or else the calling
+    /// thread.
     pub(crate) fn prepare(
         &self,
         task: Option<u64>,
@@ -548,7 +563,8 @@ impl Client {
         encode_arguments(&args, kwargs.as_ref(), Receiver::Cluster, name)
     }
 
-    /// Lets a `Map` find the keys that it has stored before their class gained a field.
+    /// For a call of a `Map`, adds to each key which of its fields have their default values. The
+    /// `Map` can then find keys that were stored before their class gained such a field.
     fn with_listed_defaults<'py>(
         &self,
         method: &Bound<'_, PyString>,
@@ -568,7 +584,8 @@ impl Client {
             .extract()
     }
 
-    /// Returns the number of the caller, or `None` for this thread.
+    /// Returns the number that identifies the caller to the cluster; `None` if the caller is the
+    /// calling thread.
     pub(crate) fn caller(&self, py: Python<'_>) -> PyResult<Option<u64>> {
         if self.thread.is_some() || !self.is_green {
             return Ok(self.thread);
@@ -650,7 +667,8 @@ pub(crate) fn interruptible<T: Send>(
     let (result, raised) = py.detach(|| {
         let mut raised = None;
         let result = wait(&mut || {
-            // `None` if the interpreter is shutting down. The call then has no caller to return to.
+            // `try_attach` returns `None` if the interpreter is shutting down. The call then has no
+            // caller to return to, and is given up.
             let checked = Python::try_attach(|py| py.check_signals());
             match checked {
                 Some(Ok(())) => false,
@@ -670,7 +688,8 @@ pub(crate) fn interruptible<T: Send>(
     }
 }
 
-/// Whether a call that acquires succeeded: it then returned a token.
+/// Whether a call such as `acquire` has succeeded. It has if its result is a fencing token, and not
+/// `None` or a bool.
 pub(crate) fn is_acquired(token: &Bound<'_, PyAny>) -> bool {
     !token.is_none() && !token.is_instance_of::<PyBool>()
 }

@@ -3,7 +3,8 @@
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-/// See [`concoord_server::format1::convert_object`].
+/// Converts the state of one built-in object from a backup of format 1: see
+/// [`concoord_server::format1::convert_object`].
 #[pyfunction]
 #[pyo3(signature = (class_, state, /))]
 pub(crate) fn convert_old_object(class_: &str, state: &[u8]) -> PyResult<Vec<u8>> {

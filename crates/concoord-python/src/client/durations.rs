@@ -1,6 +1,8 @@
-//! Converts the durations in calls of built-in objects to seconds, the only form that replicas take.
+//! Converts the durations in calls of built-in objects to seconds, the only form that replicas
+//! accept.
 //!
-//! `_base/duration.py` reads them. A call whose durations are numbers runs no Python code here.
+//! `_base/duration.py` parses a duration that is a text or a `timedelta`. If all durations of a
+//! call are numbers already, no Python code runs here.
 
 use std::ffi::CString;
 
@@ -12,7 +14,8 @@ use pyo3::types::{PyDict, PyEllipsis, PyFloat, PyInt, PyString, PyTuple};
 /// The positional and the keyword arguments of a call.
 type Arguments<'py> = (Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
 
-/// Returns the arguments with each duration in seconds. A class without a declaration has none.
+/// Returns the arguments with each duration converted to seconds. `class` is `None` for a class
+/// that is not built in, whose arguments stay unchanged.
 pub(crate) fn in_seconds<'py>(
     class: Option<&Declaration>,
     method: &str,
@@ -38,8 +41,8 @@ pub(crate) fn in_seconds<'py>(
     Ok((args, kwargs))
 }
 
-/// Warns of a text in place of the parameter `blocking` or `block`, which precedes the timeout. It
-/// counts as true, so `acquire("1s")` may wait for ever.
+/// Warns if a text is passed for the parameter `blocking` or `block`, which comes just before
+/// `timeout`. The text counts as true and sets no timeout, so `acquire("1s")` may wait for ever.
 pub(crate) fn warn_of_misplaced_timeout(
     class: Option<&Declaration>,
     method: &str,

@@ -14,7 +14,8 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
             let Some((position, inner)) = failed_call(exception) else {
                 return Decoder::Lenient.raise(py, exception);
             };
-            // The inner exception must get its traceback, as if it had come alone.
+            // A call of a transaction has failed. Give its exception the traceback from the
+            // replica, as if the call had been made alone.
             let inner = Decoder::Lenient.raise(py, inner).into_value(py);
             let module = py.import("concoord.exception");
             let failure = module.and_then(|it| it.call_method1("FailedCall", (position, inner)));

@@ -27,9 +27,10 @@ pub(crate) fn close_all(py: Python<'_>) -> PyResult<()> {
     IS_FINALIZING.store(is_finalizing, Ordering::Relaxed);
     while_closing(py, || {
         EXIT_THREAD.get_or_init(|| thread::current().id());
-        // If another thread held the mutex at a fork, it stays locked in the child.
+        // Don't block on the mutex. If another thread held it during a fork, it stays locked for
+        // ever in the child.
         let clients = CLIENTS.try_lock().map(|mut clients| std::mem::take(&mut *clients));
-        // Close them in parallel, because each may have to wait for the cluster.
+        // Close the clients in parallel, because each may have to wait for the cluster.
         thread::scope(|scope| {
             for client in clients.unwrap_or_default().iter().filter_map(Weak::upgrade) {
                 scope.spawn(move || client.close());
@@ -39,7 +40,8 @@ pub(crate) fn close_all(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Releases the interpreter while clients close, unless this thread would never get it again.
+/// Runs `close` without the interpreter lock, so that other threads can continue. While Python is
+/// finalizing, the lock is kept, because this thread would never get it back.
 pub(crate) fn while_closing(py: Python<'_>, close: impl FnOnce() + Send) {
     if IS_FINALIZING.load(Ordering::Relaxed) {
         close();
@@ -53,8 +55,9 @@ pub(crate) fn is_exiting() -> bool {
     EXIT_THREAD.get().is_some()
 }
 
-/// Copies the ledger of each client for a forked child. The thread stays attached to the
-/// interpreter, so no other thread can fork while this function holds a mutex.
+/// Prepares each client for a fork: copies its ledger (its record of held locks) for the child.
+/// This thread keeps the interpreter lock, so no other thread can fork while this function holds a
+/// mutex.
 #[pyfunction]
 pub(crate) fn before_fork() {
     let clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner).clone();

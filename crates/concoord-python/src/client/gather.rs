@@ -1,4 +1,5 @@
-//! The results of calls for which no thread waits in native code.
+//! Collects the replies of calls that were started without a thread that waits for them in native
+//! code. Python polls a file descriptor to learn that replies have arrived.
 
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use pyo3::prelude::*;
 use super::exceptions::to_exception;
 use super::warnings;
 
-/// The results of calls for which no thread waits.
+/// Collects the results of calls that `Client.start` has sent without waiting for them.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct Gather(pub(crate) Inbox);
 
-/// The replies of calls, with a file descriptor that is readable while there are some.
+/// A queue of replies, with a file descriptor that is readable while the queue is not empty.
 pub(crate) struct Inbox {
     pub(crate) gathered: Arc<CompletionQueue>,
     pub(crate) event: Arc<Event>,
@@ -35,8 +36,8 @@ impl Inbox {
         self.event.set();
     }
 
-    /// Whether a parent process created this. A forked child must not reset the event, which the
-    /// parent waits for.
+    /// Whether this process is a forked child of the process that created the inbox. A child must
+    /// not reset the event, because the parent waits for the same event.
     pub(crate) fn is_inherited(&self) -> bool {
         self.process != std::process::id()
     }
@@ -49,7 +50,8 @@ impl Inbox {
         self.event.reset();
         let completion = |(number, WholeReply { result, releasable, warnings })| {
             if !warnings.is_empty() {
-                // No caller is here to take an exception.
+                // Showing a warning may raise an exception. No caller is here to receive it, so
+                // Python only reports it.
                 Python::try_attach(|py| {
                     warnings::show(py, &warnings)
                         .unwrap_or_else(|it| it.write_unraisable(py, None));
@@ -73,7 +75,8 @@ impl Gather {
         self.0.event.as_raw_fd()
     }
 
-    /// Removes and returns the results: number of the call, whether it raised, and the value.
+    /// Removes and returns the results that have arrived. Each is a tuple: the number of the call,
+    /// whether the call raised, and its result or exception.
     fn take<'py>(&self, py: Python<'py>) -> PyResult<Vec<(u64, bool, Bound<'py, PyAny>)>> {
         let taken = self.0.take().into_iter().map(|Completion { number, result, .. }| {
             let value = result.map_err(|error| to_exception(py, &error));

@@ -1,4 +1,5 @@
-//! Converts a page of the history, and finds a better one. `_client/history_records.py` has the classes.
+//! Converts a page of the history of calls for Python. If the leader's history is incomplete, also
+//! looks for a better page on other replicas. `_client/history_records.py` has the Python classes.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -12,7 +13,8 @@ use pyo3::prelude::*;
 
 use super::{Client, interruptible};
 
-/// The arguments of a query, as [`Query::to_arguments`] has them.
+/// The arguments of a query of the history, in the order in which [`Query::to_arguments`] writes
+/// them.
 type Arguments = (Text, Text, Text, Option<u64>, Option<u64>, Text, Text, usize);
 type Text = Option<String>;
 
@@ -28,14 +30,16 @@ impl OtherReplicas {
         Self(Mutex::new(client.shared().other_replicas()))
     }
 
-    /// Returns whether they may have more than this page. It is `None` if the leader has no history.
+    /// Returns whether other replicas may have more records than `page`, the leader's answer.
+    /// `page` is `None` if the leader keeps no history.
     #[staticmethod]
     #[pyo3(signature = (arguments, page, /))]
     fn may_help(arguments: Arguments, page: Option<&[u8]>) -> bool {
         history::OtherReplicas::may_help(&query(arguments), &read(page))
     }
 
-    /// Returns the best page that there is.
+    /// Asks the other replicas, and returns the most complete page; `None` if no page could be
+    /// read.
     #[pyo3(signature = (arguments, page, /))]
     fn improve<'py>(
         &self,
@@ -60,7 +64,8 @@ fn read(page: Option<&[u8]>) -> Result<Page, Error> {
     page.and_then(Page::decode).ok_or_else(|| Error::Raised(no_history(String::new())))
 }
 
-/// Returns the records of a page, and `next`, `latest`, `is_lost`, the two times, and `replica`.
+/// Decodes a page of the history to a tuple: its records, `next`, `latest`, `is_lost`,
+/// `complete_since_ms`, `complete_until_ms` and `replica`.
 #[pyfunction]
 #[pyo3(signature = (encoded, /))]
 pub(crate) fn history_page<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py, PyAny>> {

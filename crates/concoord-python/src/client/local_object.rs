@@ -34,14 +34,16 @@ struct State {
     object: Box<dyn Object>,
     /// The number of steps so far. It takes the place of the log index.
     index: u64,
-    /// Parked calls by number. `Some` once a call has ended.
+    /// The parked calls, by their numbers. The value is `None` while a call waits, and its result
+    /// once it has ended.
     parked: HashMap<u64, Option<Result<Value, Exception>>>,
-    /// The timers of the object: when each is due.
+    /// When each timer of the object is due, by the timer's number.
     timers: BTreeMap<u64, u64>,
 }
 
-/// Returns the time of Python's clock in milliseconds: in a worker, that of the log entry. Timers
-/// use it, too, because they are part of the object's state, which may move to another process.
+/// Returns the time of Python's clock in milliseconds. In a worker, that is the time of the log
+/// entry. Timers use this clock too, because they are part of the object's state, which may move to
+/// another process.
 fn time_ms(py: Python<'_>) -> PyResult<u64> {
     Ok(py.import("time")?.call_method0("time_ns")?.extract::<u64>()? / 1_000_000)
 }
@@ -84,7 +86,8 @@ impl State {
                 ObjectEffect::CancelTimer(timer) => {
                     self.timers.remove(&timer);
                 }
-                // The only session lasts as long as the process, and there are no watches.
+                // These effects need no handling here: the only session lasts as long as the
+                // process, and nothing watches a local object.
                 ObjectEffect::Hold(_) | ObjectEffect::Free(_) | ObjectEffect::Notify(_) => {}
             }
         }
@@ -146,10 +149,11 @@ pub(crate) fn builtin_interface(class: &str) -> PyResult<InterfaceTuple> {
     Ok(interface::to_python(built_in(class)?.interface()))
 }
 
-/// Pairs of names of methods.
+/// Pairs of method names, such as a method that acquires and the method that releases it.
 type MethodPairs = Vec<(&'static str, &'static str)>;
 
-/// Returns the fields of Python's `Roles` for a built-in class.
+/// Returns which methods of a built-in class acquire, release and reacquire, as the fields of
+/// Python's `Roles`.
 #[pyfunction]
 #[pyo3(signature = (class, /))]
 pub(crate) fn builtin_roles(
@@ -162,7 +166,7 @@ pub(crate) fn builtin_roles(
             Role::Acquires { release, .. } => acquiring.push((method, release)),
             Role::Releases { .. } => releasing.push(method),
             Role::Reacquires { token, .. } => reacquiring.push((method, token)),
-            // The session handles these alone.
+            // Python need not know these roles, because the Rust session handles them by itself.
             Role::Downgrades { .. } | Role::Takes { .. } | Role::Leases { .. } => {}
         }
     }
@@ -292,8 +296,8 @@ impl LocalObject {
 
     /// Cancels a parked call.
     ///
-    /// If it has acquired something in the meantime, the caller keeps it, as a thread does that is
-    /// interrupted just after it acquired a `threading.Lock`.
+    /// If the call has acquired something in the meantime, the caller keeps it. The same happens to
+    /// a thread that is interrupted just after it has acquired a `threading.Lock`.
     fn give_up(&self, now: u64, call: CallId) {
         self.with(|state| {
             if state.parked.remove(&call.sequence).is_some_and(|result| result.is_none()) {

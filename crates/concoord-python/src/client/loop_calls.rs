@@ -41,16 +41,16 @@ use super::exceptions::to_exception;
 use super::exit;
 use super::gather::Inbox;
 
-/// Limit for the calls in one write. If a turn makes more, it sends early, so that the replicas
-/// work while the event loop runs other tasks. Measured with 100 tasks: limits from 34 to 50 gave
-/// up to 1.5 times the calls/s of one write per turn; 16 gave fewer.
+/// Limit for the calls in one write. If one turn of the event loop makes more calls, they are sent
+/// early, so that the replicas work while the loop runs other tasks. Measured with 100 tasks:
+/// limits from 34 to 50 gave up to 1.5 times the calls/s of one write per turn; 16 gave fewer.
 const CALLS_PER_WRITE: usize = 40;
 
 /// The calls of the tasks of one event loop.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct LoopCalls {
     inbox: Inbox,
-    /// Never locked while Python code runs.
+    /// This mutex is never locked while Python code runs.
     state: Mutex<State>,
 }
 
@@ -60,8 +60,8 @@ struct State {
     queue: Vec<Batch>,
     queued_calls: usize,
     open: HashMap<u64, Open>,
-    /// Replies whose futures have ended, but whose tasks have not continued yet. Only those of
-    /// calls that can be undone.
+    /// The replies whose futures are done, but whose tasks have not continued yet. If such a task
+    /// is cancelled, its call must be undone. So only replies of calls that can be undone are kept.
     delivered: HashMap<u64, (Arc<concoord::Client>, ReleasableReply)>,
 }
 
@@ -130,7 +130,8 @@ impl LoopCalls {
         calls.send(py);
         let (delivered, interrupt) = calls.end(py, ended);
         if !delivered.is_empty() {
-            // `taken` runs after the tasks of these calls, since the event loop keeps the order.
+            // Schedule `taken`, which forgets how to undo these calls. It runs after their tasks
+            // have continued, because the event loop runs callbacks in order.
             let event_loop = py.import("asyncio")?.call_method0("get_running_loop")?;
             event_loop
                 .call_method1(intern!(py, "call_soon"), (slf.getattr("taken")?, delivered))?;
@@ -173,7 +174,8 @@ impl LoopCalls {
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        // A thread that holds the lock runs no Python code, so the garbage collector does not run.
+        // The garbage collector calls this. It should find the mutex free, because a thread that
+        // holds the mutex runs no Python code.
         let Ok(state) = self.state.try_lock() else { return Ok(()) };
         state.open.values().try_for_each(|open| visit.call(&open.future))
     }
@@ -189,7 +191,7 @@ impl LoopCalls {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends the queued calls, those of each client with one write and in their order.
+    /// Sends the queued calls. The calls of each client go out in their order, with one write.
     fn send(&self, py: Python<'_>) {
         let queue = self.lock().take_queue();
         for Batch { client, calls } in queue {
@@ -263,8 +265,8 @@ fn deliver(future: &Bound<'_, PyAny>, result: PyResult<Bound<'_, PyAny>>) -> PyR
                 if is_done(future)? {
                     return Err(refused);
                 }
-                // A future does not accept a `StopIteration`. It then gets the exception that says
-                // so.
+                // A future refuses a `StopIteration` as its exception. Give the future the error of
+                // that refusal instead.
                 future.call_method1(set, (refused,))?;
             }
         }

@@ -135,15 +135,16 @@ fn enter<'py>(client: &Bound<'py, Client>) -> PyResult<Bound<'py, PyAny>> {
     if is_acquired(&token) {
         return Ok(token);
     }
-    // An acquire without a timeout fails only if another client calls `__concoordinit__`.
+    // Without a timeout, acquiring fails only if another client resets the object with
+    // `__concoordinit__`.
     Err(PyRuntimeError::new_err(
         "not acquired: another client reinitialized the object (__concoordinit__)",
     ))
 }
 
-/// Releases a Tooz lock at the end of a `with` block. Each acquisition of such a lock has its own
-/// client. This uses the latest one, and removes it from the list. The lock's method `_failed`
-/// converts errors to those of Tooz.
+/// Releases a lock of the library Tooz at the end of a `with` block. Each acquisition of such a
+/// lock has its own client in `clients`. This function removes the latest client from that list,
+/// and releases with it. The lock's method `_failed` converts errors to the errors of Tooz.
 fn exit_last<'py>(
     lock: &Bound<'py, PyAny>,
     clients: &Bound<'py, PyList>,
@@ -164,7 +165,8 @@ fn exit<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let py = client.py();
     let Err(error) = Client::release(client) else { return Ok(py.None().into_bound(py)) };
-    // If the caller itself caused the loss, the exception that ends the block is more useful.
+    // The release has failed because the lock was lost. If the caller itself caused that loss, and
+    // the block is already raising an exception, keep that exception: it is more useful.
     let is_raising = args.get_item(0).is_ok_and(|kind| !kind.is_none());
     let is_own = error.value(py).getattr("is_own").and_then(|is_own| is_own.is_truthy());
     if is_raising && is_own.unwrap_or_default() {

@@ -1,12 +1,12 @@
-//! Calls that one thread has sent together, and whose results it awaits in Python code.
+//! Calls that one thread has sent together, and whose results it waits for in Python code.
 //!
-//! Batches use this. So do all calls under gevent and eventlet, which run many green threads in one
-//! thread that native code must not block.
+//! Batches use this module. So do all calls under gevent and eventlet. These libraries run many
+//! green threads in one thread of the system, which native code must not block.
 //!
-//! A signal handler may raise an exception between any two steps of that Python code. So the code
-//! runs in a `with` block of this object, which stores the replies until the end of the block. If
-//! the block raises an exception, the open calls are cancelled, and those that acquired a lock or
-//! took an item are undone.
+//! A signal handler may raise an exception at any point of the waiting Python code. So that code
+//! runs in a `with` block of [`SentCalls`], which stores the replies until the block ends. If the
+//! block raises an exception, the unfinished calls are cancelled. Finished calls that have acquired
+//! a lock or taken an item are undone.
 
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl SentCalls {
             self.client.cancel(call);
         }
         self.ended.extend(self.inbox.take());
-        // Return the last item first, so that the queue has its former order.
+        // Undo the calls in reverse order. Items then go back into a queue in their former order.
         self.ended.sort_by_key(|ended| ended.number);
         let releasable = self.ended.drain(..).rev().filter_map(|ended| ended.releasable);
         releasable.for_each(|reply| self.client.release_undelivered(reply));
@@ -62,15 +62,15 @@ impl SentCalls {
         self.inbox.event.as_raw_fd()
     }
 
-    /// Returns for each call whether it raised, and the exception or the result. Returns None
-    /// while a reply is missing.
+    /// Returns a pair for each call: whether it raised, and its exception or result. Returns `None`
+    /// while any reply is missing.
     ///
-    /// Raises an exception if a result can't be converted. It may come from a signal handler that
-    /// ran during the conversion, so the calls must be undone then.
+    /// Raises an exception if a result can't be converted. That exception may come from a signal
+    /// handler that ran during the conversion, so the calls must be undone then.
     fn results<'py>(&mut self, py: Python<'py>) -> PyResult<Option<Outcomes<'py>>> {
         if self.inbox.is_inherited() {
-            // In a forked child, green threads of the parent continue. Their replies go to the
-            // parent.
+            // In a forked child, the parent's green threads keep running. But the replies to their
+            // calls go to the parent, so these calls can never end here.
             return Err(to_exception(py, &Error::SessionExpired));
         }
         self.ended.extend(self.inbox.take());

@@ -1,4 +1,5 @@
-//! Finds the transaction whose block a call is made in. `_base/block.py` collects its calls.
+//! Finds out whether a call is made inside the `with` block of a transaction. `_base/block.py`
+//! collects the calls of such a block.
 
 use concoord_convert::value::own_error;
 use concoord_protocol::transaction::Flaw;
@@ -8,18 +9,20 @@ use pyo3::sync::PyOnceLock;
 
 const MODULE: &str = "concoord._base.block";
 
-/// Returns the open block of this thread or task.
+/// Returns the transaction whose `with` block this thread or task is in, if there is one.
 pub(crate) fn open_block(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
     static INHERITED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     static OPEN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    // Each call passes here. Outside of a block, this runs no Python code.
+    // Every call of a proxy runs this check, so it must be fast. Outside of a transaction, it runs
+    // no Python code.
     if INHERITED.import(py, MODULE, "inherited_block")?.call0()?.is_none() {
         return Ok(None);
     }
     Ok(Some(OPEN.import(py, MODULE, "open_block")?.call0()?).filter(|block| !block.is_none()))
 }
 
-/// Fails in the block of a transaction, where a call must not be sent alone.
+/// Fails inside the `with` block of a transaction. There, a call must join the transaction, and
+/// can't be sent by itself.
 pub(crate) fn check_outside(py: Python<'_>) -> PyResult<()> {
     if open_block(py)?.is_some() {
         let what = "a batch, or a proxy that returns futures,";

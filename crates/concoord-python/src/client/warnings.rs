@@ -1,8 +1,9 @@
-//! Shows the warnings that have come with a reply.
+//! Shows the warnings that a replica has sent with a reply, as Python warnings.
 
 use pyo3::prelude::*;
 
-/// Raises an exception if a filter of the program turns a warning into one.
+/// Issues each text as a Python warning. Fails if the program's warning filters turn a warning into
+/// an exception.
 pub(super) fn show(py: Python<'_>, warnings: &[String]) -> PyResult<()> {
     if !warnings.is_empty() {
         py.import("concoord._base.program_warnings")?.call_method1("show", (warnings,))?;
