@@ -553,13 +553,13 @@ fn pause_warning(py: Python<'_>, object: &Object) -> String {
     let has_mappings = object.has_mappings();
     let part = if has_mappings { "SortedDict" } else { "set" };
     let advice = if has_mappings {
-        "move its other data into one"
+        "move its other data into a SortedDict"
     } else {
         "use a dict in place of the set"
     };
     format!(
         "{} has more than {} MiB and contains a {part}, so hosted calls wait whenever it is saved: \
-         {advice}, or split it",
+         {advice}, or split the object",
         object.key.described(py),
         PAUSE_BYTES >> 20
     )

@@ -75,7 +75,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     match mutex.try_lock() {
         Ok(guard) => guard,
         Err(TryLockError::Poisoned(error)) => error.into_inner(),
-        Err(TryLockError::WouldBlock) => panic!("this part of the driver is in use"),
+        Err(TryLockError::WouldBlock) => panic!("this cell of the driver is locked already"),
     }
 }
 

@@ -69,7 +69,8 @@ fn read(page: Option<&[u8]>) -> Result<Page, Error> {
 #[pyfunction]
 #[pyo3(signature = (encoded, /))]
 pub(crate) fn history_page<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bound<'py, PyAny>> {
-    let page = Page::decode(encoded).ok_or_else(|| PyValueError::new_err("this is no page"))?;
+    let page = Page::decode(encoded)
+        .ok_or_else(|| PyValueError::new_err("the bytes are not a page of the history"))?;
     let parts = vec![
         Value::List(page.records().map(|record| fields(&record)).collect()),
         page.next.map(|it| it.to_string()).into(),
