@@ -69,8 +69,8 @@ pub(crate) fn run<T>(
     };
     let result =
         undo::with_savepoint(py, runner, Owner::Indexes, with_indexes, |_| is_refused.get());
-    // The undo may have replaced the instance by one that was loaded from a pickle. Its keys may
-    // differ, so update the index entries to match it.
+    // The undo may have replaced the instance by a copy from a pickle. The copy's keys may differ,
+    // so update the index entries to match them.
     if is_refused.get()
         && let Some(instance) = object.instance(py)
     {

@@ -16,8 +16,9 @@ use crate::objects::{key_kinds, pairs};
 use crate::python::host::Any;
 use crate::runner::Runner;
 
-/// The records whose keys begin with one prefix. The methods for Python take and return keys
-/// without that prefix. `_concoord.pyi` describes these methods.
+/// A Python object that reads the records whose keys begin with one prefix.
+///
+/// Its methods take and return keys without the prefix. `_concoord.pyi` describes them.
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct RecordRange {
     runner: Arc<Runner>,

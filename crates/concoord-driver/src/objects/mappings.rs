@@ -48,7 +48,7 @@ pub(crate) fn adopt(
 }
 
 /// Call this before an object is saved. It drops each `SortedDict` that is no longer part of the
-/// object's state, and writes the head record of each remaining one that has items.
+/// object's state, and writes the head record of each other `SortedDict` with items.
 pub(crate) fn prepare_save(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
     if !object.has_mappings() {
         return Ok(());

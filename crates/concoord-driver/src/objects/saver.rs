@@ -1,6 +1,6 @@
 //! Writes changed objects to their records. How an object is saved depends on its kind. An object
-//! is *data-only* if its pickle loads without code of a user. It is *large* if its record exceeds 1
-//! MiB, and it has no set and no `SortedDict`.
+//! is *data-only* if its pickle loads without code of a user. It is *large* if its record exceeds
+//! 1 MiB, and it has no set and no `SortedDict`.
 //!
 //! | object | how | when |
 //! | --- | --- | --- |

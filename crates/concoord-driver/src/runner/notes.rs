@@ -82,8 +82,8 @@ impl StepNotes {
     }
 
     /// Begins to record a call, a timer or a hook. An inner call or removal inherits the caller of
-    /// the method that makes it. If the history hides that method's values, it also hides those of
-    /// the inner call.
+    /// the method that makes it. If the history hides that method's values, it also hides the
+    /// inner call's values.
     fn begin(&mut self, mut noted: Noted, is_noted: bool) {
         let is_inner = matches!(noted.kind, Kind::InnerCall | Kind::Removal);
         let outer = match self.open.last() {

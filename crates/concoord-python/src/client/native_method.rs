@@ -4,9 +4,9 @@
 //! A signal handler may raise an exception between any two bytecodes. If a method in Python
 //! acquired a lock, an exception could come after the cluster's reply and before the method
 //! returns, and the caller's `with` would never release the lock. So these methods are
-//! [`NativeMethod`]s: the interpreter calls them directly, as it calls those of `threading.Lock`.
-//! Handlers run only while the session waits for a reply. If a handler raises an exception, the
-//! session gives up the call.
+//! [`NativeMethod`]s: the interpreter calls them directly, as it calls the methods of
+//! `threading.Lock`. Handlers run only while the session waits for a reply. If a handler raises an
+//! exception, the session gives up the call.
 //!
 //! # The path of `with lock:`
 //!
