@@ -42,7 +42,7 @@ const DNS_SERVERS_VARIABLE: &str = "CONCOORD_DNS";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bootstrap {
     pub(crate) endpoints: Vec<Endpoint>,
-    /// The DNS servers to ask; empty for those of this host.
+    /// The DNS servers to ask. If the list is empty, the DNS servers of this host are used.
     pub(crate) servers: Vec<SocketAddr>,
     pub(crate) credentials: Credentials,
     /// The replica in this process. A client that has one connects to no other.
@@ -234,7 +234,7 @@ fn split_list(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(unpadded).filter(|entry| !entry.is_empty())
 }
 
-/// Splits the options at each single `&`. Two of them stand for one that is part of a value.
+/// Splits the options at each single `&`. A double `&&` stands for a literal `&` inside a value.
 fn split_options(text: &str) -> Vec<String> {
     let (mut options, mut option) = (Vec::new(), String::new());
     let mut chars = text.chars().peekable();

@@ -61,7 +61,7 @@ pub struct Objects<'a> {
 }
 
 impl Objects<'_> {
-    /// Returns at most so many more objects. Unlike `take`, this also limits the pages.
+    /// Returns at most `count` more objects. Unlike `take`, this also limits the pages.
     #[must_use]
     pub fn limit(mut self, count: usize) -> Self {
         self.pages.limit(count);

@@ -25,11 +25,11 @@ pub struct Find {
     pub stop: Option<Value>,
     /// Whether the greatest key comes first.
     pub reverse: bool,
-    /// The page has at most so many rows, and never more than 1,000.
+    /// The page has at most this many rows, and never more than 1,000.
     pub limit: Option<usize>,
     /// Only the rows after this cursor.
     pub after: Option<String>,
-    /// Skips so many rows. Set it to 0 when you continue after a cursor.
+    /// Skips this many rows. Set it to 0 when you continue after a cursor.
     pub offset: usize,
     /// A read-only method, which runs on each object.
     pub call: Option<String>,

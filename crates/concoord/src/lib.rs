@@ -26,7 +26,8 @@
 //! # }
 //! ```
 //!
-//! A [`Client`] calls methods of any class by name, also those of your own Python classes:
+//! A [`Client`] calls methods of any class by name, including the methods of your own Python
+//! classes:
 //!
 //! ```no_run
 //! use concoord::{Arguments, Client, Options, Value};

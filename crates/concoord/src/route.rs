@@ -418,10 +418,10 @@ impl Route {
         self.has_added_known = true;
         self.add_known();
         self.add(address.clone());
-        // The replicas that stopped answering come last, since each may cost the whole timeout. The
-        // one that did so first comes first. Otherwise the client could alternate between two
-        // followers for ever, while only the leader can answer. The same holds for replicas that close
-        // each connection.
+        // The replicas that stopped answering come last, since each may cost the whole timeout.
+        // Among them, the replica that fell silent first is tried first. Otherwise the client could
+        // alternate between two followers for ever, while only the leader can answer. The same
+        // holds for replicas that close each connection.
         self.untried.make_contiguous().sort_by_key(|other| {
             let silence = self.silent.iter().position(|silent| silent == other);
             let closure = self.closing.iter().position(|closing| closing == other);

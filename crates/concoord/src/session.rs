@@ -108,8 +108,9 @@ pub(crate) const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often to check whether the cluster still answers, for a parked call past its timeout.
 const PARKED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Such a reply is acknowledged at once. Until their keep-alives, those of many sessions
-/// could fill a replica.
+/// The client acknowledges a reply of at least this size at once. The replica stores each reply
+/// until it is acknowledged. If many sessions waited for their next keep-alive to do so, large
+/// replies could fill the replica's memory.
 const HUGE_REPLY_BYTES: usize = 256 << 10;
 
 /// The driver's id of a call or query.

@@ -1,8 +1,8 @@
 //! Sends one DNS question: by UDP, and again by TCP if the answer does not fit.
 //!
-//! The servers are asked in turn, starting with the one that answered last. Each query has a random
-//! id and a socket of its own. An answer that is malformed, or has another id or question, is
-//! ignored, since the right one may still come. DNSSEC is not checked.
+//! The servers are asked in turn, starting with the server that answered last. Each query has a
+//! random id and a socket of its own. An answer that is malformed, or has another id or question,
+//! is ignored, since the right one may still come. DNSSEC is not checked.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
@@ -38,8 +38,8 @@ pub(crate) enum ServerFailure {
     NoTime,
 }
 
-/// Asks the servers in turn, and starts with the one that answered last. Returns the first answer
-/// with code NOERROR or NXDOMAIN.
+/// Asks the servers in turn, and starts with the server that answered last. Returns the first
+/// answer with code NOERROR or NXDOMAIN.
 ///
 /// # Errors
 /// One failure for each distinct cause, if no server has answered before `end`.

@@ -20,7 +20,7 @@
 //! Each call carries the number `acked`: all replies to earlier calls have arrived. Parked calls
 //! count neither for `acked` nor for the window of open calls ([`SESSION_CALLS_MAX`]), since they
 //! would block both. The replies to parked calls are acknowledged one by one, in `received` of a
-//! later call. From version 3 on, many more calls may overtake a slow one that is not parked.
+//! later call. From version 3 on, many more calls may overtake a slow call that is not parked.
 //!
 //! # Callers that stop waiting
 //!

@@ -20,7 +20,7 @@ pub struct Objects<'a> {
 }
 
 impl Objects<'_> {
-    /// Returns at most so many more objects.
+    /// Returns at most `count` more objects.
     #[must_use]
     pub fn limit(mut self, count: usize) -> Self {
         self.pages.limit(count);

@@ -1,5 +1,5 @@
-//! Locks, semaphores, conditions and elections for tasks. They use the same ledger as those of the
-//! blocking client (`resource.rs`).
+//! Locks, semaphores, conditions and elections for tasks. They use the same ledger as the locks of
+//! the blocking client (`resource.rs`).
 
 use ::tokio::sync::oneshot;
 

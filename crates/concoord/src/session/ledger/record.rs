@@ -54,7 +54,8 @@ pub(super) enum EntryState {
 #[derive(Clone)]
 struct Listener {
     number: u64,
-    /// The callback runs only for entries of this caller; `None` for those of all callers.
+    /// The callback runs only for entries of this caller; with `None`, it runs for the entries of
+    /// all callers.
     caller: Option<u64>,
     call: Arc<dyn Fn() + Send + Sync>,
 }
@@ -175,8 +176,8 @@ impl ObjectRecord {
         }
     }
 
-    /// Turns the caller's entries that the method `exclusive` releases into one that `shared`
-    /// releases.
+    /// Turns the caller's entries that the method `exclusive` releases into a single entry that
+    /// `shared` releases.
     pub(super) fn downgrade(
         &mut self,
         caller: u64,
