@@ -1,4 +1,4 @@
-//! An archive in a bucket of S3, at Amazon or another provider.
+//! Stores the files of an archive in an S3 bucket, at Amazon or at another provider.
 
 mod settings;
 
@@ -21,18 +21,22 @@ use self::settings::{Keys, NoKeys};
 use crate::files::{Files, Interrupt, POLL};
 use crate::listing::is_folder_of_archive;
 
-/// A request may take so long with its retries, and a further second for each [`SLOWEST_BYTES`].
+/// The time limit of a request, including its retries. The request gets one more second for every
+/// [`SLOWEST_BYTES`] bytes that it transfers.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const SLOWEST_BYTES: u64 = 64 << 10;
 
 const EXPIRED_CODE: &str = "ExpiredToken";
 
-/// Answers with these codes are no fault of the request, although their status says so.
+/// The error codes of S3 that mean a temporary failure. Their HTTP status says that the request was
+/// wrong, but the same request may succeed later.
 const PASSING_CODES: [&str; 3] = [EXPIRED_CODE, "RequestTimeout", "OperationAborted"];
 
 pub(crate) struct Bucket {
     store: PrefixStore<AmazonS3>,
-    /// The same, with a checksum for each upload. Object Lock needs one, but some providers refuse it.
+    /// A second client for the same bucket, which sends a checksum with each upload. Buckets with
+    /// Object Lock require the checksum, but some providers refuse it. So this client is used only
+    /// after the server has rejected an upload without a checksum.
     summing_store: PrefixStore<AmazonS3>,
     needs_checksums: AtomicBool,
     keys: Arc<Keys>,
@@ -43,7 +47,8 @@ pub(crate) struct Bucket {
 impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str, interrupt: Interrupt) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        // A bucket at an `http://` endpoint works on a host without certificates.
+        // Continue even if this host has no trusted TLS certificates: a bucket at an `http://`
+        // endpoint does not need any.
         let system = SystemAccess::new();
         let lacks_authorities = system.is_err();
         let system = system.unwrap_or_else(|_| SystemAccess::without_authorities());
@@ -57,11 +62,12 @@ impl Bucket {
                 lacks_authorities.to_string(),
             )
             .with_retry(RetryConfig { max_retries: 3, ..RetryConfig::default() })
-            // Only an endpoint that names `http://` is used without TLS.
+            // This permits plain HTTP, but only if the endpoint's URL begins with `http://`.
             .with_allow_http(true)
-            // Not all providers have it.
+            // Some providers of S3 can't delete several files with one request.
             .with_disable_bulk_delete(true)
-            // `run` has a limit that depends on the size.
+            // Disable the library's timeout in practice. `Self::run` enforces a time limit that
+            // grows with the size of the request.
             .with_config(Setting::Client(ClientConfigKey::Timeout), "86400s");
         let prefix = Path::parse(prefix).map_err(io::Error::other)?;
         let build = |builder: AmazonS3Builder| {
@@ -78,7 +84,8 @@ impl Bucket {
         })
     }
 
-    /// Waits for a request that moves so many bytes.
+    /// Runs a request, and waits until it ends, times out or is interrupted. `bytes` is the size of
+    /// the transfer, which extends the time limit.
     fn run<T>(
         &self,
         bytes: u64,
@@ -136,7 +143,9 @@ impl Files for Bucket {
             self.list_into(&folder.into(), &mut files)?;
             return Ok(files);
         }
-        // One key that is no valid path ends a listing. That must not matter outside of our folders.
+        // The bucket may also contain files of other programs, and the library aborts a listing at
+        // the first name that is not a valid path. So list each top-level folder separately, and
+        // ignore that error in folders that don't belong to the archive.
         for folder in self.run(0, self.store.list_with_delimiter(None))?.common_prefixes {
             match self.list_into(&folder, &mut files) {
                 Err(error)
@@ -156,13 +165,17 @@ impl Files for Bucket {
     }
 }
 
-/// Returns the cause of an error. Of an answer it keeps only the code: the rest may quote the credentials.
+/// Converts an error of the S3 library to a short I/O error with its root cause.
+///
+/// If the server has answered, only the HTTP status and the error code are kept, because the rest
+/// of the answer may quote the credentials.
 fn brief(error: &object_store::Error) -> io::Error {
     let causes = std::iter::successors(Some(error as &dyn Error), |it| (*it).source());
     let cause = causes.last().expect("it begins with the error");
     let text = cause.to_string();
     if cause.is::<NoKeys>() {
-        // Their source may be a server, too.
+        // The credentials may come from a server that is down for a moment, so report the failure
+        // as temporary.
         return io::Error::new(ErrorKind::ResourceBusy, text);
     }
     let Some((_, answer)) = text.split_once("status code: ") else {
@@ -197,7 +210,8 @@ fn kind_of(status: &str, code: &str) -> ErrorKind {
     }
 }
 
-/// A broken connection may work again.
+/// Classifies an error for which the server has sent no HTTP status. A broken connection counts as
+/// temporary (`ResourceBusy`), so the request can be repeated.
 fn kind_without_answer(error: &object_store::Error) -> ErrorKind {
     let mut causes = std::iter::successors(Some(error as &dyn Error), |it| (*it).source());
     if causes.any(<dyn Error>::is::<object_store::client::HttpError>) {

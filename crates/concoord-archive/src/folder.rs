@@ -1,4 +1,5 @@
-//! An archive in a folder. Only the owner can read what it adds.
+//! Stores the files of an archive in a folder of the file system. Only the user who runs this
+//! process can read the files and folders that it creates.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -11,20 +12,25 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tempfile::NamedTempFile;
 
-/// The archive leaves so much space free, or a tenth of a smaller disk. A data folder may share it.
+/// The archive leaves this many bytes of its disk free, or a tenth of the disk if that is less. The
+/// reason is that a replica's data folder may be on the same disk.
 const RESERVED_BYTES: u64 = 1 << 30;
 
-/// The levels of folders below the root: clusters and chains.
+/// How many levels of folders an archive has below its root. The root has a folder for each
+/// cluster, which has a folder for each chain of backups.
 const DEPTH: usize = 2;
 
-/// Files are written and read in such pieces. Each of them counts as progress.
+/// Files are written and read in pieces of this size. Each piece increases [`Folder::progress`], so
+/// that a slow transfer is not mistaken for a hanging one.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The methods are those of [`Files`](crate::Files). They may block for ever.
+/// The folder of an archive. Its methods match the trait [`Files`](crate::Files), but they may
+/// block for ever on a network mount. `WatchedFolder` adds a time limit.
 pub(crate) struct Folder {
     root: PathBuf,
     progress: AtomicU64,
-    /// The folders in the root that this process has found or written files in.
+    /// The top-level folders in which this process has found or written files. If such a folder
+    /// disappears, the disk has probably been unmounted.
     known: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -33,7 +39,8 @@ impl Folder {
         Self { root, progress: AtomicU64::new(0), known: Mutex::default() }
     }
 
-    /// Returns a number that grows while an operation advances.
+    /// Returns a counter that increases as long as an operation makes progress. Another thread
+    /// watches the counter to detect a hanging operation.
     pub(crate) fn progress(&self) -> u64 {
         self.progress.load(Ordering::Relaxed)
     }
@@ -46,7 +53,8 @@ impl Folder {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Fails if a known folder has gone. After the loss of a mount, its mount point would get the files.
+    /// Fails if the top-level folder of the file `name` existed earlier, but has disappeared. The
+    /// disk has then probably been unmounted, and new files would land in the empty mount point.
     fn check_known(&self, name: &str) -> io::Result<()> {
         let first = first_part(name);
         let is_known = self.known().contains(&first);
@@ -65,10 +73,10 @@ impl Folder {
 
     pub(crate) fn put(&self, name: &str, content: &[u8]) -> io::Result<()> {
         self.check_known(name)?;
-        // This also fails without the root, as after the loss of a mount.
+        // This call also fails if the root folder is missing, as it may be after an unmount.
         let disk = rustix::fs::statvfs(&self.root)?;
         let (size, free) = (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize);
-        // Some network file systems have no figures.
+        // Some network file systems report a size of 0. Their free space can't be checked.
         if size > 0 && free < content.len() as u64 + RESERVED_BYTES.min(size / 10) {
             return Err(io::Error::new(ErrorKind::StorageFull, "its disk is nearly full"));
         }
@@ -102,7 +110,7 @@ impl Folder {
         let first = first_part(folder);
         let (mut files, mut folders) = (Vec::new(), vec![PathBuf::from(folder)]);
         while let Some(folder) = folders.pop() {
-            // The leader may prune meanwhile.
+            // The leader may delete old backups during this listing, so skip missing files.
             for entry in
                 unless_missing(fs::read_dir(self.root.join(&folder)))?.into_iter().flatten()
             {
@@ -130,7 +138,7 @@ impl Folder {
     pub(crate) fn delete(&self, name: &str) -> io::Result<()> {
         unless_missing(fs::remove_file(self.root.join(name)))?;
         if let Some((folder, _)) = name.rsplit_once('/') {
-            // This fails unless the folder is empty.
+            // Delete the parent folder if it is empty now. Otherwise this call fails harmlessly.
             drop(fs::remove_dir(self.root.join(folder)));
         }
         Ok(())
@@ -141,7 +149,8 @@ fn first_part(name: &str) -> PathBuf {
     Path::new(name).iter().take(1).collect()
 }
 
-/// Persists a folder, unless it exists. Its parent must exist.
+/// Creates a folder unless it exists, and syncs its parent so that the new folder survives a crash.
+/// The parent must exist.
 fn create(folder: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(folder) {
         Ok(()) => File::open(folder.join(".."))?.sync_all(),

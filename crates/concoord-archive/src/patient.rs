@@ -1,5 +1,7 @@
-//! Repeats requests that fail for a passing reason. Providers treat some errors as normal, and a full backup
-//! or a restore may need thousands of requests.
+//! Repeats requests to an archive that fail temporarily.
+//!
+//! Providers of S3 consider occasional errors normal. A full backup or a restore may need thousands
+//! of requests, so one such error must not abort it.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -10,25 +12,28 @@ use bytes::Bytes;
 
 use crate::files::{Files, Interrupt, POLL};
 
-/// How long one request is repeated.
+/// A request that still fails after this time is not repeated again.
 const PATIENCE: Duration = Duration::from_mins(5);
 
-/// The pause before each repetition doubles up to this.
+/// The longest pause between two attempts. The pause doubles after each failure, up to this limit.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A delay is reported once it has lasted so long.
+/// If a request still fails after this time, its error is passed to the [`DelayReport`].
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 
-/// Gets the error that delays a request, and `None` once that request has succeeded.
+/// A callback that reports long delays. It is called with the error while a request keeps failing,
+/// and with `None` once that request has succeeded.
 pub type DelayReport = Box<dyn Fn(Option<&io::Error>) + Send + Sync>;
 
-/// Files whose requests are repeated while they fail with [`ErrorKind::ResourceBusy`].
+/// Wraps the files of an archive, and repeats each request while it fails with
+/// [`ErrorKind::ResourceBusy`], which means a temporary error.
 pub struct Patient {
-    /// Gets the requests.
+    /// The archive to which the requests are sent.
     pub files: Arc<dyn Files>,
-    /// Ends the repetitions.
+    /// Is called during each pause between attempts. If it returns an error, the request fails with
+    /// that error.
     pub interrupt: Interrupt,
-    /// Learns of long delays.
+    /// Is called when a request has been failing for a long time, and again when it succeeds.
     pub report: DelayReport,
 }
 

@@ -1,4 +1,5 @@
-//! Checks that a replica can use an archive, before it has to.
+//! Tests whether a replica can write and read an archive. So wrong settings or permissions show
+//! early, and not only when the replica must upload a backup.
 
 use std::io;
 
@@ -8,16 +9,17 @@ use concoord_protocol::view::ClusterId;
 use crate::files::Files;
 use crate::location::random;
 
-/// What a replica may do with the files of an archive.
+/// The access that a replica has to the files of an archive.
 #[derive(Debug)]
 pub enum Access {
-    /// All that an upload and a restore need.
+    /// The replica can write, list and read files, so it can both upload and restore backups.
     Full,
-    /// It can upload, but reading has failed with this error.
+    /// The replica can upload backups, but reading a file has failed with this error.
     WriteOnly(io::Error),
 }
 
-/// Writes a file, and reads it again. This creates the root folder, but not its parent.
+/// Tests the access to an archive: writes a small file, lists it, reads it and deletes it. Creates
+/// the root folder of the archive if necessary, but not the parent of the root.
 ///
 /// # Errors
 /// If files can't be written or listed.
@@ -26,12 +28,14 @@ pub fn probe(files: &dyn Files) -> io::Result<Access> {
     probe_in(files, "")
 }
 
-/// Probes the folder that a leader of this cluster has written. Returns `None` if that has no files.
+/// Tests the access to the folder of this cluster in the archive, like [`probe`]. Returns `None`
+/// without a test if no leader has written a file to that folder yet.
 ///
 /// # Errors
 /// As [`probe`].
 pub fn probe_cluster(files: &dyn Files, cluster: ClusterId) -> io::Result<Option<Access>> {
-    // The probe must not create the folder: the leader may be unable to write to it then.
+    // Leave it to the leader to create the folder. If this replica created it, the leader might
+    // lack the permission to write there.
     if files.list(&cluster.to_string())?.is_empty() {
         return Ok(None);
     }
@@ -44,7 +48,7 @@ fn probe_in(files: &dyn Files, parent: &str) -> io::Result<Access> {
     files.put(&name, Bytes::from_static(b"probe"))?;
     let listed = files.list(&folder);
     let read = files.get(&name, 0);
-    // A bucket may forbid it on purpose.
+    // Ignore a failure: a bucket may forbid deletions on purpose, to protect the backups.
     drop(files.delete(&name));
     listed?;
     Ok(read.map_or_else(Access::WriteOnly, |_| Access::Full))

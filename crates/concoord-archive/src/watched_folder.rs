@@ -1,7 +1,9 @@
-//! Uses a folder without waiting for ever. A system call on a network mount may never return.
+//! Adds a time limit to the operations on an archive's folder, because a system call on a network
+//! mount may never return.
 //!
-//! Each operation runs in a thread of its own, which holds nothing but the folder. While one hangs, later
-//! ones fail at once. So the threads stay few, and the operations keep their order.
+//! Each operation runs in its own thread. That thread refers only to the folder, so it is safe to
+//! abandon if it hangs. While an abandoned thread still runs, later operations fail at once. So
+//! hanging threads don't pile up, and operations can't overtake each other.
 
 use std::io::{self, ErrorKind};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -14,13 +16,13 @@ use bytes::Bytes;
 use crate::files::{Files, Interrupt, POLL};
 use crate::folder::Folder;
 
-/// An operation is given up after so long without progress.
+/// An operation fails once it has made no progress for this long.
 const TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
 
 pub(crate) struct WatchedFolder {
     folder: Arc<Folder>,
     interrupt: Interrupt,
-    /// The last operation, if it was given up.
+    /// The thread of the last operation that timed out or was interrupted. It may still be running.
     abandoned: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -103,7 +105,8 @@ mod tests {
 
     use super::*;
 
-    /// Opening a named pipe waits for a writer, as a mount waits for its server.
+    /// Simulates a hanging network mount with a named pipe: opening the pipe blocks until another
+    /// thread opens it for writing.
     #[test]
     fn hanging_operation_is_given_up_and_stops_later_ones_until_it_ends() {
         let interrupts: [(Interrupt, _); 2] = [

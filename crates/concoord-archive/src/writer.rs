@@ -1,4 +1,5 @@
-//! Writes the points of one replica, and prunes those of its cluster.
+//! Writes the checkpoints of one replica to the archive as points, and deletes the expired points
+//! of its cluster.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::format::{self, Manifest, SEAL_BYTES};
 use crate::listing::{Chain, Listing, Point, chain_folder};
 use crate::location::random;
 
-/// A part ends with the record that exceeds so many bytes.
+/// A part (one file of a point) gets no further record once it has exceeded this many bytes.
 const PART_BYTES: usize = 4 << 20;
 
 /// What a record takes in a part besides its key and its value, at most.
@@ -27,15 +28,15 @@ const CHAINS: u64 = 7;
 /// An operator has a week to correct a time to keep that is probably a mistake.
 const SPARING_MS: u64 = 7 * 86_400_000;
 
-/// A chain also ends at so many times the size of its full point, or of [`SMALL_BYTES`] if that is more.
-/// That limits the time of a restore.
+/// A new chain also starts when the current chain reaches this many times the size of its full
+/// point, or of [`SMALL_BYTES`] if that is more. This limits the time that a restore takes.
 const GROWTH_MAX: u64 = 5;
 const SMALL_BYTES: u64 = 16 << 20;
 
 /// A leader that continues a chain numbers its points from its term times this.
 const NUMBERS_PER_TERM: u64 = 1_000_000_000;
 
-/// While only the clock of the timers advances, so much time passes between two points.
+/// If nothing changes in the cluster except its time, a new point is written only after this long.
 const IDLE_MS: u64 = 3_600_000;
 
 /// What a writer must know about the part of a state that is no record.
@@ -86,7 +87,7 @@ struct OpenChain {
 }
 
 impl Writer {
-    /// Creates a writer that keeps each point for so long.
+    /// Creates a writer that keeps each point in the archive for the time `keep`.
     #[must_use]
     pub fn new(files: Box<dyn Files>, interrupt: Interrupt, keep: Duration) -> Self {
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);

@@ -1,4 +1,5 @@
-//! The settings and the keys for S3, from the places where the tools of AWS have them.
+//! Reads the settings and the credentials ("keys") for S3 from the environment variables and files
+//! that the tools of AWS use.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +10,8 @@ use ini::Ini;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Setting, AwsCredential};
 use object_store::{Certificate, ClientOptions, CredentialProvider};
 
-/// The keys for requests. They are sought again before they expire.
+/// Provides the AWS credentials that sign requests. It caches the credentials, and looks them up
+/// again before they expire.
 #[derive(Debug)]
 pub(super) struct Keys {
     sources: KeySources,
@@ -21,7 +23,8 @@ impl Keys {
         Self { sources: KeySources::new(system, Service::S3), cached: Mutex::default() }
     }
 
-    /// Makes the next request seek them again. Those in a file may have changed.
+    /// Clears the cached credentials, so that the next request looks them up again. For example, an
+    /// operator may have replaced the credentials in a file.
     pub(super) fn forget(&self) {
         *self.cached() = None;
     }
@@ -51,12 +54,13 @@ impl CredentialProvider for Keys {
     }
 }
 
-/// Why no source gives keys.
+/// The error when no AWS credentials can be found. The text gives the reason.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct NoKeys(String);
 
-/// Returns a builder with the settings of the profile and the environment, which wins.
+/// Returns a builder of an S3 client with the settings from the AWS profile and from the
+/// environment variables. A variable overrides the profile.
 pub(super) async fn builder(system: &SystemAccess) -> io::Result<AmazonS3Builder> {
     let settings = Settings::load(&system.context()).await;
     let mut builder = AmazonS3Builder::new().with_client_options(client_options(&settings)?);
@@ -64,7 +68,7 @@ pub(super) async fn builder(system: &SystemAccess) -> io::Result<AmazonS3Builder
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));
     for (name, value) in profile_lines(&settings).into_iter().chain(variables) {
-        // Compose passes variables that are not set as empty ones.
+        // Ignore empty values: Docker Compose passes an unset variable as an empty one.
         if let Ok(setting) = name.to_ascii_lowercase().parse()
             && !value.trim().is_empty()
         {
@@ -99,7 +103,8 @@ fn client_options(settings: &Settings) -> io::Result<ClientOptions> {
     Ok(certificates.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate))
 }
 
-/// Returns the text of a file of the AWS command line. A missing file is empty.
+/// Returns the text of the AWS configuration file that the environment variable `variable` names,
+/// or else of `~/.aws/{name}`. Returns an empty text if the file can't be read.
 fn file_text(settings: &Settings, variable: &str, name: &str) -> String {
     let path = settings.variable(variable).map(PathBuf::from);
     let path = path.or_else(|| Some(env::home_dir()?.join(".aws").join(name)));
@@ -107,7 +112,8 @@ fn file_text(settings: &Settings, variable: &str, name: &str) -> String {
     concoord_os::decode_text(&bytes)
 }
 
-/// Returns the names and the values in the profile.
+/// Returns the settings of the selected AWS profile as pairs of name and value, from the files
+/// `config` and `credentials`.
 fn profile_lines(settings: &Settings) -> Vec<(String, String)> {
     let profile = settings.variable("AWS_PROFILE").unwrap_or_else(|| "default".into());
     let sections = [format!("profile {profile}"), profile];
@@ -124,7 +130,8 @@ fn profile_lines(settings: &Settings) -> Vec<(String, String)> {
     lines
 }
 
-/// Returns the endpoint of S3 in the section `[services NAME]` that the profile names.
+/// Returns the S3 endpoint from the section `[services NAME]` of the AWS configuration file, if the
+/// profile refers to such a section.
 fn endpoint_of_services(settings: &Settings) -> Option<String> {
     let header = format!("[services {}]", settings.get("services")?);
     let text = file_text(settings, "AWS_CONFIG_FILE", "config");

@@ -290,7 +290,8 @@ fn new_leader_continues_only_the_points_of_earlier_terms() {
     let (chain, last) = listing.points().pop().unwrap();
     assert_eq!((listing.0.len(), last.parent), (1, 3));
     assert!(world.restore((chain, last), &drop).unwrap());
-    // Its numbers would be less than those of its parent.
+    // The writer of term 2 must start a new chain. If it continued the chain of term 3, its points
+    // would get lower numbers than the point that they follow.
     world.write(&mut late).unwrap();
     assert_eq!(world.listing().0.len(), 2);
 }
