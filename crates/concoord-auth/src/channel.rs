@@ -72,7 +72,7 @@ impl Channel {
     /// none. Repeat it with the rest, until there is none and [`Channel::has_output`] is false.
     ///
     /// # Errors
-    /// Those of `write`, which writes to the socket. Then nothing of `data` was taken.
+    /// If `write`, which writes to the socket, fails. Then nothing of `data` was taken.
     pub fn send(
         &mut self,
         data: &[u8],

@@ -50,8 +50,9 @@ pub enum Identity {
 }
 
 impl Identity {
-    /// Returns whether it may get the results that could not travel in release 2.2. A method such as
-    /// `items` may show much that its token was never meant to see.
+    /// Returns whether this client may receive the kinds of results that release 2.2 could not
+    /// send, such as the view that `dict.items` returns. They need an extra right, because such a
+    /// method may reveal data that an older token was never meant to see.
     #[must_use]
     pub fn gets_common_values(&self) -> bool {
         let Self::Client { rights, .. } = self else { return true };
