@@ -1,9 +1,10 @@
-//! Makes one line of an error, for operators.
+//! Formats errors from AWS as single lines, for logs and messages to operators.
 
 use std::error::Error;
 use std::iter::successors;
 
-/// The beginning of a text from AWS, as one line: a proxy may answer with a whole page.
+/// Returns the first 300 characters of a response from AWS, without line breaks or other control
+/// characters. The limit is needed because an HTTP proxy may answer with a whole web page.
 #[must_use]
 pub fn excerpt(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(300).collect()

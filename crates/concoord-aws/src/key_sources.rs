@@ -167,7 +167,8 @@ fn variables_for_s3() -> HashMap<String, String> {
     all
 }
 
-/// Whether the keys have characters that no keys of AWS have. Those of other providers of S3 may.
+/// Returns whether the keys are empty, or contain characters that keys of AWS never have. The keys
+/// of other S3 providers may contain such characters.
 fn is_malformed(keys: &Credential) -> bool {
     let is_foreign = |c: char| !c.is_ascii_graphic() || matches!(c, '"' | '\'');
     let parts = [&keys.access_key_id, &keys.secret_access_key];
@@ -199,7 +200,8 @@ fn stored_keys(file: &KeyFile) -> Result<Option<Credential>> {
     }
 }
 
-/// Returns the keys of the profile's role, its own keys, or those of its login by SSO.
+/// Returns the keys for the AWS profile: the keys of the role that it assumes, the keys that are
+/// written in the profile, or the keys from its SSO login.
 async fn keys_of_profile(context: &Context) -> Result<Option<Credential>> {
     let profile = SharedConfig::new().load(context).await?;
     let name = profile.name();
@@ -212,7 +214,8 @@ async fn keys_of_profile(context: &Context) -> Result<Option<Credential>> {
             return Err(Error::config_invalid(format!("{name} lacks {missing}")));
         }
     }
-    // Only the default provider offers roles of profiles.
+    // Only the library's default provider can assume the role that a profile names. So use that
+    // provider, with its other sources disabled.
     let provider = DefaultCredentialProvider::builder().no_env().no_web_identity().no_process();
     provider.no_ecs().no_imds().build().provide_credential(context).await
 }

@@ -1,4 +1,5 @@
-//! Finds the keys and the settings of AWS where its own tools do. Route 53 and the archive both use them.
+//! Finds the credentials ("keys") and settings for AWS in the places where the official AWS tools
+//! look for them. The publisher for Route 53 and the archive in S3 both use this crate.
 
 mod error_text;
 mod key_sources;
