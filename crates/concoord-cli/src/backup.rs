@@ -1,4 +1,5 @@
-//! Reads and writes backups for the commands: files, points of an archive, and transfers from a replica.
+//! The code that several commands share to read and write backups. A backup can be a file, a point
+//! in an archive, or a download from a running replica.
 
 pub(crate) mod backup_io;
 pub(crate) mod opened_archive;

@@ -1,5 +1,6 @@
-//! Replaces the names of Python modules by those of their classes. The rule is in
-//! `concoord/_values/module_classes.py`.
+//! Lets a user name a Python module where a command expects classes. The module's name is replaced
+//! by the names of its classes. `concoord/_values/module_classes.py` decides which classes of a
+//! module count.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -9,8 +10,11 @@ use concoord_server::hosting::python_process;
 
 use crate::exit::{Exit, Failure};
 
-/// Returns the names, with the classes of each module in its place. `known` are the classes of the
-/// cluster. Any other name stays, so that the code which loads classes explains it.
+/// Returns `names` with each name of a module replaced by the names of its classes. `known` lists
+/// the classes that the cluster already has.
+///
+/// All other names are kept, even invalid ones: the code that loads the classes later reports a
+/// better error for them.
 pub(crate) fn expand(
     names: &[String],
     known: &Interfaces,
@@ -31,7 +35,8 @@ pub(crate) fn expand(
     Ok(expanded)
 }
 
-/// Tells most classes from modules without the cost of starting Python.
+/// Guesses from its spelling whether a name may be a module. The guess is false for most names of
+/// classes, which saves starting Python to find out.
 pub(crate) fn may_be_module(name: &str, known: &Interfaces) -> bool {
     match name.rsplit_once('.') {
         _ if name.contains('/') => false,
@@ -40,7 +45,8 @@ pub(crate) fn may_be_module(name: &str, known: &Interfaces) -> bool {
     }
 }
 
-/// Returns nothing if there is no such module, or no Python.
+/// Starts Python to list the classes of the module `name`. Returns an empty list if there is no
+/// such module, or if Python can't be started.
 fn classes_of(name: &str, python: &Path) -> Result<Vec<String>, Failure> {
     let mut command = python_process::command(python);
     command.args(python_process::arguments("concoord._tools.list_classes")).arg(name);
@@ -50,7 +56,8 @@ fn classes_of(name: &str, python: &Path) -> Result<Vec<String>, Failure> {
     if output.status.code() == Some(Exit::Object as i32) {
         return Err(Failure::new(Exit::Object, text.trim_end()));
     }
-    // A wrapper of Python may print other lines.
+    // Keep only lines that look like `module.Class`. The Python command may be a wrapper script
+    // that prints other lines, too.
     let is_class = |line: &&str| line.contains('.') && !line.contains(char::is_whitespace);
     Ok(text.lines().filter(is_class).map(String::from).collect())
 }

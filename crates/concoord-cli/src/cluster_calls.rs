@@ -22,8 +22,8 @@ pub(crate) fn call(
     Ok(client.call_as(&call_options, method, &arguments, timeout, &mut || false)?)
 }
 
-/// Calls a method of the cluster that returns a limited number of objects, until it has returned
-/// all. `arguments` returns those of the request that continues after the last object.
+/// Calls a paged method of the cluster repeatedly, until it has returned all objects. `arguments`
+/// gets the last object so far, and returns the arguments of the call for the next page.
 pub(crate) fn call_for_all(
     client: &Client,
     method: &str,

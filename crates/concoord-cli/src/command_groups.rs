@@ -1,14 +1,15 @@
-//! Lists the commands in groups for `concoord --help`. clap has only one heading for them.
+//! Sorts the commands under several headings in `concoord --help`. By itself, the library clap
+//! lists all commands under one heading.
 
 use clap::Command;
 
 struct Group {
     heading: &'static str,
-    /// A build may lack some of them.
+    /// The names of the commands. The help omits a command whose Cargo feature is disabled.
     commands: &'static [&'static str],
 }
 
-/// The usual ones come first.
+/// The groups in the order of the help text. The most used commands come first.
 const GROUPS: [Group; 7] = [
     Group {
         heading: "Everyday commands",
@@ -31,7 +32,7 @@ const GROUPS: [Group; 7] = [
     },
 ];
 
-/// Gives the program a help that has the groups.
+/// Replaces the help template of the program by a template that lists the commands in [`GROUPS`].
 pub(crate) fn add_to(program: Command) -> Command {
     let heading = program.get_styles().get_header();
     let literal = program.get_styles().get_literal();

@@ -1,8 +1,9 @@
-//! The commands. A file has the name of its command: `concoord objects` is in `objects.rs`.
-//! Only `route53_keys.rs` has two: `route53id` and `route53key`.
+//! The commands of the program `concoord`. Each command has a file with its name:
+//! `concoord objects` is in `objects.rs`. As an exception, `route53_keys.rs` has the two commands
+//! `route53id` and `route53key`.
 //!
-//! The folder of that name has the parts of the command. A subcommand that needs a file of its own is
-//! one of them: `concoord objects find` is in `objects/find.rs`.
+//! A large command also has a folder with its name, for its helper modules and larger subcommands.
+//! For example, `concoord objects find` is in `objects/find.rs`.
 
 pub(crate) mod archive;
 pub(crate) mod bench;

@@ -110,7 +110,7 @@ enum Command {
     /// Show which methods take the time of the worker, and the largest objects
     ///
     /// `BUSY %` and `CALLS/S` cover --interval, other times count from the start of the replica,
-    /// and sizes are those of the last checkpoint. The command needs the right `read *`.
+    /// and sizes come from the last checkpoint. The command needs the right `read *`.
     Top(top::Options),
     /// Block or unblock the calls of a method
     ///
@@ -146,8 +146,8 @@ enum Command {
     Worker(worker::Options),
     /// Count, list, show, retry, cancel or delete jobs
     ///
-    /// A token needs the right to read or call Jobs/QUEUE. A change of several jobs continues after
-    /// one that fails.
+    /// A token needs the right to read or call Jobs/QUEUE. If the change fails for one job, the
+    /// command continues with the other jobs.
     Jobs(jobs::Options),
     Lock(lock::Lock),
     Semaphore(lock::Semaphore),

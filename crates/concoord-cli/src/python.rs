@@ -7,9 +7,9 @@ use std::thread;
 
 use crate::output::{note, say};
 
-/// Returns the Python that was given by an option; otherwise the one that this program was
-/// installed into, that of the active virtual environment, or the first one on the path, in this
-/// order.
+/// Chooses the Python interpreter. The first of these that exists is used: the interpreter that an
+/// option names, the interpreter that this program was installed into, the interpreter of the
+/// active virtual environment, and the first interpreter on the `PATH`.
 pub(crate) fn choose(asked: Option<&Path>, installed: Option<&Path>) -> PathBuf {
     if let Some(python) = asked.or(installed) {
         return python.to_owned();

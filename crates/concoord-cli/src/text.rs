@@ -1,4 +1,5 @@
-//! Describes times, states and the status of a cluster for people. Several commands print these texts.
+//! Formats times, the state of objects and the status of a cluster as text for people. Several
+//! commands print these texts.
 
 pub(crate) mod archive_status;
 pub(crate) mod differences;

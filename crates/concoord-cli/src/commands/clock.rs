@@ -1,4 +1,9 @@
-//! `concoord clock`: compares the clocks of the members, and sets the cluster's time back to them.
+//! `concoord clock`: shows how far the clock of each member differs from the *agreed time*, which
+//! is the time by the clocks of a majority.
+//!
+//! The *cluster's time* is the time in the last log entry. It does not go back by itself, so it
+//! stands still after clocks that were ahead have been corrected. `concoord clock reset` sets it
+//! back to the agreed time.
 
 use std::time::Duration;
 
@@ -18,7 +23,8 @@ use crate::output::{say_result, table};
 use crate::text::host_status;
 use crate::text::time::utc;
 
-/// Clocks may differ by half a second, so the time of a cluster may be ahead by less than this.
+/// The command reports that the cluster's time is ahead of the clocks only from this difference on.
+/// A smaller difference is normal, because healthy clocks may differ by half a second.
 const AHEAD_MS_MIN: u64 = 1000;
 
 #[derive(Debug, clap::Args)]
@@ -38,9 +44,10 @@ pub(crate) struct Options {
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Set the cluster's time back to the clocks, after most of them were ahead
+    /// Set the cluster's time back to the present, after most clocks were ahead
     ///
-    /// Correct the clocks first. Timers keep their due times. The command needs the cluster key.
+    /// Correct the clocks of the hosts first. Timers keep their due times. The command needs the
+    /// cluster key.
     Reset,
 }
 

@@ -83,7 +83,7 @@ struct Selection {
     /// List only jobs of this task
     #[arg(long, value_name = "NAME")]
     task: Option<String>,
-    /// List at most so many jobs
+    /// List at most this many jobs
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     limit: usize,
 }

@@ -2,9 +2,9 @@
 //! leadership.
 //!
 //! If the lock is lost, or may be lost, the command is ended, because its writes could conflict
-//! with those of the next holder. Writes to replicated objects are safe in any case if the command
-//! guards them by the fencing token. `supervise.rs` starts and ends the command, and passes signals
-//! on.
+//! with the writes of the next holder. Writes to replicated objects are safe in any case if the
+//! command guards them by the fencing token. `supervise.rs` starts and ends the command, and passes
+//! signals on.
 
 use std::ffi::{OsStr, OsString};
 use std::pin::pin;

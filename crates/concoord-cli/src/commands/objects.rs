@@ -85,7 +85,7 @@ struct Selection {
     /// List only names after this one, such as the last one of an earlier list
     #[arg(long, value_name = "NAME", requires = "class")]
     after: Option<String>,
-    /// List at most so many objects
+    /// List at most this many objects
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
 }

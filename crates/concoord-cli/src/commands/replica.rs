@@ -488,7 +488,8 @@ fn failure(error: &RunError) -> Failure {
     Failure::new(exit, name_options(error.to_string()))
 }
 
-/// Replaces names of configuration fields in a message by those of the options.
+/// Replaces the names of configuration fields in an error message by the names of the command-line
+/// options, such as `apply_timeout` by `--apply-timeout`.
 fn name_options(message: String) -> String {
     ["apply", "session", "dead"].into_iter().fold(message, |message, which| {
         message.replace(&format!("{which}_timeout"), &format!("--{which}-timeout"))

@@ -9,7 +9,7 @@ use concoord_route53::{KEY_ID, KeyFile, SECRET_KEY};
 use crate::exit::Failure;
 use crate::output::{note, say};
 
-/// Maximum length of an id or a key. Those of AWS have at most 128 bytes.
+/// Maximum length of an id or a key. The ids and keys of AWS have at most 128 bytes.
 const BYTES_MAX: usize = 256;
 
 #[derive(Debug, clap::Args)]

@@ -37,7 +37,7 @@ pub(crate) enum Command {
     /// Start the first replica of a new cluster from a backup
     ///
     /// With -o of a Python class, all classes of the backup are migrated to the local files, and
-    /// those of -o that it lacks are added. The default class of the backup stays.
+    /// any class of -o that the backup lacks is added. The default class of the backup stays.
     ///
     /// The data folder must be empty, and -b is not allowed. For later starts, use `concoord
     /// replica`.

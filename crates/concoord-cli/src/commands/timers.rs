@@ -35,14 +35,14 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct Selection {
-    /// Only those of this class
+    /// Only the timers of this class
     class: Option<String>,
-    /// Only those of the object with this name
+    /// Only the timers of the object with this name
     name: Option<String>,
-    /// Only those that call this method
+    /// Only the timers that call this method
     #[arg(long)]
     method: Option<String>,
-    /// Only the one with this number
+    /// Only the timer with this number
     #[arg(long)]
     number: Option<u64>,
     #[command(flatten)]
@@ -59,7 +59,7 @@ struct Selection {
 struct Change {
     #[command(flatten)]
     selection: Selection,
-    /// Those of all classes
+    /// Select the failed timers of all classes
     #[arg(long, conflicts_with = "class")]
     all: bool,
 }

@@ -21,7 +21,7 @@ use crate::output::{grouped, say_result, titled};
 use crate::replica_connection::ReplicaConnection;
 use crate::text::time::in_words;
 
-/// The table has so many methods. JSON has all.
+/// The table shows at most this many methods. The JSON output has all methods.
 const METHODS_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]

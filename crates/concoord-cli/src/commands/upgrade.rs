@@ -85,7 +85,7 @@ pub(crate) struct Options {
     /// Check the stored jobs against these tasks, named as for `concoord worker`
     #[arg(long, value_name = "MODULE:JOBS")]
     tasks: Vec<String>,
-    /// Abort the upgrade if calls have waited for so long
+    /// Abort the upgrade if calls have waited for this long
     ///
     /// It also limits the migration of each page of objects.
     #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "20s")]

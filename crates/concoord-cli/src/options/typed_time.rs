@@ -1,11 +1,12 @@
-//! Parses a point in time, as people type it.
+//! Parses a point in time that a user has typed on the command line, such as `03:00`,
+//! `2027-01-31 03:00` or `2d` (two days ago).
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::DateTimeParser;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp, ZonedDateTime};
 
-/// Returns milliseconds since 1970.
+/// Parses a time or an age, and returns that moment in milliseconds since 1970.
 pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
     let time = parse_time(text, &ZonedDateTime::now()).ok_or(
         "write an age such as 90s, 1h30m or 2d, or a time such as 03:00, '2027-01-31 03:00' or \
@@ -14,7 +15,8 @@ pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
     Ok(u64::try_from(time.as_millisecond()).unwrap_or_default())
 }
 
-/// Times without an offset are local. One without a date is the latest such time.
+/// Parses a time or an age. A time without a zone or offset is in the local time zone. A time of
+/// day without a date means its most recent occurrence, today or yesterday.
 fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let text = concoord_os::unquoted(text).trim();
     if let Ok(time) = text.parse() {
@@ -45,7 +47,7 @@ fn parse_without_zone(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     Some(now.checked_sub(age).ok()?.timestamp())
 }
 
-/// Parses a time of day, which may follow a date or a word for one.
+/// Parses a time of day such as `9:05`, which may follow a date, `today` or `yesterday`.
 fn with_time_of_day(text: &str, now: &ZonedDateTime) -> Option<DateTime> {
     let (day, time) = text.rsplit_once([' ', 'T', 't']).unwrap_or(("", text));
     let time = time_of_day(time)?;
@@ -59,7 +61,8 @@ fn with_time_of_day(text: &str, now: &ZonedDateTime) -> Option<DateTime> {
     Some(day.to_datetime(time))
 }
 
-/// Refuses all that follows the time. The parser of a `Time` would drop an offset.
+/// Parses a bare time of day such as `9:05:30`. Returns `None` if anything follows the time,
+/// because the parser of `Time` would accept a UTC offset and silently ignore it.
 fn time_of_day(text: &str) -> Option<Time> {
     let (hour, rest) = text.trim().split_once(':')?;
     if !rest.chars().all(|it| it.is_ascii_digit() || ":.,".contains(it)) {
@@ -73,7 +76,9 @@ struct Zoned<'a> {
     zone: TimeZone,
 }
 
-/// Takes a name, an offset or an abbreviation off the end of a text.
+/// Splits a text into the time and the time zone at its end. The zone can be a name in brackets, a
+/// UTC offset, or an abbreviation such as `CET`. Returns `None` if the text ends with no known
+/// zone.
 fn split_zone<'a>(text: &'a str, now: &ZonedDateTime) -> Option<Zoned<'a>> {
     if let Some((time, name)) = text.strip_suffix(']').and_then(|it| it.split_once('[')) {
         let zone = DateTimeParser::new().parse_time_zone(name).ok()?;
@@ -82,7 +87,7 @@ fn split_zone<'a>(text: &'a str, now: &ZonedDateTime) -> Option<Zoned<'a>> {
     if let Some(time) = ["UTC", "GMT", "Z"].iter().find_map(|name| text.strip_suffix(name)) {
         return Some(Zoned { time, zone: TimeZone::UTC });
     }
-    // The signs of a date come before the first colon.
+    // Only a sign after the first colon can begin an offset. Earlier hyphens belong to the date.
     let colon = text.find(':').unwrap_or(usize::MAX);
     if let Some(sign) = text.rfind(['+', '-']).filter(|sign| *sign > colon) {
         let (time, offset) = text.split_at(sign);
@@ -93,7 +98,9 @@ fn split_zone<'a>(text: &'a str, now: &ZonedDateTime) -> Option<Zoned<'a>> {
     Some(Zoned { time, zone: local_zone(abbreviation, now)? })
 }
 
-/// Resolves an abbreviation that the local zone had in the last year, as the history prints it.
+/// Returns the UTC offset for an abbreviation such as `CEST`, if the local time zone has used that
+/// abbreviation in the last year. So a user can paste a time that `concoord objects history` has
+/// printed.
 fn local_zone(abbreviation: &str, now: &ZonedDateTime) -> Option<TimeZone> {
     (0..12)
         .filter_map(|months| now.checked_sub(Span::new().months(months)).ok())
@@ -162,8 +169,8 @@ mod tests {
                 .parse::<Timestamp>()
                 .unwrap()
                 .to_zoned_datetime(zone.clone());
-            // Each hour near a change of the offset is met, also one that occurs twice. Of the other
-            // hours of two years, every 25th is.
+            // Test every hour near a change of daylight saving time, including the hour that occurs
+            // twice. In the rest of the two years, test only every 25th hour.
             for hour in 1..2 * 365 * 24 {
                 let ms = now.timestamp().as_millisecond() as u64 - hour * 3_599_993;
                 let offset_at = |ms| timestamp(ms).to_zoned_datetime(zone.clone()).offset();

@@ -1,4 +1,5 @@
-//! Warns of values that probably lack their unit, or have another one than was meant.
+//! Warns if the user has probably forgotten or mistaken the unit of an option's value. For example,
+//! `90` means 90 seconds, although the user may have meant days.
 
 use std::time::Duration;
 
@@ -7,17 +8,19 @@ use concoord_os::unpadded;
 use super::parse::{seconds, wait};
 use crate::output::note;
 
-/// Nobody means a smaller size.
+/// A size below this limit causes a warning, because the user has probably forgotten its unit.
 const TINY_BYTES: u64 = 64 << 10;
 
-/// A plain number below this is probably one of days.
+/// A retention time without a unit is read as seconds. If it is below this limit (one day), the
+/// user has probably meant days, and gets a warning.
 const PLAIN_SECONDS_MIN: u64 = 86_400;
 
-/// For how long data is kept.
+/// The value of an option that says how long data is kept before it is deleted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
     pub(crate) time: Duration,
-    /// Whether it is written as people write days or months: `90`, or `3m`.
+    /// Whether the user may have meant a much longer time. For example, `90` is 90 seconds and not
+    /// days, and `3m` is three minutes and not months.
     pub(crate) is_doubtful: bool,
 }
 
@@ -26,7 +29,7 @@ impl Retention {
         seconds(text).map(|time| Self::new(time, text))
     }
 
-    /// Also accepts 0.
+    /// Parses a retention time like [`Self::parse`], but also accepts 0.
     pub(crate) fn parse_or_zero(text: &str) -> Result<Self, &'static str> {
         wait(text).map(|time| Self::new(time, text))
     }
@@ -39,7 +42,8 @@ impl Retention {
         Self { time, is_doubtful: !time.is_zero() && (may_be_days || may_be_months) }
     }
 
-    /// Returns the time, after a warning if it is doubtful.
+    /// Returns the retention time. First prints a warning about `option` if its unit is probably a
+    /// mistake.
     pub(crate) fn checked(self, option: &str) -> Duration {
         if self.is_doubtful {
             let seconds = self.time.as_secs_f64();
@@ -52,7 +56,8 @@ impl Retention {
     }
 }
 
-/// Warns of a size that probably lacks its unit. `effect` says what it causes.
+/// Prints a warning if the size given for `option` is so small that its unit is probably missing.
+/// `effect` tells the user what such a small size causes.
 pub(crate) fn warn_if_tiny(option: &str, size: Option<u64>, effect: &str) {
     if let Some(bytes @ 1..TINY_BYTES) = size {
         note(format!("WARNING: {option} is {bytes} bytes, so {effect}. Did you mean {bytes}MiB?"));

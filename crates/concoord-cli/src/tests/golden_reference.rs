@@ -17,7 +17,7 @@ This page has the text of `concoord COMMAND --help` for each command. The option
 apply to its subcommands. [Conventions](conventions.md) describes addresses, durations, environment
 variables, exit codes and output.";
 
-/// An option that so many commands share is described at the top of the page.
+/// An option that at least this many commands share is described once, at the top of the page.
 const COMMON_USES_MIN: usize = 6;
 
 /// The length of a line, without the indentation of a list item.

@@ -1,4 +1,5 @@
-//! The differences between copies that the members have found, for `concoord status`.
+//! Collects and formats the part of `concoord status` that lists differences between the replicas'
+//! copies of hosted objects.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -15,10 +16,12 @@ use crate::output::grouped;
 use crate::replica_connection::ReplicaConnection;
 use crate::text::time::{ago, utc};
 
-/// Further differences are only in the JSON.
+/// The text output lists at most this many differences. The JSON output lists all of them.
 const LINES_MAX: usize = 10;
 
-/// Asks those members that have objects, and know the request. Returns the latest first.
+/// Asks the members which differences between copies they know of, and returns the differences with
+/// the latest first. Skips witnesses, members of releases before 2.3, and members that don't
+/// answer.
 pub(crate) fn ask<'a>(
     boot: &str,
     members: impl Iterator<Item = &'a Member>,
@@ -36,7 +39,8 @@ pub(crate) fn ask<'a>(
     let able = members.filter(|it| !it.witness && it.versions.max >= Version::V4);
     let mut answered: Vec<_> = able.filter_map(ask).flatten().collect();
     answered.sort_by_key(|difference| Reverse(difference.found_ms));
-    // Each member has a list of all that it has heard of since its start.
+    // Several members may report the same difference, since each lists all differences that it has
+    // heard of since it started. Keep only the latest report of each.
     let mut distinct: Vec<Difference> = Vec::new();
     for difference in answered {
         if !distinct.iter().any(|later| later.is_like(&difference)) {

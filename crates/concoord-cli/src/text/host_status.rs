@@ -1,5 +1,6 @@
-//! What `concoord status` says first: whether the cluster would survive another failure, and the faults of
-//! its hosts. It judges from the answers of all members.
+//! Builds the health summary of `concoord status`: whether the cluster would survive another
+//! failure, and which faults its hosts have. The summary is computed from the answers of all
+//! members.
 
 use std::time::Duration;
 
@@ -15,13 +16,15 @@ use crate::member_statuses::Answered;
 use crate::options::cluster::with_address;
 use crate::replica_connection::ReplicaConnection;
 
-/// The start of a ready member's reason while its checkpoints fail, in all releases.
+/// The `reason` in a ready member's status begins with this text while the member's checkpoints
+/// fail. All releases use the same text.
 const UNSAVED_WARNING: &str = "the state can't be saved";
 
-/// The members that have answered, each with its report.
+/// The address of each member that has answered, with the member's report about its host.
 pub(crate) type Hosts<'a> = Vec<(&'a Address, HostReport)>;
 
-/// Asks those members that know the request.
+/// Asks each member for the report about its host. Skips members that don't answer, and members of
+/// releases before 2.3, which don't know this request.
 pub(crate) fn ask<'a>(
     boot: &str,
     members: impl Iterator<Item = &'a Member>,
@@ -43,13 +46,13 @@ pub(crate) fn ask<'a>(
 /// Whether a cluster would survive another failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tolerance {
-    /// It serves no calls.
+    /// No replica serves calls.
     Down,
-    /// It has too few voters to lose one, even if all are well.
+    /// The cluster has so few voters that it can't lose any, even when all of them are healthy.
     TooSmall,
-    /// The voters that are well are too few to lose one.
+    /// The cluster is large enough to survive a failure, but too few of its voters are healthy now.
     AtRisk,
-    /// So many of them may fail.
+    /// The cluster survives the failure of this many more voters.
     Survives(usize),
 }
 
@@ -59,12 +62,12 @@ pub(crate) struct Verdict<'a> {
     findings: Vec<Finding<'a>>,
 }
 
-/// Something that is wrong with a member.
+/// One problem of one member, which `concoord status` shows as a `FAULT` line.
 struct Finding<'a> {
     address: &'a Address,
     cause: &'static str,
     text: String,
-    /// Whether the cluster can't count on that member.
+    /// Whether the problem is so serious that the member does not count as a healthy voter.
     is_grave: bool,
 }
 
@@ -117,7 +120,8 @@ impl<'a> Verdict<'a> {
     }
 }
 
-/// Returns how many of these voters may fail, out of so many in all. One with objects must remain.
+/// Returns how many of the healthy voters in `well` can fail without stopping the cluster. `voters`
+/// is the number of all voters. A majority must remain, including one voter that is not a witness.
 fn spare<'a>(well: impl Iterator<Item = &'a Member> + Clone, voters: usize) -> usize {
     let with_objects = well.clone().filter(|member| !member.witness).count();
     well.count().saturating_sub(voters / 2 + 1).min(with_objects.saturating_sub(1))
@@ -131,7 +135,8 @@ fn findings_of<'a>((member, _, answer): &Answered<'a>, hosts: &Hosts<'_>) -> Vec
         Ok(status) => status,
         Err(reason) => return vec![grave("no_answer", reason)],
     };
-    // The reason has the faults, too.
+    // The reason why a member is not ready already mentions the faults of its host, so don't list
+    // them again.
     if !status.ready {
         return vec![grave("not_ready", &status.reason)];
     }

@@ -19,7 +19,8 @@ use tempfile::{NamedTempFile, TempDir};
 
 use crate::tls_stream::KEYS;
 
-/// With this variable, a [`Host`] gives each replica only so many bytes of memory.
+/// If this environment variable is set, a [`Host`] limits the memory of each replica to that number
+/// of bytes.
 pub(crate) const MEMORY_CAP: &str = "TEST_MEMORY_CAP";
 
 /// The session timeout, unless a test sets one. The minimal [client](crate::client) sends no

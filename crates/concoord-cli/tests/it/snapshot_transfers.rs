@@ -88,7 +88,7 @@ fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
     move || ObjectSpec::of(&spec.classes.clone(), |_| spec)
 }
 
-/// Starts a replica with a state, and a second one that joins it behind a relay.
+/// Starts a replica with some state, and a second replica that joins the first through a relay.
 fn join(scratch: &Path, after: usize) -> (Running, Running, CuttingRelay) {
     let first = Running::hosting(fake_object(scratch), &[]).wait_until_serving();
     assert_eq!(Client::open(first.address).integer("add"), 1);

@@ -10,7 +10,8 @@ use crate::transaction_load::{Call, Caller, History, Workload, number, numbers};
 
 const ACCOUNTS: u8 = 100;
 
-/// The first balance of each account, and the largest amount. So many transfers overdraw.
+/// The opening balance of each account, which is also the largest amount of a transfer. As a
+/// result, many transfers would overdraw their account.
 const OPENING: u8 = 100;
 
 /// A read loads most accounts from the store, so it takes much longer than a transfer.

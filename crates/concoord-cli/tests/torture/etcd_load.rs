@@ -1,5 +1,5 @@
-//! Clients of etcd's API at all replicas: callers that read and write a few keys, one that compacts,
-//! and watchers.
+//! Clients of etcd's API at all replicas: callers that read and write a few keys, a caller that
+//! compacts, and watchers.
 //!
 //! Some watchers keep a stream until it fails, others change replicas within 0.4 s, and some wait
 //! for a compaction in between. Leases, filters, fragments and JSON are not part of this load.

@@ -1,5 +1,8 @@
-//! Clients race to add children and to remove their parents. No child may stay without its parent, go
-//! while that lives, or pass to a new parent of the same name.
+//! A workload that tests references between objects and their cascading removal. Clients
+//! concurrently add child objects and remove the parents of those children.
+//!
+//! The test fails if a child outlives its parent, disappears while its parent exists, or ends up
+//! with a new parent that has the name of the removed parent.
 
 use concoord::Value;
 use concoord_test::transaction::Outcome;
@@ -10,20 +13,21 @@ use crate::transaction_load::{Call, Caller, History, Workload, numbers};
 
 const PARENTS: u64 = 6;
 
-/// So many children take more than one step to remove.
+/// With this many children, the worker needs more than one step to remove the children of a removed
+/// parent.
 const MANY: u64 = 300;
 
 pub(crate) struct Families;
 
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// The parent creates children, and is created if need be.
+    /// Calls a parent to create `count` children. The call creates the parent if it does not exist.
     Bear {
         number: u64,
         parent: u64,
         count: u64,
     },
-    /// A new child names the parent, which may be missing.
+    /// Creates a child that refers to the parent, whether or not that parent exists.
     Attach {
         number: u64,
         parent: u64,

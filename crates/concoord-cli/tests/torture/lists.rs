@@ -15,7 +15,7 @@ use crate::transaction_load::{Call, Caller, History, Workload, numbers};
 /// How many lists are in use at a time. They are more than the cache holds.
 const LISTS: u64 = 16;
 
-/// After so many transactions a new list replaces the oldest one. That keeps reads short.
+/// After this many transactions a new list replaces the oldest one. That keeps reads short.
 const TRANSACTIONS_PER_LIST: u64 = 20;
 
 const STEPS_MAX: u64 = 6;

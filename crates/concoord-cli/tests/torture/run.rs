@@ -85,8 +85,8 @@ impl Run {
         let name = format!("{} {}", self.fault.name(), self.kind.name());
         let of_name = name.bytes().fold(0, |sum: u64, byte| sum.wrapping_mul(31) + u64::from(byte));
         let mut random = Random::new(self.seed.wrapping_add(of_name));
-        // Short sessions, because a short run must not wait long for those of paused holders to
-        // expire.
+        // A short run uses short session timeouts, so that it need not wait long for the sessions
+        // of paused lock holders to expire.
         let is_short = self.kind == Kind::Holders && self.seconds < 5;
         let short_timeouts = random.below(2) == 0 || is_short;
         let mut cluster = Cluster::start(self.setup(short_timeouts));

@@ -17,7 +17,7 @@ use concoord_test::{Random, until};
 
 use crate::load::{CLIENTS, Kind, PAUSE_MS, TIMEOUTS};
 
-/// A run lasts until so many transactions were recorded, even on a slow machine.
+/// A run lasts until this many transactions were recorded, even on a slow machine.
 const TRANSACTIONS_MIN: usize = 200;
 
 /// The exceptions with which the classes or their indexes abort a transaction.

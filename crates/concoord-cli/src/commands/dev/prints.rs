@@ -1,19 +1,25 @@
-//! Shows each `print` of a method once, although all replicas run the method, and may repeat it.
+//! Makes `concoord dev` show the output of each `print` in a hosted method only once. Every replica
+//! runs the method, and a new worker may run it again, so the logs contain the same line several
+//! times.
 //!
-//! The workers end each such line with its place in the log: see
+//! The workers append a *mark* to each printed line, which says where in the replicated log the
+//! line was printed. So two lines with the same text and mark are copies of one `print`. See
 //! `concoord/_host/runtime/prints.py`.
 
 use std::collections::{HashSet, VecDeque};
 
-/// Makes the workers do that.
+/// The environment variable that makes workers append [`MARK`] and a log position to each line that
+/// a method prints.
 pub(super) const MARK_VARIABLE: &str = "CONCOORD_MARK_PRINTS";
 
 const MARK: &str = " #printed at ";
 
-/// A replica that is further behind than this repeats its lines.
+/// At most this many printed lines are remembered to detect duplicates. If a replica lags by more
+/// lines, its duplicates are shown.
 const REMEMBERED_MAX: usize = 100_000;
 
-/// The marked lines that have been shown.
+/// Remembers the lines of `print` calls that were already shown, so that the copies from other
+/// replicas can be hidden.
 #[derive(Default)]
 pub(super) struct Prints {
     known: HashSet<String>,
@@ -21,7 +27,8 @@ pub(super) struct Prints {
 }
 
 impl Prints {
-    /// Returns what to show of a line of a replica's log; `None` if it is a repetition.
+    /// Takes a line of a replica's log output, and returns the text to show to the user. Returns
+    /// `None` if the line comes from a `print` that was already shown.
     pub(super) fn shown<'a>(&mut self, line: &'a str) -> Option<&'a str> {
         let Some(printed) = printed(line) else { return Some(line) };
         let Some((text, _place)) = printed.rsplit_once(MARK) else { return Some(printed) };
@@ -38,10 +45,12 @@ impl Prints {
     }
 }
 
-/// Returns what a worker has printed, if the line is such a record.
+/// If this line of a replica's log output holds text that the worker has printed, returns that text
+/// without the time and the log level.
 fn printed(line: &str) -> Option<&str> {
     let (_time, record) = line.split_once(' ')?;
     let (level, text) = record.trim_start().split_once(" worker: ")?;
-    // A printed line that begins with a level is logged at that level.
+    // Printed text normally has the level INFO. But text that begins with a word such as `ERROR` is
+    // logged at that level, and then only the mark identifies it.
     (level == "INFO" || text.contains(MARK)).then_some(text)
 }

@@ -69,7 +69,8 @@ enum Attempt {
 /// Upgrades the classes that the cluster has now. The user may have added, renamed or removed some.
 async fn upgrade(cluster: &DevCluster) -> Result<Attempt, Failure> {
     let classes = cluster.current_classes().await?;
-    // All classes change together. Naming them all would add one that is just being removed.
+    // An upgrade always covers all classes, so naming one class is enough. Naming all of them could
+    // add a class again that is just being removed.
     let Some(first) = classes.first() else { return Ok(Attempt::Ended) };
     // A module may have a new class. The user may also have renamed the module.
     let is_hosted =

@@ -76,7 +76,7 @@ pub(super) fn job(job: &Json) -> String {
         }));
     }
     if let Some(traceback) = attempts.iter().rev().find_map(|it| it["traceback"].as_str()) {
-        // The indentation keeps its lines apart from those of this program.
+        // Indent the traceback, so that its lines can't be mistaken for this program's own output.
         let lines = traceback.lines().map(|line| format!("  {}", escape::line(line)));
         parts.push(lines.collect::<Vec<_>>().join("\n"));
     }

@@ -28,7 +28,7 @@ pub(crate) struct Options {
     /// For a Map: only the changes of keys that start with this text
     #[arg(long, value_name = "TEXT", conflicts_with = "map_key")]
     prefix: Option<String>,
-    /// End after so many events
+    /// End after this many events
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
 }

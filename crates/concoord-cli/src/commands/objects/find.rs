@@ -9,7 +9,8 @@ use crate::cluster_classes::{dotted, interfaces};
 use crate::exit::Failure;
 use crate::output::{note, say, say_json_line, say_result, titled};
 
-/// The size of a page with `--call`. Other calls wait while it is read.
+/// With `--call`, each request asks for at most this many rows. The worker runs the method on each
+/// row, and other calls must wait until the whole page is done.
 const CALLED_ROWS: usize = 100;
 
 #[derive(Debug, clap::Args)]
@@ -18,27 +19,28 @@ pub(crate) struct Options {
     #[arg(value_parser = index, value_name = "CLASS.INDEX")]
     index: (String, String),
 
-    /// The values of the first attributes of the index. Each becomes the type that the keys have
+    /// Values that the first attributes of the index must have. Each is converted to the type of
+    /// its attribute
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     values: Vec<String>,
 
-    /// After those, an attribute has any of these values
+    /// The attribute after the given values must have one of these values
     #[arg(long, value_name = "VALUE", num_args = 1.., allow_negative_numbers = true)]
     any_of: Vec<String>,
 
-    /// Keep the objects that another index finds, as in by_tag:tea, or in JSON
+    /// List only objects that another index also finds, as in by_tag:tea, or the same in JSON
     #[arg(long = "where", value_name = "INDEX:VALUE", value_parser = filter)]
     filters: Vec<Filter>,
 
-    /// The next attribute is a text that begins so
+    /// The attribute after the given values must be a text with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
 
-    /// The least value of the next attribute
+    /// The attribute after the given values must be at least this value
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     start: Option<String>,
 
-    /// All values of the next attribute are less than this
+    /// The attribute after the given values must be less than this value
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     stop: Option<String>,
 
@@ -46,11 +48,11 @@ pub(crate) struct Options {
     #[arg(long)]
     reverse: bool,
 
-    /// List at most so many objects
+    /// List at most this many objects
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
 
-    /// Skip so many objects
+    /// Skip this many objects
     #[arg(long, value_name = "COUNT")]
     offset: Option<usize>,
 
@@ -62,7 +64,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "METHOD")]
     call: Option<String>,
 
-    /// The arguments of that method, as a JSON array
+    /// The arguments for the method of --call, as a JSON array
     #[arg(long, value_name = "JSON", requires = "call", value_parser = arguments)]
     args: Option<Arguments>,
 
@@ -70,7 +72,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["reverse", "limit", "offset", "after", "call"])]
     count: bool,
 
-    /// Print only the values that the next attribute has
+    /// Print only the distinct values of the attribute after the given values
     #[arg(long, conflicts_with_all = ["count", "call"])]
     distinct: bool,
 }
@@ -94,7 +96,9 @@ impl Options {
         find.call.clone_from(&self.call);
         find.args = self.args.clone().unwrap_or_default().positional;
         find.has_texts = true;
-        // The table shows texts as JSON, and only that can have some characters.
+        // The output shows strings in JSON quotes, and some characters can be typed only as JSON
+        // escapes. So a user may pass a value in quotes. If the search with the literal quotes
+        // finds nothing, search for the text inside them.
         let unquoted = unquoted(&find);
         let is_quoted = unquoted != find && !client.count(&find).is_ok_and(|count| count > 0);
         Ok(if is_quoted { unquoted } else { find })
@@ -125,7 +129,8 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
     Ok(())
 }
 
-/// Reads up to the limit. Afterwards the search has the cursor, if more follows.
+/// Reads pages until it has `limit` results or the search ends. Afterwards `find.after` is the
+/// cursor from which to continue, or `None` if there are no more results.
 fn read_pages<T>(
     find: &mut Find,
     limit: Option<usize>,
@@ -165,7 +170,8 @@ fn show_rows(rows: Vec<Row>, has_results: bool, as_json: bool) {
     ));
 }
 
-/// Returns the search for the contents of those values that are strings of JSON.
+/// Returns a copy of the search in which each value that is a quoted JSON string, such as `"ann"`,
+/// is replaced by the decoded text.
 fn unquoted(find: &Find) -> Find {
     let mut unquoted = find.clone();
     for value in &mut unquoted.values {

@@ -50,7 +50,7 @@ pub(crate) struct Options {
     /// Show all records after this position, which --json prints
     #[arg(long, value_name = "POSITION")]
     after: Option<Position>,
-    /// Show only so many of the newest records [default: 100; all with --since or --after]
+    /// Show only this many of the newest records [default: 100; all with --since or --after]
     #[arg(long, value_name = "COUNT", conflicts_with = "after")]
     limit: Option<usize>,
     /// Continue to show new records
@@ -152,7 +152,8 @@ fn print_around(
     Ok(())
 }
 
-/// Takes so many records. For one object with holders, it continues up to an acquisition.
+/// Returns a predicate that accepts the first `count` history records. For a single object that has
+/// holders, such as a lock, it accepts further records until it has seen an acquisition.
 fn around(count: usize, is_one_object: bool) -> impl FnMut(&Record<'_>) -> bool {
     let (mut seen, mut has_acquisition) = (0, false);
     move |record| {

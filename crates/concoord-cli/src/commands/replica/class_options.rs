@@ -1,4 +1,5 @@
-//! Which classes the options `-o` name.
+//! Turns the `-o` options of `concoord replica`, which name classes or modules, into a list of
+//! classes.
 
 use std::path::Path;
 
@@ -7,8 +8,11 @@ use concoord_protocol::classes::Interfaces;
 use crate::class_modules;
 use crate::exit::Failure;
 
-/// Returns the classes, also those of modules. A replica that `has_code` from its folder or from other
-/// members must start even if the local files are broken.
+/// Returns the classes that the `-o` options name, with each module replaced by its classes.
+///
+/// `has_code` means that the replica gets the cluster's code from its data folder or from other
+/// members. Such a replica must start even if its local Python files are broken, so an error then
+/// only causes a warning.
 pub(super) fn classes_to_load(
     named: &[String],
     python: &Path,

@@ -1,8 +1,9 @@
-//! Returns the free parts of a replica's heap to the system.
+//! Regularly returns the unused memory of the replica's heap to the operating system ("trimming").
 //!
-//! Buffers of the log and of checkpoints come and go between records that stay. The C library keeps the
-//! gaps, so the process would grow although its data does not. A program that embeds a replica owns its
-//! heap, so only the command does this.
+//! Short-lived buffers for the log and for checkpoints are allocated between long-lived records.
+//! The C library does not release the gaps that the buffers leave, so the process would grow
+//! although its data does not. Only the command trims: a program that embeds a replica manages its
+//! own heap.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,11 @@ use tokio::time::sleep;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
-/// Allocations wait for a trim. So the pause is this many times as long as the last trim.
+/// The pause between two trims is this many times the duration of the last trim. That limits the
+/// cost of trimming, which blocks memory allocations in other threads.
 const PAUSE_FACTOR: u32 = 1000;
 
-/// Never returns.
+/// Trims the heap again and again, with a pause in between. Never returns.
 pub(super) async fn trim_regularly() {
     let mut pause = PAUSE_MIN;
     loop {

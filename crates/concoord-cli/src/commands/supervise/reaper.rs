@@ -1,8 +1,8 @@
 //! Starts a child, and reaps all children of this process.
 //!
-//! This process adopts the orphans of its child. One that has ended stays a zombie until it is
-//! reaped, and a zombie looks alive to `kill -0`. A wait for any child may also return the one that
-//! was started here. So no other code of the process may start or wait for children.
+//! This process adopts the orphans of its child. An orphan that has ended stays a zombie until it
+//! is reaped, and a zombie looks alive to `kill -0`. A wait for any child may also return the child
+//! that was started here. So no other code of the process may start or wait for children.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;

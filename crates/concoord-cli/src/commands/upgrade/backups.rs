@@ -1,4 +1,5 @@
-//! The backups that `concoord.open` and `concoord dev` save before a migration.
+//! Saves a backup before an upgrade migrates the objects, as `concoord.open` and `concoord dev`
+//! request.
 
 use std::fs;
 use std::path::Path;
@@ -14,10 +15,11 @@ use crate::output::note;
 const PREFIX: &str = "backup-";
 const KEPT: usize = 3;
 
-/// How long the replica may send nothing.
+/// The download of the backup fails if the replica sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Saves a backup with the next number in the folder, and deletes all but the latest ones.
+/// Saves a backup of the cluster in `folder` as `backup-N`, with the next free number. Then deletes
+/// the oldest backups, so that [`KEPT`] remain.
 pub(super) fn save(folder: &Path, cluster: &ClusterOptions) -> Result<(), Failure> {
     let unusable = |error| not_written(folder, &error);
     fs::create_dir_all(folder).map_err(unusable)?;

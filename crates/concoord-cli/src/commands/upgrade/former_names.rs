@@ -1,5 +1,10 @@
-//! The former names of classes of values and exceptions. They are a file of the code, which the worker that
-//! collects the local files writes: see `concoord/_values/former_names.py`.
+//! Handles `concoord upgrade --rename` for classes that are not hosted, but are sent or stored as
+//! values or exceptions.
+//!
+//! The cluster remembers the *former names* of such classes, so that old clients and stored values
+//! still work. The list of former names is one of the files of the cluster's code. The worker
+//! process that collects the local source files for the upgrade also writes that file. See
+//! `concoord/_values/former_names.py`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -8,7 +13,8 @@ use concoord_protocol::code::Code;
 
 use super::plan::Plan;
 
-/// Returns the arguments for that worker: the names that stay, and those that the command adds.
+/// Returns the command-line arguments that tell the worker which former names of classes to write
+/// into the new code: `--kept` for each existing name that stays, and `--rename` for each new name.
 pub(super) fn worker_arguments(plan: &Plan, old: &Code) -> Vec<OsString> {
     let mut kept = old.renamed_values();
     kept.retain(|name, _| !plan.given_up.contains(*name));
@@ -17,7 +23,7 @@ pub(super) fn worker_arguments(plan: &Plan, old: &Code) -> Vec<OsString> {
     kept.chain(added).map(OsString::from).collect()
 }
 
-/// Describes how the names change.
+/// Returns a line for the user about each former name of a class that the upgrade adds or gives up.
 pub(super) fn changes(old: &Code, new: &Code) -> Vec<String> {
     let kept = new.renamed_values();
     let given_up = old.renamed_values().into_keys().filter(|name| !kept.contains_key(name));
@@ -26,7 +32,8 @@ pub(super) fn changes(old: &Code, new: &Code) -> Vec<String> {
     renamed.chain(given_up).collect()
 }
 
-/// Returns the new name of each class that the upgrade renames, also of the hosted ones.
+/// Maps the old name to the new name for each class that the upgrade renames. This covers hosted
+/// classes as well as classes of values and exceptions.
 pub(super) fn all_renamed<'a>(
     plan: &'a Plan,
     old: &Code,

@@ -35,7 +35,7 @@ pub(super) struct Cluster {
 pub(super) struct Plan {
     /// The hosted classes after the upgrade, in their order.
     pub(super) hosted: Vec<String>,
-    /// Those of them that the command names.
+    /// The hosted classes that the user has named on the command line.
     pub(super) named: Vec<String>,
     /// The new classes, hosted and embedded.
     pub(super) added: Vec<String>,
@@ -55,7 +55,8 @@ impl Cluster {
 
 impl Plan {
     pub(super) fn new(options: &Wanted<'_>, cluster: &Cluster) -> Result<Self, Failure> {
-        // The classes that the replicas offer have short names, too.
+        // The user may also give the short name of an embedded class that the replicas have
+        // registered, but that the cluster does not have yet.
         let mut names = cluster.names.clone();
         let offered = cluster.list.registered.iter();
         names.own.extend(offered.filter(|it| cluster.names.get(&it.class).is_none()).cloned());

@@ -34,7 +34,7 @@ impl Capped {
         Self { replica, etcd: Etcd::connect(address).await, keys: 0, _host: host }
     }
 
-    /// Adds keys until there are so many, or the quota is full.
+    /// Adds keys until their number reaches `keys`, or the quota is full.
     async fn fill(&mut self, value_bytes: usize, keys: usize) {
         let batch = (MIB / value_bytes).min(128);
         while self.keys < keys {
@@ -50,8 +50,8 @@ impl Capped {
         }
     }
 
-    /// Sends a request so many times at once. No client reads before all have got a response, and a
-    /// small read must work meanwhile. Returns how many were accepted.
+    /// Sends `times` copies of a request at once. No client reads before all have got a response,
+    /// and a small read must work meanwhile. Returns how many were accepted.
     async fn crowd(
         &self,
         (clients, times): (&[Etcd], usize),
@@ -81,7 +81,8 @@ impl Capped {
         accepted
     }
 
-    /// Sends a range as JSON so many times at once. Returns the length of the longest response.
+    /// Sends `times` copies of a range request at once, as JSON. Returns the length of the longest
+    /// response.
     async fn json(&self, times: usize, request: impl Message) -> u64 {
         let (address, mut body) = (self.etcd.address, String::new());
         request.write(&mut body, &[]);

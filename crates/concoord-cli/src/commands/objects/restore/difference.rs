@@ -4,7 +4,8 @@ use concoord_server::observe::escape;
 use serde::Serialize;
 use serde_json::Value as Json;
 
-/// The text has at most so many changes of an object, and so many characters of a value.
+/// The text output shows at most this many changes of an object, and at most [`CHARS_MAX`]
+/// characters of each value.
 const SHOWN_MAX: usize = 50;
 const CHARS_MAX: usize = 200;
 

@@ -1,4 +1,9 @@
-//! Finds an order in which objects can get their keys in unique indexes back.
+//! Restores several objects from a backup, in an order that their unique indexes allow.
+//!
+//! An object can't be restored while another object holds one of its old keys in a unique index. We
+//! say that the first object *waits for* the second. The second object may release the key when it
+//! is restored itself, so failed objects are tried again. Objects that wait for each other, for
+//! example after swapping their keys, are restored together in one transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,13 +12,15 @@ use concoord_protocol::limits::TRANSACTION_CALLS_MAX;
 use super::sender::{Culprit, Done, NotDone, Sender};
 use crate::exit::{Exit, Failure};
 
-/// A transaction has two calls for each object.
+/// The most objects that one transaction can restore. Each object needs two calls: the first
+/// removes it from its indexes, and the second restores it.
 const TOGETHER_MAX: usize = TRANSACTION_CALLS_MAX / 2;
 
-/// The objects that are not restored, each with the reason.
+/// The names of the objects that could not be restored, each with the reason.
 pub(super) type Failed<'a> = BTreeMap<&'a str, NotDone>;
 
-/// Restores as many objects as possible, and reports each.
+/// Restores as many of the named objects as possible, and calls `report` for each restored object.
+/// Returns the objects that could not be restored.
 ///
 /// # Errors
 /// If the cluster does not answer, or refuses a call.
@@ -37,13 +44,15 @@ pub(super) fn restore_all<'a>(
         if failed.len() == left.len() {
             return Ok(failed);
         }
-        // An object may need a key that a later one has given up.
+        // Try the failed objects again, in reverse order. An object may have failed because it
+        // needs a unique key that an object later in this round has released.
         left.retain(|name| failed.contains_key(name));
         left.reverse();
     }
 }
 
-/// Restores the objects that only wait for each other, and removes them from `failed`.
+/// Restores each group of failed objects that block each other by holding each other's unique keys.
+/// A group is restored in one transaction, and is then removed from `failed`.
 fn restore_cycles(
     sender: &mut Sender<'_>,
     failed: &mut Failed<'_>,
@@ -68,7 +77,11 @@ fn restore_cycles(
     Ok(())
 }
 
-/// Returns an object and all that it waits for. `None` if one of them waits for something else.
+/// Returns the objects that must be restored together with `name`: the object itself, the holders
+/// of the unique keys that it needs, the holders of the keys that they need, and so on.
+///
+/// Returns `None` if one transaction would not help: a holder is not among the failed objects, an
+/// object has failed for another reason, or the group is too large.
 fn group_of<'a>(name: &'a str, failed: &Failed<'a>) -> Option<Vec<&'a str>> {
     let mut group = BTreeSet::from([name]);
     let mut pending = vec![name];
@@ -87,7 +100,9 @@ fn group_of<'a>(name: &'a str, failed: &Failed<'a>) -> Option<Vec<&'a str>> {
     Some(group.into_iter().collect())
 }
 
-/// Only an exception concerns a single object.
+/// Decides whether the restore can continue after one object has failed. An exception that the call
+/// has raised affects only that object, and is returned as `Ok`. Any other failure, such as a lost
+/// connection, ends the whole command.
 fn unless_fatal(reason: NotDone) -> Result<NotDone, Failure> {
     if reason.failure.exit == Exit::Raised { Ok(reason) } else { Err(reason.failure) }
 }

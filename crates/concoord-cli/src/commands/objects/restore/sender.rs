@@ -1,4 +1,7 @@
-//! Makes the calls that restore objects.
+//! Sends the calls that restore objects from a backup into a running cluster.
+//!
+//! A small object is restored by one call. A large object is first *staged*: it is uploaded in
+//! parts, which the cluster keeps until a final call replaces the object. See [`Phase`].
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -14,10 +17,12 @@ use concoord_protocol::version::Version;
 use super::selected::{Part, Selected};
 use crate::exit::{Exit, Failure, unexpected_answer};
 
-/// Other calls wait while the worker checks a part.
+/// A large object is uploaded in parts of this size. Parts are kept small, because other calls must
+/// wait while the worker checks a part.
 const PART_BYTES: usize = 1 << 20;
 
-/// What has become of an object.
+/// How an object was restored: it replaced an existing object, or it was created again because it
+/// had been removed.
 #[derive(Clone, Copy)]
 pub(super) enum Done {
     Restored,
@@ -27,11 +32,12 @@ pub(super) enum Done {
 /// Why an object was not restored.
 pub(super) struct NotDone {
     pub(super) failure: Failure,
-    /// The objects that have its keys in unique indexes.
+    /// The names of other objects that now hold keys which this object needs in unique indexes.
+    /// Empty if the restore failed for another reason.
     pub(super) owners: Vec<String>,
 }
 
-/// The object because of which several were not restored.
+/// The object that made the restore of a whole group fail, and the reason.
 pub(super) struct Culprit<'a> {
     pub(super) name: &'a str,
     pub(super) reason: NotDone,
@@ -43,9 +49,10 @@ pub(super) struct Sender<'a> {
     selected: &'a Selected,
     /// Whether the cluster knows the phases of a restore.
     has_phases: bool,
-    /// Tells this restore from others of the same objects.
+    /// The id of this restore, which is its start time. The cluster uses the id to keep the
+    /// uploaded parts apart from parts that another restore has sent for the same object.
     number: u64,
-    /// The objects whose parts the cluster has.
+    /// The names of the objects whose parts have all been uploaded to the cluster.
     staged: BTreeSet<String>,
 }
 
@@ -60,7 +67,8 @@ impl<'a> Sender<'a> {
         Ok(Self { client, timeout, selected, has_phases, number, staged: BTreeSet::new() })
     }
 
-    /// Fails if an object can't be sent.
+    /// Fails if the object can't be read from the backup, or can't be sent to this cluster. Sends
+    /// nothing.
     pub(super) fn check(&self, name: &str) -> Result<(), Failure> {
         self.whole(name).map(drop)
     }
@@ -75,7 +83,7 @@ impl<'a> Sender<'a> {
         Ok(Done::of(&self.call(name, &arguments)?))
     }
 
-    /// Restores all of these objects, or none.
+    /// Restores the named objects in one transaction, so that either all are restored or none.
     pub(super) fn restore_together<'n>(
         &mut self,
         names: &[&'n str],
@@ -111,7 +119,8 @@ impl<'a> Sender<'a> {
         Ok(results.iter().skip(names.len()).map(Done::of).collect())
     }
 
-    /// Returns all of an object, or `None` if it takes several calls.
+    /// Returns the whole object as one part if it fits into a single call. Returns `None` if the
+    /// object must be uploaded in several parts.
     fn whole(&self, name: &str) -> Result<Option<Part>, Failure> {
         let mut count = 0;
         let mut last = None;
