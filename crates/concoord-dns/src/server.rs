@@ -182,9 +182,9 @@ async fn datagrams(socket: UdpSocket, current_zone: CurrentZone) {
     }
 }
 
-/// The open TCP connections. If a limit is reached, a new connection replaces the one that has been
-/// idle longest (RFC 7766, 6.2.3): one of the same network if that has
-/// [`CONNECTIONS_PER_NETWORK_MAX`], otherwise any.
+/// The open TCP connections. If a limit is reached, a new connection replaces the connection that
+/// has been idle longest (RFC 7766, 6.2.3). That connection is chosen from the client's own network
+/// if the network has [`CONNECTIONS_PER_NETWORK_MAX`] connections, and otherwise from all networks.
 #[derive(Default)]
 struct Connections(Vec<OpenConnection>);
 

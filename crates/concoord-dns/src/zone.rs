@@ -244,13 +244,13 @@ impl Zone {
         &self.records
     }
 
-    /// The records of that name and type. For the type ANY, those of one type are enough (RFC
-    /// 8482).
+    /// Returns the records with this name and type. For the type ANY, it is enough to return the
+    /// records of a single type (RFC 8482).
     pub(crate) fn find(&self, name: &impl ToName, rtype: Rtype) -> Found<'_> {
         if !name.ends_with(&self.domain) {
             return Found::Outside;
         }
-        // The records are sorted by name, and those of one name by type.
+        // The records are sorted by name, and then by type.
         let start = self.records.partition_point(|record| record.owner().name_cmp(name).is_lt());
         let rest = self.records.get(start..).unwrap_or_default();
         let count = rest.partition_point(|record| record.owner().name_eq(name));
