@@ -7,8 +7,8 @@
 //! | none, or the password of `root` | only with [`AccessConfig::allows_anonymous`] | all |
 //!
 //! Each identity has one session with the replica, with the rights of an operator. So the services
-//! must check each key. Credentials in use are checked again four times a second; the streams of one
-//! that has become invalid end.
+//! must check each key. Credentials in use are checked again four times a second; if a credential
+//! has become invalid, its streams end.
 
 mod caller;
 pub(crate) mod root_password;

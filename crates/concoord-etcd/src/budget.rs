@@ -158,7 +158,7 @@ impl Charge {
         Ok(())
     }
 
-    /// Counts at least so many bytes.
+    /// Raises this charge on the memory budget to `bytes`, unless it is already that large.
     pub(crate) fn raise_to(&self, bytes: usize) -> Result<(), Problem> {
         self.add(bytes.saturating_sub(self.bytes.load(Relaxed)))
     }

@@ -24,7 +24,8 @@ use crate::transport::{self, ServerTls};
 /// How often the front end checks its settings.
 const SETTINGS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long clients may delay a stop. One that waits for a lock, or that reads nothing, takes all of it.
+/// How long a stopping front end waits for its clients to finish. A client that waits for a lock,
+/// or that does not read its responses, uses up this whole time.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The configuration of a front end.
@@ -142,7 +143,8 @@ async fn fit_history(cluster: &Cluster, facts: &Facts) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Unless the URL is stored, deletes those of former members and stores it.
+/// Stores the URL of this front end in the cluster, and deletes the URLs of former members. Does
+/// nothing if this URL is already stored.
 async fn update_urls(cluster: &Cluster, facts: &Facts, url: &str) -> Result<(), Problem> {
     let own = facts.status.replica.address.to_string();
     if facts.settings_of(URL_SETTING).any(|stored| stored == (&own, url)) {

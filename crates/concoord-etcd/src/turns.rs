@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// There is one turn for so many bytes. A reply has about 2 MiB at most, and exists in several copies.
+/// One call with a possibly large reply may run (has a "turn") per this many bytes of the memory
+/// budget. A reply has at most about 2 MiB, but exists in several copies.
 const TURN_BYTES: u64 = 32 << 20;
 
 const TURNS_MIN: u64 = 4;

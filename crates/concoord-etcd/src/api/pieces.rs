@@ -4,7 +4,8 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::json::Json;
 
-/// A piece ends once it has so many bytes, and a larger message is taken apart.
+/// A piece of a response ends once it has this many bytes. A larger message is split into several
+/// pieces.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// A message that can be taken apart.

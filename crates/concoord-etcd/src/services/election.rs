@@ -82,8 +82,9 @@ pub(crate) async fn leader(
     Ok(LeaderResponse { header, kv: Some(kv) })
 }
 
-/// Sends the leader and each value that it proclaims. When it has gone, the present leader follows,
-/// so one that has come and gone in between is skipped.
+/// Streams the leader of an election, and each value that the leader proclaims. When that leader is
+/// gone, the stream continues with the current leader. So it skips any leader that has come and
+/// gone in between.
 pub(crate) async fn observe(
     store: &Store,
     mut requests: Requests,

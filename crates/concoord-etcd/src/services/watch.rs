@@ -54,7 +54,8 @@ struct Stream<'a> {
     store: &'a Store,
     replies: &'a Replies,
     watchers: Watchers,
-    /// By the ids of the watchers. One that a compaction has ended stays until it is cancelled.
+    /// The options of each watcher, by the watcher's id. A watcher that a compaction has ended
+    /// stays here until the client cancels it.
     options: BTreeMap<i64, Options>,
     next_id: i64,
     /// While a progress request is open: the revision at which it came.

@@ -10,7 +10,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
-/// The certificate of the port, and the authorities for those of clients.
+/// The TLS settings of the port: the server's certificate, and the certificate authorities that may
+/// sign the certificates of clients.
 pub struct ServerTls(pub(super) TlsAcceptor);
 
 impl ServerTls {
