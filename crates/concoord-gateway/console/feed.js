@@ -21,7 +21,7 @@ export async function readPage(filter, limit, signal) {
   return page;
 }
 
-/** Returns a page with the records that have come after those of `last`. */
+/** Returns the page `last`, updated with the history records that have been added since it was read. */
 export async function followPage(last, filter, limit, signal) {
   const part = await read("history", { ...filter, after: last.latest, limit }, signal);
   if (part.lost || part.next !== part.latest) return readPage(filter, limit, signal);

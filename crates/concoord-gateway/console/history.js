@@ -16,7 +16,7 @@ function past() {
 
 export class History extends Panel {
   #filter;
-  /** The page with the newest records, the one that is shown, and which of the past that is. */
+  /** The page with the newest records, the page that is shown, and which part of the past the shown page covers. */
   #newest;
   #shown;
   #shownPast = "";

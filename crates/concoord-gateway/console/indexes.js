@@ -5,7 +5,7 @@
 import { element, plain } from "./dom.js";
 import { read } from "./gateway.js";
 
-/** A count may have to read each key. So it is kept so many times as long as it took. */
+/** A count may have to read every key, so its result is cached for this many times the time that it took. */
 const COUNT_LIFETIME_FACTOR = 50;
 
 /** The latest count, which all pages of its search share: its `key`, `promise` and `endsAt`. */

@@ -1,4 +1,5 @@
-// Finds objects through the indexes that their classes declare: by a unique value, and by their parent.
+// Uses the indexes of classes to find related objects: the objects that have a given unique value,
+// and the objects that refer to a given parent object.
 
 import { address, objectLink, shortName } from "./addresses.js";
 import { keyCellOf } from "./cells.js";
@@ -12,7 +13,10 @@ import { link, muted, Panel } from "./widgets.js";
 const MATCHES_MAX = 5;
 const COUNTS_PAUSE_MS = 10_000;
 
-/** A text may fit no key, and the token may not read the whole class. */
+/**
+ * Turns two expected errors of a search into `null`: the text can't be converted to the type of the index's keys,
+ * or the token lacks the right to read the whole class.
+ */
 const nullIfRefused = nullFor("raised", "missing-right");
 
 /** Returns the name and the first attribute of each unique index. */
@@ -21,12 +25,15 @@ export const uniqueIndexesOf = (className) =>
     .filter(([, it]) => it.unique)
     .map(([index, it]) => ({ index, attribute: it.attributes[0] }));
 
-/** Returns list items for the objects whose unique values begin with a text, or are that. */
+/**
+ * Searches each unique index of a class for values that begin with `text` or equal it. Returns a list item for each
+ * object found.
+ */
 export async function matchesOf(className, text, signal) {
   const itemsOf = async ({ index, attribute }) => {
     const find = (query) =>
       read(pathOf("find", className, index), { ...query, limit: MATCHES_MAX }, signal).catch(nullIfRefused);
-    // Only texts have a prefix.
+    // A search by prefix works only for strings. If it finds nothing, search for the exact value.
     const begun = await find({ prefix: text });
     const page = begun?.rows.length ? begun : await find({ value: text });
     return (page?.rows ?? []).map(({ name, key }) =>
@@ -41,10 +48,16 @@ export async function matchesOf(className, text, signal) {
   return (await Promise.all(uniqueIndexesOf(className).map(itemsOf))).flat();
 }
 
-/** Returns a panel with a link to the objects that name this one, for each index with such a reference. */
+/**
+ * Returns the panel "Named by". For each index that refers to this object's class, it shows how many objects refer
+ * to this object, with a link to their list.
+ */
 export function childrenPanel(object, signal) {
   const panel = new Panel("Named by");
-  /** The replicas log each denial, so each index is denied only once. */
+  /**
+   * The paths of the counts that the token may not read. They are not requested again, because the replicas log
+   * every denied request.
+   */
   const denied = new Set();
   const itemOf = async ({ class: className, index, attribute }) => {
     const path = pathOf("count", className, index);

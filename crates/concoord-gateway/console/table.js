@@ -21,7 +21,7 @@ const COLUMNS_MAX = 12;
 const TITLE = /^(title|name|username|subject|label)$/;
 /** Those with such names get no column. The page of the object has them. */
 const SECRET = /(^|[._])(pass(word|wd|phrase)|secret|token|hash|api_?key)s?\d*($|[._])/i;
-/** The last change is looked for among so many records. */
+/** The last change of an object is searched for among this many of its history records. */
 const RECORDS_MAX = 5;
 /** The history tells which rows have changed. A row without one is read again after this time. */
 const ROW_LIFETIME_MS = 5000;

@@ -7,7 +7,7 @@ import { poll, read } from "./gateway.js";
 import { badge, empty, facts, needs, pageHeading, Panel, table } from "./widgets.js";
 
 const ROWS_MAX = 50;
-/** Rates are measured over so many answers. */
+/** Rates are averaged over this many of the latest answers. */
 const SAMPLES = 5;
 
 export function workerPage(_, signal) {

@@ -1,4 +1,7 @@
-//! Searches an index of a hosted class. The worker converts the texts of the query to its types.
+//! The HTTP routes that search an index of a hosted class: `find`, `distinct` and `count`.
+//!
+//! The values in a URL are texts. The gateway passes them on unchanged, and the worker converts
+//! them to the types of the index's keys.
 
 use std::time::Duration;
 
@@ -15,13 +18,15 @@ use crate::tokens::TokenClient;
 const ROWS_DEFAULT: usize = 100;
 const ROWS_MAX: usize = 1000;
 
-/// The parameters that select rows, and may be repeated.
+/// The query parameters of a search that may occur several times in one URL.
 const REPEATED: [&str; 3] = ["value", "any_of", "where"];
 
-/// The parameters that select a range of the next attribute.
+/// The query parameters that limit the range of the first index attribute for which the search has
+/// no value. Each may occur only once.
 const BOUNDS: [&str; 3] = ["start", "stop", "prefix"];
 
-/// Returns one page of rows.
+/// Searches an index, and returns one page of matching rows as JSON, with the cursor of the next
+/// page.
 pub(crate) async fn find(
     head: &Parts,
     token_client: &TokenClient,
@@ -40,7 +45,8 @@ pub(crate) async fn find(
     Ok(format!("{{\"rows\":{rows},\"next\":{}}}\n", json!(page.next)))
 }
 
-/// Returns one page of the values of the next attribute.
+/// Returns one page of distinct values as JSON. They are the values of the first index attribute
+/// for which the search has no value.
 pub(crate) async fn distinct(
     head: &Parts,
     token_client: &TokenClient,
@@ -84,7 +90,8 @@ fn select_page(
     Ok(form)
 }
 
-/// Returns the search that selects the rows, and the other parameters.
+/// Parses the query of a URL. Returns the search that its conditions describe, and the values of
+/// the further parameters that `names` lists.
 async fn parse<const N: usize>(
     head: &Parts,
     token_client: &TokenClient,

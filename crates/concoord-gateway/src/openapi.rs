@@ -1,7 +1,7 @@
 //! The OpenAPI 3.1 document. `openapi.json` has the fixed part; each method of a class adds a path.
 //!
-//! The worker provides the schemas of hosted classes. Those of other classes, and all in a cluster of
-//! version 1, come from the texts of the annotations.
+//! The worker provides the schemas of hosted classes. The schemas of other classes, and all schemas
+//! in a cluster of version 1, come from the texts of the annotations.
 
 use concoord::{Interface, Method, Parameter, ParameterKind};
 use concoord_protocol::builtin::{self, Role, SessionRule};
@@ -189,7 +189,8 @@ const fn is_required(parameter: &Parameter) -> bool {
         && !matches!(parameter.kind, ParameterKind::VarPositional | ParameterKind::VarKeyword)
 }
 
-/// Translates a type annotation of Python. One that JSON can't express allows any value.
+/// Translates a Python type annotation to a JSON schema. If JSON can't express the type, the schema
+/// allows any value.
 fn schema(annotation: &str, depth: usize) -> Json {
     let annotation = annotation.trim().trim_matches(['\'', '"']).trim_start_matches("typing.");
     if depth == DEPTH_MAX {
