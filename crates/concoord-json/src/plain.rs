@@ -89,7 +89,8 @@ pub(crate) fn root_of(instance: &Instance) -> Option<&Value> {
     (is_wrapper && name == "root").then_some(root)
 }
 
-/// Writes a key. One that is no text becomes a text that contains its JSON.
+/// Writes the key of a map. JSON allows only strings as keys, so any other key is written as a
+/// string that contains the key's JSON.
 fn key(value: &Value, place: Place, to: &mut dyn Write) -> fmt::Result {
     let mut json = String::new();
     write(value, Place::Key, &mut json)?;
