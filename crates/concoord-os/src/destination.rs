@@ -3,8 +3,9 @@
 //! A program replaces a file at once by renaming a new one to its path. But a rename also replaces
 //! a link, a pipe or a device. So only the regular file at the end of all links may be renamed to.
 //!
-//! The system does not check links that a program follows itself. Another user could plant one that
-//! leads to a file of this user. So the link of another user must lead to that user's own file.
+//! The system does not check links that a program follows itself. Another user could plant a link
+//! that leads to a file of this user. So the link of another user must lead to that user's own
+//! file.
 
 use std::fs::{self, Metadata};
 use std::io;

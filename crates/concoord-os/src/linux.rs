@@ -161,8 +161,8 @@ pub fn signal_on_parent_death(signal: Signal) -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(signal))?)
 }
 
-/// Prepares the start of a command, so that [`descendants`] also finds those of its processes whose
-/// parents have ended. This process becomes their parent.
+/// Prepares the start of a command, so that [`descendants`] also finds the command's processes
+/// whose parents have ended. This process becomes their parent.
 ///
 /// # Errors
 /// If such processes will not be found.

@@ -41,7 +41,7 @@ impl SharedPage {
         &self.words()[0]
     }
 
-    /// Replaces the message. One that does not fit is cut.
+    /// Replaces the message in the shared page. A message that is too long is truncated.
     pub fn write(&self, message: &[u8]) {
         let [_, version, length, content @ ..] = self.words();
         // A sequence lock: the version is odd while the content is incomplete.

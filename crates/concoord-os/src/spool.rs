@@ -1,4 +1,6 @@
-//! Keeps a large value in a file without a name. The system can then take its memory back at any time.
+//! Keeps a large byte string in an unnamed temporary file ("spools" it), and maps the file into
+//! memory. Unlike heap memory, the pages of a mapped file can be reclaimed by the operating system
+//! at any time.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -12,38 +14,45 @@ use memmap2::Mmap;
 
 use crate::system::unnamed_file_in;
 
-/// A value stays in memory up to this size.
+/// A value of up to this size stays on the heap. Only a larger value is written to a file.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
-/// The disk must keep room for the log, and for this many further copies of all spooled values.
+/// A value is written to a file only if the disk then has room for this many copies of all spooled
+/// values, plus [`FREE_BYTES_MIN`] for the replica's log.
 const COPIES_ON_DISK: u64 = 3;
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// The size of the finished values that this process has in files.
+/// The total size of the values that this process currently has in mapped files.
 static MAPPED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Collects the bytes of one value. If the disk is short of space or a write fails, they are in memory.
-/// A failed read of a finished value ends the process, as it would for swapped memory.
+/// Collects the bytes of one value, in a temporary file if the value is large. If the disk is
+/// nearly full or a write fails, the bytes are kept on the heap instead.
+///
+/// The finished value is mapped from its file. So a disk error while the value is read ends the
+/// process, as it would for swapped memory.
 pub struct Spool {
-    /// Where the file may be created. There is only one attempt.
+    /// The folder in which to create the file. It becomes `None` at the first attempt to create the
+    /// file, so a failed attempt is not repeated.
     folder: Option<Box<Path>>,
     file: Option<File>,
     bytes_in_file: usize,
-    /// What follows these.
+    /// The bytes that are still on the heap. They follow the bytes in the file.
     rest: Vec<u8>,
 }
 
 impl Spool {
-    /// Without a folder, the value is in memory.
+    /// Starts an empty value whose file will be in `folder`. Without a folder, the value stays on
+    /// the heap, however large it grows.
     #[must_use]
     pub fn new(folder: Option<&Path>) -> Self {
         Self { folder: folder.map(Box::from), file: None, bytes_in_file: 0, rest: Vec::new() }
     }
 
-    /// Returns the next `length` bytes of a reader.
+    /// Reads exactly `length` bytes from a reader. A large value is kept in a temporary file in
+    /// `folder`.
     ///
     /// # Errors
-    /// If it has fewer.
+    /// If the reader fails, or ends before `length` bytes.
     pub fn read(folder: Option<&Path>, from: &mut dyn Read, length: u64) -> io::Result<Bytes> {
         let is_large = length > MEMORY_BYTES_MAX as u64;
         let mut spool = Self::new(if is_large { folder } else { None });
@@ -60,10 +69,11 @@ impl Spool {
         spool.finish()
     }
 
-    /// Adds bytes at the end.
+    /// Appends bytes to the value.
     ///
     /// # Errors
-    /// If the memory is exhausted, or the file can neither be extended nor read.
+    /// If memory is exhausted, or if writing to the file fails and its bytes can't be read back
+    /// either.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.rest.try_reserve(bytes.len())?;
         self.rest.extend_from_slice(bytes);
@@ -76,7 +86,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Returns the value.
+    /// Returns the complete value. If it is in a file, the result is a memory mapping of that file.
     ///
     /// # Errors
     /// As [`Spool::append`].
@@ -90,7 +100,7 @@ impl Spool {
         Ok(self.rest.into())
     }
 
-    /// Moves the bytes of the file back into memory.
+    /// Stops using the file, and moves its bytes back to the heap.
     fn leave_file(&mut self) -> io::Result<()> {
         let Some(file) = self.file.take() else { return Ok(()) };
         let mut all = Vec::new();
@@ -108,11 +118,13 @@ impl Write for Spool {
         self.append(bytes).map(|()| bytes.len())
     }
 
-    /// Moves all bytes into the file, if there is one.
+    /// Moves the bytes on the heap to the file, if there is a file. If the disk is nearly full or
+    /// the write fails, moves the whole value to the heap instead.
     fn flush(&mut self) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let total = self.bytes_in_file + self.rest.len();
-        // A write that fails later would change the value in silence.
+        // Sync, so that a disk error shows now. If the system failed to write the pages later, the
+        // mapped value would change without any error.
         let write = |mut file: &File| file.write_all(&self.rest).and_then(|()| file.sync_data());
         if !has_room(file, total as u64) || write(file).is_err() {
             return self.leave_file();

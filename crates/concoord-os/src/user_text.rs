@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Decodes the content of a text file: UTF-8, UTF-16, or else Latin-1. The lines of the result end
-/// with `\n`. It has no byte order marks, not even those of files that were concatenated.
+/// with `\n`. It has no byte order marks, not even in the middle, where concatenated files have
+/// them.
 ///
 /// The text may be a secret, so this makes no other copy of it.
 #[must_use]

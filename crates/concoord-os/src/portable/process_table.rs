@@ -38,8 +38,8 @@ static MARK: LazyLock<String> = LazyLock::new(|| {
 /// The descendants at the last read, with their start times: an id may be used again.
 static KNOWN: LazyLock<Mutex<HashSet<(sysinfo::Pid, u64)>>> = LazyLock::new(Mutex::default);
 
-/// Prepares the start of a command, so that [`descendants`] also finds those of its processes whose
-/// parents have ended.
+/// Prepares the start of a command, so that [`descendants`] also finds the command's processes
+/// whose parents have ended.
 ///
 /// # Errors
 /// If no thread can be started. Then only the environment identifies such processes.
