@@ -37,7 +37,7 @@ pub fn declarations() -> &'static Declarations {
 }
 
 impl Default for &'static Declarations {
-    /// Returns those of the built-in classes.
+    /// Returns the declarations of the built-in classes.
     fn default() -> Self {
         declarations()
     }

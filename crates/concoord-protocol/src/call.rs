@@ -218,8 +218,8 @@ pub struct Call {
     pub session: SessionId,
     /// The number of this call within its session, from 1. Calls may arrive in any order.
     pub sequence: u64,
-    /// The client has received all replies below this number, except those of parked calls. The
-    /// replicas delete them.
+    /// The client has received the replies to all its calls with a lower sequence number, except
+    /// for parked calls. The replicas delete their stored copies of these replies.
     pub acked: u64,
     /// Parked calls whose replies the client has received. The replicas delete these replies.
     pub received: Vec<u64>,
@@ -229,7 +229,8 @@ pub struct Call {
     pub guard: Option<Box<Guard>>,
     /// The name of the object.
     pub object: ObjectName,
-    /// A method that [`crate::interface::is_callable`] permits, or a [`crate::facet::Facet`].
+    /// The name of a method that [`crate::interface::is_callable`] permits, or an access to an
+    /// attribute such as `_stored:total` (see [`crate::facet`]).
     pub method: String,
     /// CBOR as [`crate::value::Arguments`] encodes it; empty for a call without arguments.
     pub arguments: Bytes,

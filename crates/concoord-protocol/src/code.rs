@@ -185,7 +185,8 @@ impl ClassChanges {
         classes
     }
 
-    /// Returns those of them that version 3 spares if their stored types are unchanged.
+    /// Returns the subset of [`Self::migrated_classes`] that can skip the migration ("be spared")
+    /// if the types in their records are unchanged. This applies from cluster version 3 on.
     #[must_use]
     pub fn sparable_classes(&self, old: &Code, new: &Code) -> Vec<String> {
         // Another release of a package may store the same types differently.

@@ -1,4 +1,5 @@
-//! What replicas have found to differ between their copies of hosted objects.
+//! Reports about differences that replicas have found between their copies of hosted objects. The
+//! usual cause is a method that is not deterministic.
 
 use std::fmt;
 
@@ -6,46 +7,51 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
 
-/// A difference, and all later ones of the same kind, class and cause.
+/// A report that replicas disagree about an object or a call. Later findings that [probably have
+/// the same cause](Self::is_like) are counted in the same report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
-    /// The replica that has found it.
+    /// The replica that has found the difference.
     pub replica: Address,
-    /// How it has shown.
+    /// What differed, such as the contents of an object or the result of a call.
     pub kind: DifferenceKind,
-    /// The class; empty if it is unknown.
+    /// The class of the affected object; empty if it is unknown.
     pub class: String,
-    /// The name of the object, unless that is unknown or may have been erased.
+    /// The name of the affected object; `None` if the name is unknown, or was removed because the
+    /// object may have been erased.
     pub name: Option<String>,
-    /// The attributes that differ.
+    /// The names of the object's attributes whose values differ.
     pub attributes: Vec<String>,
-    /// The method of the call. For contents, those that clients have called last at the object.
+    /// If a call differed, the method of that call. If the contents of an object differ, the
+    /// methods that clients have most recently called on the object.
     pub methods: Vec<String>,
-    /// The entry of the call, or of the comparison.
+    /// The index of the log entry that has the call, or at which the copies were compared.
     pub index: u64,
-    /// When it was last found, in milliseconds since 1970.
+    /// When the difference was last found, in milliseconds since 1970.
     pub found_ms: u64,
-    /// How often it was found.
+    /// How many times the difference was found.
     pub count: u64,
 }
 
-/// How a difference has shown.
+/// The ways in which a difference between replicas can show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DifferenceKind {
-    /// The stored contents of an object are not those of the leader.
+    /// The stored contents of an object differ from the leader's copy.
     Contents,
-    /// A call had another result than at the leader.
+    /// A call had a different result at this replica than at the leader.
     Answer,
-    /// A new worker has repeated a call, with another result than the first time.
+    /// A new worker has run a call again to rebuild its state, and the result differed from the
+    /// first result.
     RepeatedAnswer,
-    /// A call has run that all other replicas skip.
+    /// This replica has already run a call that the cluster has then decided to skip.
     RanSkippedCall,
-    /// A call is skipped although a silent member may have answered it.
+    /// The cluster has skipped a call while a member was unreachable. That member may have run the
+    /// call and answered it.
     SkipDuringSilence,
 }
 
 impl DifferenceKind {
-    /// Returns its name in JSON.
+    /// Returns the name that this kind has in JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -59,7 +65,8 @@ impl DifferenceKind {
 }
 
 impl Difference {
-    /// Whether both probably have the same cause.
+    /// Returns whether two differences probably have the same cause, so that they can be reported
+    /// as one.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         let has_same_method =
@@ -71,7 +78,8 @@ impl Difference {
             && has_same_method
     }
 
-    /// Removes the name and the attributes. Those may be the keys of a dict.
+    /// Removes the parts of the report that may contain users' data: the name of the object, and
+    /// the names of the attributes, which may be keys of a dict.
     pub fn remove_user_data(&mut self) {
         self.name = None;
         self.attributes.clear();

@@ -1,4 +1,4 @@
-//! Errors that travel in messages.
+//! Errors that are sent in messages.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;

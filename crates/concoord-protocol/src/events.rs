@@ -27,15 +27,15 @@ pub struct Event {
 /// Which events of an object a reader wants. Only a `Map` has keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EventFilter {
-    /// All of them.
+    /// All events of the object.
     #[default]
     All,
-    /// Those of the key with this encoding.
+    /// The events of one key of a `Map`. The bytes are the encoded key.
     Key(Bytes),
-    /// Those of the keys that begin with this encoded `str` or `bytes`.
+    /// The events of the keys of a `Map` that begin with this encoded `str` or `bytes`.
     Prefix(Bytes),
-    /// Those of all objects of its hosted class, from version 3 on. The value of each is a pair: the name
-    /// of its object, and the encoded value.
+    /// The events of all objects of the hosted class, from version 3 on. The value of each event is
+    /// a pair: the name of its object, and the encoded value.
     Class,
 }
 
@@ -51,11 +51,11 @@ pub struct EventPage {
 /// How many bytes of events a replica keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventUsage {
-    /// The limit for each of the others.
+    /// The limit in bytes, which applies to each of the other fields separately.
     pub limit: u64,
-    /// Those of hosted objects.
+    /// The bytes of the events of hosted objects.
     pub hosted: u64,
-    /// Those of built-in and embedded objects.
+    /// The bytes of the events of built-in and embedded objects.
     pub built_in: u64,
     /// What the list of the built-in and embedded objects that publish takes.
     pub publishers: u64,

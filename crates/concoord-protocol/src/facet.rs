@@ -1,33 +1,43 @@
-//! Names what a hosted object has besides the methods of its interface: attributes, properties, operators,
-//! generators, and methods that are written in C.
+//! Encodes an access to an attribute of a hosted object as the method name of a call.
 //!
-//! The interface does not list these *facets*, and only an object knows its attributes. So the name in a
-//! call says what the call may do, as in `_stored:total` or `_write:append()`. A replica checks the rights
-//! and chooses the route by that name alone, and the worker refuses a facet that would do more. Replicas of
-//! release 2.2 take such a name for a private method, so the log has none before version 4.
+//! The interface of a class lists its ordinary methods. A *facet* is anything else that a client
+//! can use on an object: a stored attribute, a property, an operator, a generator, or a method that
+//! is written in C.
+//!
+//! A replica can't look up a facet, because only the object in the worker knows its attributes. So
+//! the client states in the method name what the call may do, as in `_stored:total` or
+//! `_write:append()`. From that prefix alone, the replica checks the client's rights and decides
+//! whether the call goes through the log. The worker refuses the call if the facet would do more
+//! than the prefix allows.
+//!
+//! Replicas of release 2.2 take such a name for a private method. So the log contains no such call
+//! before cluster version 4.
 
-/// What a call of a facet may do. Each includes the ones before it.
+/// What an access to an attribute of a hosted object is allowed to do. Each variant also allows
+/// everything that the earlier variants allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It reads an attribute that the object stores, and runs no code.
+    /// The call only reads an attribute that the object stores, and runs no code of the class.
     Stored,
-    /// It runs code that only reads.
+    /// The call may run code that does not change the object.
     Read,
-    /// It may change the object.
+    /// The call may run code that changes the object.
     Write,
 }
 
-/// The method of a call that names a facet.
+/// A parsed method name such as `_stored:total`. Such a name stands for an attribute, a property or
+/// an operator of a hosted object, which the interface of the class does not list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facet<'a> {
-    /// What the call may do.
+    /// What the call is allowed to do, according to the prefix of the method name.
     pub reach: Reach,
-    /// The name in Python.
+    /// The name of the attribute in Python, such as `total`.
     pub name: &'a str,
 }
 
 impl<'a> Facet<'a> {
-    /// Returns `None` for a method of an interface, and for an operation.
+    /// Parses a method name such as `_stored:total`. Returns `None` if the name has no such prefix,
+    /// as for an ordinary method or an operation.
     #[must_use]
     pub fn of(method: &'a str) -> Option<Self> {
         let (prefix, rest) = method.strip_prefix('_')?.split_once(':')?;
@@ -47,7 +57,8 @@ impl<'a> Facet<'a> {
     }
 }
 
-/// Returns the name that the method of a call has in Python.
+/// Returns the Python name of what a call accesses: `total` for `_stored:total`. The name of an
+/// ordinary method is returned unchanged.
 #[must_use]
 pub fn name_in_python(method: &str) -> &str {
     Facet::of(method).map_or(method, |facet| facet.name)

@@ -109,7 +109,8 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Appends a value in the encoding of records. That of a struct consists of those of its fields.
+/// Appends a value to `to`, in the encoding of history records. A struct is encoded as its fields,
+/// one after the other.
 pub fn encode(value: &impl Serialize, to: &mut Vec<u8>) {
     postcard::to_io(value, to).expect("encoding into memory can't fail");
 }
@@ -346,8 +347,8 @@ impl<'a> Status<'a> {
 /// [parts](append_part) of [`StepProgress::Noted`](crate::message::StepProgress::Noted).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Note<'a> {
-    /// An act inside of so many others. The replica adds the origin of its caller, and how a session
-    /// has ended.
+    /// An act, such as an inner call, with its nesting depth: the number of acts that enclose it.
+    /// The replica adds the origin of its caller, and how a session has ended.
     Act(u8, #[serde(borrow)] Act<'a>),
     /// The place of the record of the step itself, which the replica writes. Without this note, that
     /// record comes last, and shows all values.

@@ -1,4 +1,5 @@
-//! What is wrong with the host of a replica, in comparison with the other members.
+//! Describes the faults of a replica's host, such as a slow disk or a wrong clock. A replica finds
+//! them by comparing itself with the other members.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,53 +8,62 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
 
-/// What a replica without a quorum advises. It can't know whether the others serve without it.
+/// The advice that a replica appends to its message when it has no quorum. The replica can't know
+/// whether the other members still serve without it, so `concoord status` removes the advice if
+/// they do.
 pub const FORCE_SOLO_ADVICE: &str = ". If they have lost their data, run `concoord force-solo`";
 
-/// What a replica knows about its host.
+/// A replica's report about the health of its host, for `concoord status` and `concoord clock`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
-    /// Its faults.
+    /// The faults that the replica currently has.
     pub faults: Vec<HostFault>,
-    /// The time by the clocks of a majority, milliseconds since 1970; `None` if it has not heard them.
+    /// The *agreed time*: the present time by the clocks of a majority, in milliseconds since 1970.
+    /// `None` if the replica has not heard from a majority.
     pub agreed_ms: Option<u64>,
-    /// How far its own clock is ahead of that.
+    /// How far the replica's own clock is ahead of `agreed_ms`. Negative if the clock is behind.
     pub clock_ahead_ms: i64,
-    /// The time of its last entry.
+    /// The time in the last log entry that the replica has applied, in milliseconds since 1970.
     pub entry_ms: u64,
-    /// How far its worker is behind the fastest one of a voter.
+    /// How far the replica's worker lags behind the fastest worker among the voters.
     pub worker_behind: Duration,
 }
 
-/// A fault of a host that is alive.
+/// A way in which a running replica works worse than the other members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostFault {
-    /// Another voter's worker had run the next calls so long ago.
+    /// The worker lags by this time: another voter's worker has finished, this long ago, the calls
+    /// that this worker has yet to run.
     WorkerBehind(Duration),
-    /// The worker takes so many times as long as another one for the same calls.
+    /// The worker needs this many times as long for the same calls as the worker of another member.
     SlowWorker(u32),
-    /// So long ago, the replica was repaired since its worker failed at a call that had run elsewhere.
+    /// The worker failed at a call that other replicas had run, so the replica was repaired. The
+    /// value is the time since that repair.
     FailedWorker(Duration),
-    /// A write takes so long, and much less at another voter.
+    /// A write to the disk takes this long, while another voter writes much faster.
     SlowDisk(Duration),
-    /// The disk has no space for hosted writes, unlike that of another voter.
+    /// The disk is too full for calls that change hosted objects, while another voter has space.
     FullDisk,
-    /// The next entries were committed so long ago.
+    /// The log lags by this time: the entries that this replica needs next were committed this long
+    /// ago.
     LogBehind(Duration),
-    /// Entries and calls from that member arrive so late.
+    /// Log entries and calls from the member with this address arrive with this delay.
     SlowLink(Address, Duration),
-    /// Nothing arrives from that member, although it runs.
+    /// No data arrives from the member with this address, although that member is running.
     BrokenLink(Address),
-    /// The clock is ahead of the majority by so many milliseconds, or behind it.
+    /// The replica's clock is this many milliseconds ahead of the clocks of a majority. The value
+    /// is negative if the clock is behind.
     WrongClock(i64),
-    /// The last entry is so far ahead of the clocks. Only the leader reports this.
+    /// The time in the last log entry is ahead of the members' clocks by this duration. Only the
+    /// leader reports this fault.
     TimeAhead(Duration),
-    /// Its time is so far behind that of another voter, and there is no majority for one of the two.
+    /// The replica's clock is behind the clock of the voter with this address, by this duration. No
+    /// majority of the voters shows which of the two clocks is right.
     ClocksApart(Address, Duration),
 }
 
 impl HostFault {
-    /// All results of [`HostFault::name`].
+    /// All names that [`HostFault::name`] can return.
     pub const NAMES: [&str; 9] = [
         "slow_worker",
         "failed_worker",
@@ -66,7 +76,8 @@ impl HostFault {
         "time_ahead",
     ];
 
-    /// Returns the name of the cause, for JSON and metrics.
+    /// Returns the name of this kind of fault in JSON output and metrics. Related faults share a
+    /// name.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -131,7 +142,7 @@ impl fmt::Display for HostFault {
     }
 }
 
-/// Displays a time with one unit.
+/// Displays a duration rounded to one suitable unit, such as `2.5 s` or `3 h`.
 pub struct Rounded(pub Duration);
 
 impl fmt::Display for Rounded {

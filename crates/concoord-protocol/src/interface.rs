@@ -31,7 +31,8 @@ impl Interface {
         self.methods.iter().find(|method| method.name == name)
     }
 
-    /// Returns whether the method exists and is read-only, or names a [`Facet`] that only reads.
+    /// Returns whether `name` is a read-only method of the class, or a read of an attribute such as
+    /// `_stored:total` (see [`Facet`]).
     #[must_use]
     pub fn is_read_only(&self, name: &str) -> bool {
         match self.method(name) {

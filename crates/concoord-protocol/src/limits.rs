@@ -148,8 +148,8 @@ pub const CLIENT_KEYED_BYTES_MAX: usize = 64 << 20;
 /// does not read its replies can't fill the memory of a replica.
 pub const SESSION_CALLS_MAX: u64 = 256;
 
-/// From version 3 on, so many calls of a session may overtake a slow one. Their replies are kept until
-/// that has ended.
+/// From version 3 on, up to this many later calls of a session may finish while an earlier call is
+/// still running. The replicas keep their replies until the slow call has ended.
 pub const SESSION_WINDOW: u64 = 250_000;
 
 /// Bytes of the calls that wait at one replica for its worker, of the clients with one name. Further ones
@@ -160,7 +160,8 @@ pub const CLIENT_WAITING_BYTES_MAX: usize = 64 << 20;
 /// each name may still have one call there.
 pub const WAITING_BYTES_MAX: usize = 128 << 20;
 
-/// A client tells the deadline of a call at most so long before.
+/// A client sends the deadline of an unanswered call to the replica no earlier than this long
+/// before the deadline.
 pub const DEADLINE_NOTICE: Duration = Duration::from_secs(5);
 
 /// Maximum number of open calls of one connection, in all its sessions. Beyond it the connection is
@@ -174,9 +175,9 @@ pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 /// Bytes of the arguments of concurrent reads in the worker, from which on further reads wait.
 pub const HOSTED_READS_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum number of hashes of results that a replica stores to compare them with those of other
-/// replicas; they take 2 MiB. It deletes them once all replicas have confirmed them, or else the
-/// oldest first. Results of a replica that lags further are not compared.
+/// Maximum number of hashes of results that a replica stores to compare them with the hashes of
+/// other replicas; they take 2 MiB. It deletes them once all replicas have confirmed them, or else
+/// the oldest first. Results of a replica that lags further are not compared.
 pub const COMPARED_ANSWERS_MAX: usize = 32 << 10;
 
 /// Bytes of applied calls that the worker has not finished, from which on a replica pauses. A
@@ -190,9 +191,9 @@ pub const UNFINISHED_BYTES_MAX: usize = 64 << 20;
 pub const CONNECTION_SESSIONS_MAX: usize = 16;
 
 /// Maximum bytes of unacknowledged replies of one session: 1.25 GiB. This is room for 320 replies
-/// of the largest size: those of 256 open calls and of 64 parked ones. Beyond it, or beyond twice
-/// [`SESSION_PARKED_MAX`] calls, the session expires. Only a client that does not read its replies
-/// reaches it.
+/// of the largest size: the replies to 256 open calls and to 64 parked ones. Beyond it, or beyond
+/// twice [`SESSION_PARKED_MAX`] calls, the session expires. Only a client that does not read its
+/// replies reaches it.
 pub const SESSION_REPLY_BYTES_MAX: usize =
     (SESSION_CALLS_MAX + SESSION_CALLS_MAX / 4) as usize * RESULT_BYTES_MAX;
 
@@ -210,8 +211,8 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// Silence of a member after which it is removed, if the others still have a quorum.
 pub const DEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the followers compare their hosted objects with the leader's, by default. A comparison needs
-/// a checkpoint, and so takes the place of the one that a minute would bring.
+/// How often the followers compare their hosted objects with the leader's, by default. A comparison
+/// needs a checkpoint, and so replaces the regular checkpoint that would be due after a minute.
 pub const COMPARE_INTERVAL: Duration = Duration::from_secs(50);
 
 /// Maximum number of connections of a replica, clients and peers together.

@@ -5,8 +5,8 @@ use crate::version::Version;
 
 /// An operation that every object supports, or that concerns the whole cluster.
 ///
-/// It travels as a call, so it takes effect once and in order, like a method. In messages and in the
-/// log it has a [reserved method name](Operation::method).
+/// It is sent as a call, so it takes effect once and in order, like a method. In messages and in
+/// the log it has a [reserved method name](Operation::method).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Creates the object with the arguments of [`INIT`](crate::interface::INIT). If the object

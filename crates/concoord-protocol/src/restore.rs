@@ -1,31 +1,38 @@
-//! The phases in which [`Operation::Restore`](crate::operation::Operation::Restore) brings back a large
-//! object, or several at once. A keyword argument selects them. They need cluster version 4.
+//! The phases in which [`Operation::Restore`](crate::operation::Operation::Restore) restores
+//! objects from a backup.
+//!
+//! A small object needs one call. A large object is uploaded in several calls ("staged"), and a
+//! last call then replaces the object. Several staged objects can be replaced together in a
+//! transaction. A keyword argument selects the phase of each call. All phases except
+//! [`Phase::Whole`] need cluster version 4.
 
 use crate::value::{Arguments, Value};
 
-/// What one call of a restore does. `restore` is a number that the operator has chosen for all of them.
+/// What one call does during the restore of an object from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Replaces the object by the record and the items of this call.
+    /// Restores the object in a single call, which contains its record and all its items.
     Whole,
-    /// Keeps the next piece of the record, and further items.
+    /// Uploads one part of a large object: the next piece of its record, and further items. The
+    /// worker keeps the part, and does not change the object yet.
     Stage {
-        /// The number of the restore.
+        /// The id of this restore. The client chooses it, and sends it with each part.
         restore: u64,
-        /// How many parts of this object came before.
+        /// The number of this part within the object, counted from 0.
         part: u64,
     },
-    /// Takes the object out of its indexes. A later call of the same transaction must finish it.
+    /// Removes the object from its indexes, so that other restored objects can take its unique
+    /// keys. A later call of the same transaction must restore the object with [`Phase::Finish`].
     Unlist,
-    /// Replaces the object by what was staged.
+    /// Replaces the object by the parts that were uploaded with [`Phase::Stage`].
     Finish {
-        /// The number of the restore.
+        /// The id of the restore whose uploaded parts are used.
         restore: u64,
     },
 }
 
 impl Phase {
-    /// Returns the keyword arguments that select it.
+    /// Returns the keyword arguments that select this phase in a call.
     #[must_use]
     pub fn to_keywords(self) -> Vec<(String, Value)> {
         match self {
@@ -38,7 +45,7 @@ impl Phase {
         }
     }
 
-    /// Returns the one that the arguments of a call select.
+    /// Returns the phase that the keyword arguments of a call select.
     #[must_use]
     pub fn of(arguments: &Arguments) -> Self {
         let number =

@@ -1,4 +1,4 @@
-//! Transactions: several calls that travel as one, and take effect all or not at all.
+//! Transactions: several calls that are sent as one call, and take effect all or not at all.
 //!
 //! A transaction is a call of [`Operation::Transaction`]. Each positional argument describes one
 //! inner call, as `[class, name, method, encoded arguments, guard]`. The guard is `None`, or

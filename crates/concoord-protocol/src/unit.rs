@@ -1,4 +1,5 @@
-//! Top-level units: the pieces of user code that have a time limit. A verdict can skip those of a step.
+//! Top-level units: the pieces of user code that have a time limit. A verdict can skip the
+//! top-level units of a step.
 //!
 //! A step of the worker runs the timers and hooks that are late, and then its own call. Each of these
 //! is such a unit, and so is a read. The saving of one object is marked and timed like one.
@@ -229,7 +230,8 @@ impl Restrictions {
         methods.any(|it| earlier.may_have_short_limit(it) && !self.may_have_short_limit(it))
     }
 
-    /// Whether a unit has the short time limit. That applies to one that runs despite a block, too.
+    /// Returns whether a unit has the short time limit, which a penalty sets for its method. A unit
+    /// that runs although its method is blocked has the short limit, too.
     #[must_use]
     pub fn has_short_limit(&self, Unit { object, method, .. }: &Unit) -> bool {
         self.penalties.iter().any(|it| it.has_short_limit && it.method.is(&object.class, method))

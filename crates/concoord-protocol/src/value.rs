@@ -81,7 +81,7 @@ pub enum Value {
     Uuid([u8; 16]),
     /// `complex`.
     Complex(f64, f64),
-    /// An exception. It may be an ordinary value, not only one that was raised.
+    /// An exception. It need not have been raised: it may also be an ordinary argument or result.
     Exception(Box<Exception>),
     /// An instance of a dataclass, a named tuple or a member of an enum.
     Instance(Box<Instance>),

@@ -252,7 +252,7 @@ pub enum RemovalReason {
     Died,
     /// A new replica joined at its address.
     Replaced,
-    /// Its objects returned other results than those of the other replicas.
+    /// Its objects returned different results than the objects of the other replicas.
     Diverged,
     /// An operator removed it (`concoord members remove`).
     Dismissed,

@@ -1,8 +1,9 @@
-//! Warnings for the caller of a hosted method. They need cluster version 4.
+//! Attaches warnings for the caller to the reply of a hosted method. This needs cluster version 4.
 //!
-//! They precede the encoding of the result or the exception: a tag that no value has, and a text with a line
-//! for each warning. So they are stored with the reply, and a repeated call gets them, too. A server
-//! removes them for clients of earlier versions.
+//! The warnings are put in front of the encoded result or exception. They consist of a CBOR tag
+//! that no value uses, and a text with one line for each warning. So the warnings are stored with
+//! the reply, and a client that repeats the call gets them again. The server removes them for
+//! clients of earlier protocol versions.
 
 use bytes::Bytes;
 use minicbor::Decoder;
@@ -11,20 +12,21 @@ use crate::call::Outcome;
 use crate::limits::RESULT_BYTES_MAX;
 use crate::value::{SizeLimit, ValueWriter, zones};
 
-/// The encoding of the tag 0x63630009.
+/// The bytes that announce warnings at the start of a reply: the CBOR tag 0x63630009.
 const TAG: &[u8] = b"\xdacc\x00\x09";
 
-/// The encoding of an outcome, in its two parts.
+/// The bytes of a reply, split into the warnings and the value that follows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Warned<'a> {
-    /// A line for each warning. It is empty if there is none.
+    /// The warnings, one on each line. Empty if the reply has no warnings.
     pub warnings: &'a str,
-    /// The result or the exception.
+    /// The encoded result or exception.
     pub value: &'a [u8],
 }
 
 impl<'a> Warned<'a> {
-    /// Splits the bytes of an outcome.
+    /// Splits the bytes of a result or exception into the warnings, if there are any, and the
+    /// value.
     #[must_use]
     pub fn split(encoded: &'a [u8]) -> Self {
         Self::after_tag(encoded).unwrap_or(Self { warnings: "", value: encoded })
@@ -39,7 +41,8 @@ impl<'a> Warned<'a> {
 }
 
 impl Outcome {
-    /// Adds warnings, unless this is a refusal or would become too large.
+    /// Puts warnings in front of the result or exception. Does nothing if the call was refused, or
+    /// if the warnings would make the reply exceed its size limit.
     pub fn add_warnings(&mut self, warnings: &[String]) {
         let (Self::Returned(encoded) | Self::Raised(encoded)) = self else { return };
         if warnings.is_empty() {
@@ -65,7 +68,8 @@ impl Outcome {
         warnings
     }
 
-    /// Removes what only Python clients from version 4 on read: warnings, and the names of time zones.
+    /// Removes the warnings and the names of time zones from a reply. Only Python clients from
+    /// protocol version 4 on understand them.
     pub fn make_plain(&mut self) {
         self.take_warnings();
         if let Self::Returned(encoded) | Self::Raised(encoded) = self {

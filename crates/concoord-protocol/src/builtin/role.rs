@@ -1,7 +1,7 @@
 //! The roles of methods: what clients and the gateway must know about a call besides its arguments.
 //!
-//! The names in a role are those of other methods of the same class. `built_in.pyi` has a decorator
-//! for each role.
+//! The names in a role refer to other methods of the same class. `built_in.pyi` has a decorator for
+//! each role.
 
 /// What a method does to the things that its caller holds. Most methods have no role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

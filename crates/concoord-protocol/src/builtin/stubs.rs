@@ -55,7 +55,8 @@ impl Stubs {
         declaration
     }
 
-    /// Adds the methods of a class after those of its base.
+    /// Adds the methods of a class to a declaration, after first adding the methods of its base
+    /// class.
     fn add_class(&self, name: &str, to: &mut Declaration) {
         let class = self.0.iter().find(|class| class.name == name);
         let class = class.unwrap_or_else(|| panic!("the stubs declare no class {name}"));

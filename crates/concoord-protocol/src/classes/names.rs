@@ -35,8 +35,8 @@ pub enum Prefer {
     Nothing,
     /// The built-in one, in upper or lower case, as in the commands that call objects.
     BuiltIn,
-    /// The one that had it first, as in the paths of the gateway. Among the classes that the cluster
-    /// was founded with, that is the first of [`Interfaces::all`].
+    /// The class that had the short name first, as in the paths of the gateway. Among the classes
+    /// that the cluster was founded with, that is the first class in [`Interfaces::all`].
     First,
 }
 

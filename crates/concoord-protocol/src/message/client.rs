@@ -71,8 +71,9 @@ pub enum Request {
     /// Return how much history the replica has. [`Answer::History`] follows. A replica of release 2.0
     /// closes the connection.
     History,
-    /// The caller waits for so much longer. If the worker has no time for the call until then, its reply
-    /// is [`Refusal::Cancelled`]. This and the following requests need version 3.
+    /// The caller will wait this much longer for the reply to the call. If the worker has no time
+    /// for the call until then, its reply is [`Refusal::Cancelled`]. This and the following
+    /// requests need version 3.
     Deadline(CallId, Duration),
     /// [`Answer::Window`] follows.
     Window,
@@ -217,7 +218,7 @@ pub enum Answer {
     /// The password of a new session, for [`ClientHello::password`](super::ClientHello::password).
     /// The server sends it right before [`Answer::Opened`].
     Password(SessionPassword),
-    /// The names of the hosted classes, then those of the embedded ones.
+    /// The names of the hosted classes, followed by the names of the embedded classes.
     ClassNames(Vec<String>),
     /// The quotas and the usage; `None` if the cluster has no quotas.
     Quotas(Option<QuotaStatus>),

@@ -73,8 +73,8 @@ impl EventPoll {
 
 /// Returns the answer to a poll: `(cursor, [position, value, position, value, ...], has_more)`.
 ///
-/// Each value is encoded, so one that a reader can't convert does not hide the others. `has_more`
-/// means that the replica has stopped its search before the end.
+/// Each value is encoded, so a value that a reader can't convert does not hide the others.
+/// `has_more` means that the replica has stopped its search before the end.
 #[must_use]
 #[expect(clippy::missing_panics_doc, reason = "flat values can always be encoded")]
 pub fn answered_poll(page: &EventPage, has_more: bool) -> Outcome {

@@ -113,7 +113,8 @@ pub enum Welcome {
     NotYet(String),
     /// The key or token is not valid, or does not allow this connection. The text says what to do.
     Denied(String),
-    /// For a replica: the one that answers is a founder without data that knows of no cluster.
+    /// An answer to another replica: the answering replica is a founder that has no data and knows
+    /// of no cluster.
     Empty {
         /// Its address.
         address: Address,

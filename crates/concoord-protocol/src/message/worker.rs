@@ -38,8 +38,9 @@ pub enum CacheLimit {
 }
 
 impl CacheLimit {
-    /// Returns the default for a replica that may use so many bytes: an eighth, and at most 1 GiB. With
-    /// more, calls would wait too long for a fork, or for the growth of the cache's table.
+    /// Returns the default size of the worker's cache for a replica that may use `bytes` of memory:
+    /// an eighth of that memory, and at most 1 GiB. With more, calls would wait too long for a
+    /// fork, or for the growth of the cache's table.
     #[must_use]
     pub fn for_memory(bytes: u64) -> Self {
         Self::Bytes((bytes / 8).min(1 << 30))
@@ -60,7 +61,7 @@ pub enum ToWorker {
     Load {
         /// The names, as `module.Class`.
         classes: Vec<String>,
-        /// The files to import them from; `None` to use those of this host.
+        /// The source files to import the classes from; `None` to use the files on this host.
         sources: Option<Sources>,
         /// The default class of the cluster. If it is the first of `classes`, the worker starts with
         /// an object of it.
@@ -125,7 +126,7 @@ pub enum ToWorker {
     /// Drop all objects: the store has them from now on. [`FromWorker::Restored`] follows.
     Open,
     /// Create the checkpoint with this number: write the records that have changed since the last
-    /// complete one to the pipe whose descriptor comes with this. The answers are those of
+    /// complete one to the pipe whose descriptor comes with this. The worker answers as it does for
     /// [`ToWorker::Checkpoint`].
     SaveChanges(u64, Version),
     /// The store has the checkpoints up to this number. Nothing follows.
@@ -246,7 +247,8 @@ pub enum HostedStep {
     SkippedSweep(Option<SessionId>),
     /// Run the steps of these calls as one, all or none. The call has only an id and a method.
     Transaction(MethodCall, Vec<Self>),
-    /// As [`HostedStep::Wake`], but fire at most so many of the timers that entries have left.
+    /// As [`HostedStep::Wake`], but fire at most this many of the due timers that earlier log
+    /// entries have left unfired.
     Fire(u32),
     /// Replace the blocks.
     SetBlocks(Vec<Block>),
@@ -257,7 +259,7 @@ pub enum HostedStep {
 pub enum Query {
     /// The outcome if the object of the call exists, and the one if it does not.
     Describe(Outcome, Outcome),
-    /// At most so many names, as a list of pairs of class and name.
+    /// At most this many names of objects, as a list of pairs of class and name.
     Names(Vec<Listed>, usize),
     /// This list, with the numbers of hosted objects.
     Classes(ClassList),
@@ -501,7 +503,7 @@ impl StepProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromWorker {
     /// The classes are loaded. Their interfaces are in the requested order. The texts are warnings
-    /// about methods, if the files are those of this host.
+    /// about methods, if the classes were loaded from the files on this host.
     Loaded(Code, Vec<String>, Platform),
     /// The classes can't be loaded. The text is the reason, for operators.
     NotLoaded(String),

@@ -1,25 +1,33 @@
-//! Finds the *common values* of Python, such as a `deque` or an array of numpy.
+//! Detects *common values* in arguments and results. These are values of widely used Python types
+//! for which the encoding has no type of its own, such as a `deque` or a numpy array.
 //!
-//! They are encoded as instances of a reserved module, so that all releases can store them and pass them on.
-//! But a worker before version 4 and a client before release 2.3 would make stand-ins of them. Those calls
-//! get the error that they had before these values could travel.
+//! A common value is encoded as an instance of a class in a reserved module, so replicas of all
+//! releases can store it and pass it on. But a worker before cluster version 4, or a client before
+//! release 2.3, would decode it as a stand-in for an unknown class. So such a call fails instead,
+//! with the error that it got before these values could be sent.
 
 use super::{Arguments, Exception, ExceptionDetails, Instance, PARTLY_RUN, Value};
 use crate::call::{Call, Lack, Outcome};
 use crate::operation::Operation;
 
-/// The module of these instances. Python has no such module.
+/// The module name that marks an encoded instance as a common value, such as a `deque`. No real
+/// Python module has this name.
 pub const MODULE: &str = "concoord.common";
 
-/// The uncompared attribute in which a worker gives the error for an older client. A value in a built-in
-/// object lacks it: an error would lose the item of a queue.
+/// The name of an extra attribute that a worker adds to each common value in a result. The
+/// attribute holds the error message for clients that must not receive the value.
+///
+/// A value that comes from a built-in object lacks the attribute, and is never refused. Otherwise a
+/// client could take an item from a queue, and lose it to the error.
 pub const ERROR: &str = "__error__";
 
 /// Replaces the method of a call that a cluster before version 4 must not run. All releases refuse it.
 pub const TOO_NEW: &str = "_this_argument_needs_release_2_3";
 
 impl Lack {
-    /// Returns the message of a `TypeError` if such a client must not get this encoded result.
+    /// Checks whether a client with this lack (an old release, or a missing right) may receive the
+    /// encoded result. Returns the message of a `TypeError` if the result contains a common value,
+    /// such as a `deque`, that the client must not get.
     #[must_use]
     pub fn refusal(self, result: &[u8]) -> Option<String> {
         let value = has_module(result).then(|| Value::decode(result).ok())??;
@@ -36,10 +44,12 @@ impl Lack {
 }
 
 impl Outcome {
-    /// Replaces the result of a hosted method by a `TypeError` if it has a common value.
+    /// Replaces the result of a hosted method by a `TypeError` if it contains a common value, such
+    /// as a `deque`, that this client must not get.
     ///
-    /// The worker has refused it already if that could undo the call. This is for reads, for calls
-    /// that were woken, and for replies that another client has caused.
+    /// Where the error could still undo the call, the worker has already raised it. This method
+    /// covers the remaining cases: reads, parked calls that were woken, and replies to calls that
+    /// another client has made.
     pub fn refuse_common_values(&mut self, lack: Lack) {
         let warnings = self.take_warnings();
         if let Self::Returned(encoded) = self
@@ -54,7 +64,8 @@ impl Outcome {
     }
 }
 
-/// Returns whether the arguments of a call have a common value, or those of the calls of a transaction.
+/// Returns whether a call has a common value, such as a `deque`, in its arguments. For a
+/// transaction, this checks the arguments of each call in the transaction.
 pub(super) fn is_in(call: &Call) -> bool {
     if call.method != Operation::Transaction.method() {
         return is_in_arguments(&call.arguments);
@@ -72,7 +83,8 @@ fn is_in_arguments(encoded: &[u8]) -> bool {
     arguments.positional.iter().chain(keyword).any(|value| find(value, &|_| Some("")).is_some())
 }
 
-/// Decodes arguments only if they may have a common value.
+/// Decodes arguments if a quick scan of their bytes shows that they may contain a common value.
+/// Otherwise returns `None`, which saves the decoding for most calls.
 fn suspect(encoded: &[u8]) -> Option<Arguments> {
     has_module(encoded).then(|| Arguments::decode(encoded).ok())?
 }
@@ -89,7 +101,8 @@ fn error_of(instance: &Instance) -> Option<&str> {
     }
 }
 
-/// Returns the first text that `pick` has for a common value.
+/// Searches `value` and everything nested in it for common values, and calls `pick` for each.
+/// Returns the first text that `pick` returns.
 fn find<'a>(value: &'a Value, pick: &dyn Fn(&'a Instance) -> Option<&'a str>) -> Option<&'a str> {
     let within = |part: &'a Value| find(part, pick);
     let named = |parts: &'a [(String, Value)]| parts.iter().find_map(|(_, part)| within(part));

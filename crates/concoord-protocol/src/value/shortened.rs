@@ -8,7 +8,7 @@ use minicbor::data::Type;
 
 use super::{Arguments, Instance, InstanceKind, Value, tag};
 
-/// Longer values are shortened to about so many bytes.
+/// Longer values are shortened to about this many bytes.
 pub const KEPT_BYTES_MAX: usize = 512;
 
 /// Stands for the missing rest of a string or a collection.
@@ -94,7 +94,8 @@ pub(crate) fn arguments(bytes: &[u8]) -> Arguments {
     }
 }
 
-/// Reads a value. After one that is incomplete, the decoder is at its end.
+/// Reads a value whose encoding may be cut off. After a cut-off value, the decoder is at the end of
+/// its input.
 fn read(from: &mut Decoder<'_>, depth: usize) -> Value {
     let mut whole = from.clone();
     if let Ok(value) = Value::read(&mut whole, depth) {

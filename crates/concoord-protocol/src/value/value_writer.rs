@@ -170,7 +170,7 @@ impl ValueWriter {
         vec_write(self.0.str_len(length as u64));
     }
 
-    /// Begins a collection. Its items follow; those of a set need [`ValueWriter::sort`].
+    /// Begins a collection. Its items follow; the items of a set need [`ValueWriter::sort`].
     pub fn begin(&mut self, kind: Collection, count: usize) {
         match kind {
             Collection::List => {}

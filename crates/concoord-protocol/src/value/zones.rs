@@ -1,8 +1,9 @@
-//! The names of time zones, which follow a `datetime` as in RFC 9557:
-//! `2027-03-27T12:00:00+01:00[Europe/Berlin]`.
+//! Removes the names of time zones from encoded values. A name follows the text of a `datetime` in
+//! brackets, as in RFC 9557: `2027-03-27T12:00:00+01:00[Europe/Berlin]`.
 //!
-//! Only Python reads them, and only from version 4 on. Whatever passes a value to another reader removes
-//! them first. The offset stays, and with it the moment.
+//! Only Python code understands these names, and only from protocol version 4 on. So the names must
+//! be removed before a value goes to any other receiver. The UTC offset is kept, so the value still
+//! means the same moment.
 
 use bytes::Bytes;
 use minicbor::Decoder;
@@ -13,14 +14,15 @@ use super::{SizeLimit, ValueWriter, tag};
 use crate::call::Call;
 use crate::operation::Operation;
 
-/// The encoding of [`tag::DATE_TIME`].
+/// The byte that encodes [`tag::DATE_TIME`] in CBOR.
 const DATE_TIME_BYTE: u8 = 0xc0;
 
-/// What the byte strings of an encoding are.
+/// Says whether the byte strings inside an encoded value are opaque data, or are encoded values
+/// that may contain names of time zones themselves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ByteStrings {
     Data,
-    /// The arguments of the calls of a transaction.
+    /// Each byte string holds the encoded arguments of one call of a transaction.
     Encodings,
 }
 
@@ -33,34 +35,39 @@ pub fn without_name(text: &str) -> &str {
     }
 }
 
-/// A quick test: returns false only if the encoding has no name.
+/// A quick test of whether an encoded value may contain the name of a time zone. If the result is
+/// false, the value certainly contains none.
 #[must_use]
 pub fn may_have_names(encoded: &[u8]) -> bool {
     encoded.contains(&DATE_TIME_BYTE) && encoded.contains(&b']')
 }
 
-/// Removes all names from a value or from arguments. Returns `None` if there is none, or if the encoding
-/// is invalid.
+/// Returns a copy of an encoded value, or of encoded arguments, without the names of time zones.
+/// Returns `None` if there is no name to remove, or if the encoding is invalid.
 #[must_use]
 pub fn removed(encoded: &[u8]) -> Option<Bytes> {
     rewrite(encoded, ByteStrings::Data).ok()?
 }
 
-/// Removes all names from these bytes.
+/// Removes the names of time zones from an encoded value, in place.
 pub fn remove(encoded: &mut Bytes) {
     if let Some(plain) = removed(encoded) {
         *encoded = plain;
     }
 }
 
-/// As [`removed`], for the arguments of a call, or those of the calls of a transaction.
+/// Returns the arguments of a call without the names of time zones, like [`removed`]. For a
+/// transaction, this also covers the arguments of each call in the transaction.
 pub(crate) fn removed_from_arguments(call: &Call) -> Option<Bytes> {
     let is_transaction = call.method == Operation::Transaction.method();
     let strings = if is_transaction { ByteStrings::Encodings } else { ByteStrings::Data };
     rewrite(&call.arguments, strings).ok()?
 }
 
-/// All lengths are definite, and count items. So a text can be replaced without regard to what contains it.
+/// Copies an encoded value, and leaves out the names of time zones. Returns `None` if it has none.
+///
+/// In CBOR, the length of an array or map counts items, not bytes. So a text can be shortened
+/// without updating the containers around it.
 fn rewrite(encoded: &[u8], strings: ByteStrings) -> Result<Option<Bytes>, Error> {
     if !may_have_names(encoded) {
         return Ok(None);
@@ -113,7 +120,8 @@ mod tests {
     const PLAIN: &str = "2027-03-27T12:00:00+01:00";
     const ZONED: &str = "2027-03-27T12:00:00+01:00[Europe/Berlin]";
 
-    /// Returns arguments with this time, and with data that only looks like a time with a zone.
+    /// Returns encoded arguments that contain `time` in several places. They also contain a string
+    /// and a byte string that only look like a `datetime` with a zone, and must not be changed.
     fn arguments(time: &str) -> Bytes {
         let time = Value::DateTime(time.into());
         let opaque = Value::DateTime(ZONED.into()).encode().unwrap().to_vec();

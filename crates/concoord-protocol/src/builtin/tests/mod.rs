@@ -5,7 +5,7 @@ use super::*;
 /// Returns the methods whose declarations do not fit the rest of their class.
 fn inconsistent_methods(declaration: &Declaration) -> Vec<&'static str> {
     let interface = declaration.interface();
-    // Whether a client can call the method with so many positional arguments.
+    // Whether a client can call the method with `count` positional arguments.
     let accepts = |name: &str, count: usize| {
         interface.method(name).is_some_and(|method| {
             let required = method.parameters.iter().filter(|it| it.default.is_none()).count();

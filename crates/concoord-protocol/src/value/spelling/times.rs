@@ -115,7 +115,9 @@ fn take_clock<'a>(text: &mut &'a str) -> Option<Clock<'a>> {
     (hours < 24 && minutes < 60 && seconds < 60).then_some((hours, minutes, seconds, fraction))
 }
 
-/// Takes a separator and so many digits, or nothing.
+/// Removes `separator` and a number of exactly `digits` digits from the start of `text`, and
+/// returns the number. If the text starts differently, returns `None` and leaves the text
+/// unchanged.
 fn take_number(text: &mut &str, separator: &str, digits: usize) -> Option<u32> {
     let (number, rest) = text.strip_prefix(separator)?.split_at_checked(digits)?;
     let number = number.parse().ok().filter(|_| !number.starts_with('+'))?;
