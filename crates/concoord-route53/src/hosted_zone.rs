@@ -1,6 +1,7 @@
 //! Chooses the hosted zone, and finds out whether clients would see records in it.
 //!
-//! Route 53 accepts any record below the name of a zone, even one that no resolver asks it for:
+//! Route 53 accepts any record below the name of a zone, even a record for which no resolver will
+//! ask that zone:
 //!
 //! - In a VPC with a private zone for the name, resolvers never ask the public zone.
 //! - If NS records delegate the name, resolvers ask the name servers of those records.

@@ -82,7 +82,7 @@ impl Publisher {
         }
     }
 
-    /// Keeps the records equal to those of this state of the cluster. Never returns.
+    /// Keeps the DNS records in Route 53 in line with this state of the cluster. Never returns.
     async fn reconcile(&self, cluster: &ClusterState) {
         let Some(desired) = DesiredRecords::new(cluster, &self.spec) else {
             return std::future::pending().await;

@@ -303,8 +303,9 @@ impl DesiredRecords {
         Some(Self { version, sets })
     }
 
-    /// Fails if the domain has other addresses, such as those of a website. Once
-    /// ConCoord has written records there, the addresses are its own.
+    /// Fails if the domain already has addresses that ConCoord has not written, such as the
+    /// addresses of a website. Once ConCoord has written records for the domain, all its addresses
+    /// count as ConCoord's.
     pub(crate) fn check_ownership(
         &self,
         domain: &str,
