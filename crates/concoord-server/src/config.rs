@@ -3,7 +3,7 @@
 //! New programs use [`NodeConfig`](crate::NodeConfig), which also has the later options.
 
 // Programs name all fields of these structs, so they can get no new ones. That is why they are
-// separate from those of `node::config`.
+// separate from the structs in `node::config`.
 
 use std::ffi::OsString;
 use std::net::TcpListener;
@@ -190,7 +190,7 @@ pub struct WorkerSpec {
     /// existing cluster needs none: it runs the cluster's code.
     pub classes: Vec<String>,
     /// For each Python: the program and its arguments. Its standard input is a socket to the
-    /// replica. The replica uses the first one that has the versions which the code needs.
+    /// replica. The replica uses the first Python that has the versions which the code needs.
     pub commands: Vec<Vec<OsString>>,
     /// How long loading the classes or restoring a state may take.
     pub load_timeout: Duration,

@@ -1,18 +1,22 @@
-//! The time by which old data is deleted. No jump of the clocks moves it forward.
+//! A clock that decides when data is old enough to be deleted, and that ignores forward jumps of
+//! the wall clock.
 //!
-//! Even a majority of the clocks may be wrong, and a single replica has only one. So this time advances
-//! with the monotonic clock. It accepts a jump once that has lasted for as long as data is kept: all data
-//! from before the jump is old enough then, whichever clock was right.
+//! If the wall clock jumped ahead by mistake, recent data would look expired. Even a majority of
+//! the hosts' clocks can be wrong, and a single replica has only one clock. So this clock advances
+//! with the monotonic clock. It accepts a jump only after the new time has held for the whole
+//! retention period. By then, all data from before the jump has expired, whichever time was right.
 
 use std::time::{Duration, Instant};
 
-/// Smaller differences are corrections of drift. They don't make a jump count anew.
+/// A change of the wall clock by up to this amount is a normal correction of drift, and does not
+/// count as a jump.
 const DRIFT_MS: u64 = 1000;
 
 pub(crate) struct RetentionClock {
     keep: Duration,
     trusted: Option<Reading>,
-    /// The first reading since the last jump.
+    /// The first reading of the wall clock since its last jump. It becomes the `trusted` reading
+    /// once no further jump has happened for the time `keep`.
     latest: Option<Reading>,
 }
 
@@ -33,7 +37,9 @@ impl RetentionClock {
         Self { keep, trusted: None, latest: None }
     }
 
-    /// Returns the time for deletions, at which the clocks of the cluster show `wall_ms`.
+    /// Returns the time to use as "now" when deleting expired data. `wall_ms` is the current time
+    /// by the cluster's clocks. The result is `wall_ms`, or an earlier time if those clocks have
+    /// recently jumped ahead.
     pub(crate) fn read(&mut self, wall_ms: u64, now: Instant) -> u64 {
         let reading = Reading { wall_ms, at: now };
         self.latest.take_if(|latest| latest.wall_ms_at(now).abs_diff(wall_ms) > DRIFT_MS);

@@ -1,4 +1,5 @@
-//! What keeps this replica from using the archive. The thread of the archive writes it, and `status` reads it.
+//! Holds the current reason why this replica can't use the archive, if there is any. The thread
+//! that writes the archive sets the reason, and `concoord status` shows it.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -18,7 +19,8 @@ impl Problem {
         self.lock().clone()
     }
 
-    /// Sets the outcome of some work, and logs it if it differs from the last one.
+    /// Records how the latest use of the archive has ended: with an error message, or with `None`
+    /// for success. Logs a line only if this differs from the previous outcome.
     pub(super) fn set(&self, new: Option<String>) {
         let url = &self.location;
         let mut text = self.lock();

@@ -1,4 +1,9 @@
-//! The thread that writes and prunes the archive.
+//! The thread that uploads checkpoints to the archive.
+//!
+//! At the leader, the thread uploads a point in each interval. From time to time it also does the
+//! *upkeep*: it checks that no file of the current chain is missing, and deletes ("prunes") expired
+//! points. At a follower, the thread *stands by*: it tracks the changes of the store, and tests its
+//! access to the archive, so that it can continue the uploads if this replica becomes the leader.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,14 +25,17 @@ use super::problem::Problem;
 use crate::node::config::ArchiveSpec;
 use crate::storage::SharedStore;
 
-/// The chain is checked, and old ones are pruned, once in so many intervals.
+/// Once in this many upload intervals, the leader checks that the current chain of backups is
+/// complete and deletes expired chains. A follower tests its access to the archive equally often.
 const UPKEEP_INTERVALS: u32 = 10;
 
-/// A follower waits for the first file of a leader for so many intervals, and at least so long.
+/// A follower reports a problem if it finds no file of its cluster in the archive for this many
+/// upload intervals, or for [`FIRST_FILE_TIMEOUT`] if that is longer.
 const FIRST_FILE_INTERVALS: u32 = 2;
 const FIRST_FILE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long the end of a replica waits for the thread, which has its store open.
+/// How long a stopping replica waits for the archive's thread to end. It waits because the thread
+/// keeps the store open.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Request {
@@ -37,23 +45,24 @@ enum Request {
     Stop,
 }
 
-/// What the thread needs for a round.
+/// A request to upload the latest checkpoint to the archive.
 pub(super) struct Upload {
     pub(super) key: ClusterKey,
     pub(super) now_ms: u64,
-    /// The time by which old points are deleted.
+    /// The time that counts as "now" when expired points are deleted. Unlike `now_ms`, it does not
+    /// jump ahead with a wrong clock.
     pub(super) prune_ms: u64,
 }
 
 /// How an upload has ended.
 pub(super) enum Report {
     Archived(u64),
-    /// The checkpoint is within the pause of an upgrade.
+    /// Nothing was uploaded, because the checkpoint was taken while an upgrade paused the calls.
     Paused,
     Failed,
 }
 
-/// The handle of the thread, which ends with it.
+/// The handle of the thread that writes the archive. Dropping the handle stops the thread.
 pub(super) struct Uploader {
     requests: Sender<Request>,
     reports: Receiver<Report>,
@@ -105,7 +114,8 @@ impl Uploader {
         drop(self.requests.send(Request::TakeOver(term)));
     }
 
-    /// The cluster is unknown while the replica joins.
+    /// Tells the thread that this replica is not the leader, and should only check its access to
+    /// the archive. `cluster` is `None` while the replica is still joining a cluster.
     pub(super) fn stand_by(&self, cluster: Option<ClusterId>) {
         drop(self.requests.send(Request::StandBy(cluster)));
     }
@@ -131,19 +141,22 @@ struct Thread {
     spec: ArchiveSpec,
     store: SharedStore,
     interrupt: Interrupt,
-    /// `None` while the settings are invalid.
+    /// The open archive; `None` until it has been opened with valid settings.
     opened: Option<Opened>,
-    /// Whether any attempt has succeeded with these settings.
+    /// Whether any use of the archive has succeeded so far, which shows that the settings are
+    /// right.
     has_worked: bool,
     upkeep_at: Instant,
-    /// Since when this follower finds no file of its cluster.
+    /// Since when this follower has found no file of its cluster in the archive.
     lacks_files_since: Option<Instant>,
-    /// Whether the replica has started with a stored state, and begun no upload since.
+    /// Whether the archive should already contain points of this cluster. This is true from a start
+    /// with stored data until the first upload, which warns if the archive is empty.
     expects_points: bool,
-    /// Whether its last probe has met a passing error.
+    /// Whether the last test of the archive failed with a temporary error.
     was_busy: bool,
     problem: Arc<Problem>,
-    /// The last field: its end tells that the store is released.
+    /// Sends the result of each upload. This field must be dropped last: the closed channel tells
+    /// [`Uploader`] that the thread has released the store.
     reporter: Sender<Report>,
 }
 
@@ -170,7 +183,8 @@ impl Thread {
                         opened.writer.take_over(term);
                     }
                 }
-                // These requests collect while a probe is slow.
+                // Requests to stand by pile up while a test of the archive is slow. Skip this one,
+                // since a newer request is waiting.
                 Request::StandBy(_) if next.is_some() => {}
                 Request::StandBy(cluster) => self.attempt(|this| this.stand_by(cluster)),
                 Request::Stop => return,
@@ -179,7 +193,8 @@ impl Thread {
         }
     }
 
-    /// Records the outcome of some work.
+    /// Runs `work` on the archive, and records its failure as the current problem, or clears the
+    /// problem after a success. A panic counts as a failure.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ArchiveError>) {
         match catch_unwind(AssertUnwindSafe(|| work(self))) {
             Ok(Ok(())) => {
@@ -189,7 +204,8 @@ impl Thread {
             Ok(Err(ArchiveError::Files(error))) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(Err(ArchiveError::Store(error))) => self.store.report(&error),
             Ok(Err(error)) => {
-                // An operator may correct the region or the endpoint in a profile.
+                // S3 has never worked, so the region or endpoint in the AWS profile may be wrong.
+                // Read the settings again next time, in case an operator has corrected them.
                 if !self.has_worked && matches!(self.spec.location, Location::S3(..)) {
                     self.opened = None;
                 }
@@ -229,7 +245,8 @@ impl Thread {
         Ok(())
     }
 
-    /// Follows the store, and now and then checks that this replica could continue the leader's work.
+    /// Keeps a follower ready to take over the uploads. Tracks the changes of the store, and from
+    /// time to time checks that this replica sees the leader's files and can write to the archive.
     fn stand_by(&mut self, cluster: Option<ClusterId>) -> Result<(), ArchiveError> {
         let store = self.store.store.clone();
         self.open()?.writer.stand_by(&store)?;
@@ -241,7 +258,7 @@ impl Thread {
         }
         let probed = probe_cluster(&*self.open()?.files, cluster);
         let is_busy = probed.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::ResourceBusy);
-        // One error of the provider is normal.
+        // A single temporary error is normal for S3, so report only the second error in a row.
         let was_busy = std::mem::replace(&mut self.was_busy, is_busy);
         if is_busy && !was_busy && !has_problem {
             return Ok(());
@@ -258,7 +275,8 @@ impl Thread {
         Err(io::Error::other("this host sees none of the leader's files: is it mounted?").into())
     }
 
-    /// An empty mount point looks like a new archive, except that the cluster has a past.
+    /// Warns if the archive is a folder without any file of this cluster, although the replica has
+    /// started with stored data. The folder may be an empty mount point whose disk is not mounted.
     fn warn_of_empty_folder(&mut self) -> Result<(), ArchiveError> {
         let Location::Folder(folder) = self.spec.location.clone() else { return Ok(()) };
         let Some(head) = self.store.store.head()? else { return Ok(()) };
@@ -274,7 +292,10 @@ impl Thread {
         Ok(())
     }
 
-    /// Sets the report before the upkeep, whose failure does not undo the upload.
+    /// Uploads the latest checkpoint, and then checks and prunes the archive if that is due.
+    ///
+    /// The result of the upload goes into `report`, separately from the returned error. So an
+    /// upload still counts as done if only the pruning fails.
     fn upload(&mut self, upload: &Upload, report: &mut Report) -> Result<(), ArchiveError> {
         if self.expects_points {
             self.warn_of_empty_folder()?;
@@ -294,7 +315,9 @@ impl Thread {
             Ok(())
         };
         let mut written = write(writer);
-        // After a failure, the next round does the upkeep in any case: the archive may be full.
+        // Check and prune the archive only if that is due and the upload has worked, or if the
+        // previous attempt has failed. That failure may mean that the archive is full, and pruning
+        // frees space.
         if !had_problem && (!is_upkeep_due || written.is_err()) {
             return written;
         }
@@ -321,7 +344,7 @@ fn facts_of(head: &Head, now_ms: u64) -> StateFacts {
         recovery_epoch: view.recovery_epoch,
         class,
         calls,
-        // A new cluster has no time before its first call.
+        // The time of a new cluster is 0 until its first call, so use the current time instead.
         time_ms: if time_ms == 0 { now_ms } else { time_ms },
         is_paused,
     }

@@ -137,7 +137,8 @@ pub(super) fn convert(state: &[u8], pickle: &[u8], default: &str) -> Result<Conv
     let unnamed = if is_pickled(default) { default } else { "" };
     let dump = if hosted.is_empty() { Vec::new() } else { dump(unnamed, moved, pickle) };
 
-    // The calls that wait at these objects, and those of watches, have nobody to answer to.
+    // Drop the calls that are parked at hosted objects, and the calls of watches: no client is left
+    // to receive their replies.
     let built_in: BTreeSet<u64> = objects.iter().map(|(id, _)| *id).collect();
     old.waits.parked.retain(|_, (object, _)| built_in.contains(object));
     for (_, call) in &old.watching {

@@ -255,8 +255,9 @@ impl Appender {
         self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);
     }
 
-    /// Begins a block after one that has ended at `last_ms`. Records have the time of the leader, whose
-    /// clock may be ahead.
+    /// Begins a new block of history records. Its time is not before `last_ms`, the end of the
+    /// previous block. That end may be in the future, because records have the time of the leader,
+    /// whose clock may be ahead.
     fn begin_block(&self, from: Position, last_ms: u64) -> OpenBlock {
         let agreed_ms = self.figures.agreed_ms.load(Ordering::Relaxed);
         let now_ms = if agreed_ms > 0 { agreed_ms } else { wall_ms() };

@@ -25,7 +25,8 @@ const MEMORY_BYTES: u64 = 16 << 20;
 /// The least limit. A smaller one is raised to this.
 pub const HISTORY_BYTES_MIN: u64 = 256 << 10;
 
-/// The driver collects so many bytes of records before it wakes the thread, unless a tick comes first.
+/// The driver collects this many bytes of records before it wakes the thread, unless a tick comes
+/// first.
 const COLLECTED_BYTES: usize = 64 << 10;
 
 /// Maximum bytes of records that wait for the thread. Further ones are dropped.

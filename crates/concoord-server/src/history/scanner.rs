@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 
 use super::segments::{Block, Segment, complete_part};
 
-/// A page ends after so many blocks were read for it, or when it has so many bytes.
+/// A page of a query's results ends after this many blocks were read for it, or when it has
+/// [`PAGE_BYTES_MAX`] bytes.
 const PAGE_BLOCKS_MAX: usize = 256;
 const PAGE_BYTES_MAX: usize = 512 << 10;
 
@@ -56,7 +57,8 @@ impl Selection {
         self.query.since_ms.unwrap_or_default()..self.query.until_ms.unwrap_or(u64::MAX)
     }
 
-    /// Whether the ranges of a block overlap those of the query.
+    /// Returns whether a block can contain records for the query: both its range of positions and
+    /// its range of times must overlap the query's ranges.
     fn overlaps(&self, index: &Index) -> bool {
         let (positions, times) = (self.positions(), self.times());
         index.until > positions.start
@@ -195,8 +197,8 @@ impl Scan {
         ControlFlow::Continue(())
     }
 
-    /// Returns where the gaps begin that may have had records for the query. One that starts before all
-    /// positions starts with the first block.
+    /// Returns the start of each gap in the history that may have had records for the query. If the
+    /// query starts before all positions, only gaps after the start of the first block count.
     fn gaps(&self, after: Position) -> Vec<Position> {
         let (positions, times) = (self.selection.positions(), self.selection.times());
         let first = self.blocks().next().filter(|_| after == Position::default());

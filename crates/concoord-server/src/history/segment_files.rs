@@ -4,7 +4,8 @@
 //!
 //! The history can be ahead of the log on disk, since entries are applied before this replica has
 //! persisted them. So a replica that continues alone removes the records after its last applied
-//! entry. One that gets a new id deletes all, since its next cluster may use the same positions.
+//! entry. A replica that gets a new id deletes all records, since its next cluster may use the same
+//! positions.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -17,7 +18,7 @@ use concoord_protocol::history::Position;
 
 use crate::storage::free_bytes;
 
-/// The history leaves so much of the disk free, for the log and the store.
+/// The history leaves this many bytes of the disk free, for the log and the store.
 const RESERVED_BYTES: u64 = 64 << 20;
 
 const TEMPORARY: &str = "new";

@@ -17,7 +17,7 @@ use super::segment_files::{SegmentFiles, read_records};
 const SEGMENTS_MIN: u64 = 16;
 const SEGMENT_BYTES_MAX: u64 = 8 << 20;
 
-/// A block is closed when it has so many bytes of records, or a quarter of a segment.
+/// A block is closed when it has this many bytes of records, or a quarter of a segment.
 const BLOCK_BYTES: u64 = 32 << 10;
 
 /// The memory of a block besides its filter and its records, approximately.
@@ -233,7 +233,8 @@ impl Segments {
         first
     }
 
-    /// Writes each segment again in which a block changes. One that can't be written is deleted.
+    /// Applies `edit` to each block, and rewrites every segment in which a block changes. A segment
+    /// that can't be rewritten is deleted.
     pub(super) fn edit(&mut self, edit: impl Fn(&Segment, &Block) -> Edit) -> io::Result<()> {
         let (mut old, mut result, deadline) =
             (std::mem::take(&mut self.all), Ok(()), Instant::now() + QUERY_TIMEOUT);
@@ -276,7 +277,7 @@ impl Segments {
         result
     }
 
-    /// Deletes the oldest segments until so many bytes fit.
+    /// Deletes the oldest segments until `needed` more bytes fit within the history's size limit.
     fn trim(&mut self, needed: u64) {
         // The open block needs memory, too.
         let limit = self.limit - 2 * self.block_bytes() as u64;

@@ -13,7 +13,7 @@ use super::record_service::WorkerTables;
 
 const COUNT: usize = 10;
 
-/// The pause after a search is so many times its duration.
+/// The pause after a search for the largest objects is this many times the duration of that search.
 const PAUSE_FACTOR: u32 = 50;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 
@@ -21,7 +21,7 @@ type Sizes = Vec<(ObjectName, u64)>;
 
 #[derive(Default)]
 pub(crate) struct LargestObjects {
-    /// Those of the present worker.
+    /// The tables of the current worker, in which the search looks for the largest objects.
     pub(super) tables: Option<WorkerTables>,
     /// The last result, and when it is outdated.
     found: Option<(Sizes, Instant)>,

@@ -103,8 +103,9 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
     }
 }
 
-/// Makes the replica load the classes of its backup beside those of `-o`, if that names any hosted
-/// ones. They come first, since a state of version 1 depends on which one is.
+/// Makes the replica load the classes of its backup in addition to the classes of `-o`, if `-o`
+/// names any hosted class. The backup's classes come first, because a state of version 1 depends on
+/// which class is first.
 pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result<(), BackupError> {
     object.class.clone_from(&backup.metadata.class);
     let named = &mut object.worker.classes;
@@ -217,7 +218,8 @@ async fn migrate_tables(
             FieldMatching::ByName => or_by_position(start(saved).await, saved, &migration.code)?,
             FieldMatching::ByPosition => None,
         };
-        // The new code takes the values for those of its own fields.
+        // If the backup's own code is not used, the new code exports the objects. It then assigns
+        // the stored values to its own fields by position.
         let process = match own {
             Some(process) => process,
             None => start(&migration.code).await?,

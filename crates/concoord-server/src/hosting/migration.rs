@@ -4,8 +4,8 @@
 //! table ─▶ old worker ─ pickles with the names of fields ─▶ new worker ─ records ─▶ draft
 //! ```
 //!
-//! The migration of an object or an item depends only on its record. So the table may change meanwhile:
-//! each one that a checkpoint writes is migrated again.
+//! The migration of an object or an item depends only on its record. So the table may change
+//! meanwhile: each record that a checkpoint writes is migrated again.
 //!
 //! A class is *spared*, and keeps its table, if both workers describe the types in that table alike.
 
@@ -110,7 +110,8 @@ impl Migrator {
         Ok(Self { old, new, drafted, fitting, status })
     }
 
-    /// Returns those of these classes whose stored records the new code reads as they are.
+    /// Returns the subset of `classes` that needs no migration, because the new code can read their
+    /// stored records as they are.
     pub(crate) async fn find_spared(
         &mut self,
         classes: &[String],

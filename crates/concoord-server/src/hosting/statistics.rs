@@ -10,7 +10,8 @@ use concoord_protocol::unit::{Mark, MethodName, Unit, UnitKind};
 /// Further methods are not listed. A class may make up the names of its timers' methods.
 const METHODS_MAX: usize = 1000;
 
-/// The log names so many slow units of one method in each interval.
+/// For each method, at most this many warnings about slow calls are logged in each
+/// [`LINES_INTERVAL`].
 const LINES_MAX: u32 = 3;
 const LINES_INTERVAL: Duration = Duration::from_mins(1);
 

@@ -1,7 +1,8 @@
-//! The secret from which workers derive the random numbers of methods.
+//! Provides the secret from which workers derive the random numbers that hosted methods draw.
 //!
-//! It is the same on all replicas, since it is derived from the replicated state. A worker reads it
-//! like a record, when it first needs it. So it reaches each process, in whichever way that has started.
+//! The secret is derived from the replicated state, so it is the same on all replicas. A worker
+//! requests it when it first needs it, in the same way as it reads a record from the store. So
+//! every worker process can get the secret, however that process was started.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,20 +11,24 @@ use concoord_protocol::worker::{SECRET_KEY, SECRET_TABLE};
 use concoord_store::remote::Request;
 use concoord_store::{NamedChanges, Store, StoreError, Table};
 
-/// Results depend on this text, so it is a rule of the cluster version.
+/// The text that is hashed with the cluster's secret to derive the workers' secret. Changing the
+/// text would change the random numbers of methods, so that needs a new cluster version.
 const PURPOSE: &[u8] = b"concoord: random numbers of hosted methods";
 
-/// Has the session secret of the replicated state. Workers get only what is derived from it.
+/// Holds the session secret of the replicated state. Workers never see that secret itself, but only
+/// a value that is derived from it by HMAC.
 #[derive(Clone, Default)]
 pub(crate) struct WorkerSecret(Arc<Mutex<Option<[u8; 32]>>>);
 
 impl WorkerSecret {
-    /// Takes the secret of the replicated state. Call it before workers get steps of that state.
+    /// Stores the session secret of the replicated state. Call this before a worker runs any step
+    /// on that state.
     pub(crate) fn follow(&self, session_secret: [u8; 32]) {
         *self.lock() = Some(session_secret);
     }
 
-    /// Returns the answer to a request for [`SECRET_TABLE`].
+    /// Answers a worker's request to read [`SECRET_TABLE`]. The store has no such table, so this
+    /// builds a temporary table whose only record is the derived secret.
     pub(super) fn answer(&self, request: &Request) -> Result<Vec<u8>, StoreError> {
         let mut changes = NamedChanges::default();
         changes.of(SECRET_TABLE).put(SECRET_KEY, 0, self.derive()?);
@@ -35,7 +40,8 @@ impl WorkerSecret {
 
     fn derive(&self) -> Result<Vec<u8>, StoreError> {
         let known = *self.lock();
-        // A backup is migrated before there is a cluster. Only this process does that.
+        // No secret is known while a backup is migrated for a new cluster. A random secret will do
+        // then, because no other replica runs that migration.
         let source = known.map_or_else(random, Ok)?;
         Ok(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &source), PURPOSE).as_ref().into())
     }

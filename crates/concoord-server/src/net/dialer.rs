@@ -83,7 +83,7 @@ pub async fn greet(
 
 /// Connects to other replicas.
 pub(crate) struct Dialer {
-    /// The local address of the connections. It is the one that this replica listens on. So a
+    /// The local address of the connections. It is the address on which this replica listens. So a
     /// firewall or a test that filters by address treats both directions alike.
     source: IpAddr,
     replica: ReplicaHandle,

@@ -1,8 +1,9 @@
-//! The stream to a peer, on which urgent messages overtake the others.
+//! The stream of messages to another replica, on which urgent messages overtake ordinary ones.
 //!
-//! One large entry takes seconds on a slow link. Heartbeats behind it would cause an election, and
-//! keep-alives would go unconfirmed. So ordinary messages wait here rather than in the socket, and leave
-//! in [pieces](PeerMessage::Piece). An urgent message waits for one piece at most.
+//! On a slow link, one large log entry takes seconds to send. If heartbeats waited behind it, the
+//! peer would start an election, and the keep-alives of sessions would not be confirmed. So
+//! ordinary messages wait in a queue here instead of in the socket, and are sent in small
+//! [pieces](PeerMessage::Piece). An urgent message then waits for at most one piece.
 
 use std::cell::RefCell;
 use std::io;
@@ -18,17 +19,19 @@ use tokio::sync::Notify;
 
 use crate::net::connection::Connection;
 
-/// The size of a piece, and the unsent bytes that a socket may hold. It takes 0.13 s at 1 Mbit/s.
+/// Ordinary messages are sent in pieces of at most this size, and the socket holds at most this
+/// many unsent bytes. This bounds the delay of an urgent message: a piece takes 0.13 s at 1 Mbit/s.
 pub(super) const PIECE_BYTES: usize = 16 << 10;
 
-/// The sending end.
+/// The sending end of the stream to another replica.
 pub(super) struct PeerStream {
     pub(super) connection: Rc<Connection>,
     /// Earlier releases know no pieces, so nothing overtakes on streams to them.
     takes_pieces: bool,
-    /// The frames of ordinary messages. The first one may have left in part.
+    /// The encoded messages that are not urgent and wait to be sent. The beginning of the first
+    /// message may have been sent already.
     waiting: RefCell<BytesMut>,
-    /// Notified if the socket is full while frames wait.
+    /// Wakes [`PeerStream::send_rest`] when the socket is full while messages still wait.
     blocked: Notify,
 }
 
@@ -57,7 +60,8 @@ impl PeerStream {
         }
     }
 
-    /// Writes as much as the socket takes. [`PeerStream::send_rest`] continues.
+    /// Writes queued messages until the socket is full. [`PeerStream::send_rest`] sends the
+    /// remaining messages later.
     pub(super) fn flush(&self) {
         if self.connection.unread_bytes() > 0 {
             self.connection.flush();
@@ -70,13 +74,14 @@ impl PeerStream {
             let bytes = waiting.len().min(PIECE_BYTES);
             self.connection.send(&PeerMessage::Piece(waiting.split_to(bytes).freeze()));
             if waiting.is_empty() {
-                // Frees the memory of large messages.
+                // Replace the empty buffer, to free the memory that large messages have needed.
                 *waiting = BytesMut::new();
             }
         }
     }
 
-    /// Sends the waiting frames whenever the socket has room. Returns only if that fails.
+    /// Runs in the background, and sends the waiting messages whenever the socket has room again.
+    /// Returns only when the connection fails.
     pub(super) async fn send_rest(&self) -> io::Error {
         loop {
             self.blocked.notified().await;
@@ -88,12 +93,14 @@ impl PeerStream {
     }
 }
 
-/// The receiving end: the pieces of the next ordinary message.
+/// The receiving end of the stream from another replica. It collects the pieces of a message until
+/// the message is complete.
 #[derive(Default)]
 pub(super) struct Pieces(BytesMut);
 
 impl Pieces {
-    /// Passes the messages that are complete with this frame to `deliver`.
+    /// Handles one received frame, which is either a whole message or a piece. Calls `deliver` for
+    /// each message that is now complete.
     pub(super) fn receive(
         &mut self,
         frame: &[u8],
@@ -129,7 +136,8 @@ mod tests {
     use super::*;
     use crate::net::connection::FrameBudget;
 
-    /// Sends two large messages, a small one and an urgent one. Returns the order of their arrival.
+    /// Sends two large messages, a small one and an urgent one, in this order. Returns their
+    /// positions in that list (0 to 3), in the order in which the messages have arrived.
     async fn order_of_arrival(version: Version) -> Vec<usize> {
         let (near, far) = UnixStream::pair().unwrap();
         let open = |socket: UnixStream| {

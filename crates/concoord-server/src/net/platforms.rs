@@ -1,7 +1,9 @@
-//! Warns of peers whose [`Platform`] differs from that of this replica.
+//! Logs a warning if another replica has a different [`Platform`], such as other time zone data.
+//! Hosted methods may then compute different results on the two hosts.
 //!
-//! The receiver of a stream sends its platform back to the sender, from protocol version 4 on. It does
-//! so again whenever it has a new worker. No decision depends on this, so the core does not see it.
+//! From protocol version 4 on, a replica sends its platform to each peer that connects to it, and
+//! sends it again whenever it has a new worker. No decision of the replica depends on platforms, so
+//! the core does not see them.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,7 +19,8 @@ use crate::net::connection::Connection;
 
 pub(super) struct Platforms {
     own: watch::Sender<Platform>,
-    /// The difference that was last logged for each peer. A new connection does not repeat it.
+    /// For each peer, the difference of platforms that was last logged. This avoids logging the
+    /// same warning again after a reconnection.
     logged: RefCell<BTreeMap<Address, String>>,
 }
 
@@ -26,7 +29,8 @@ impl Platforms {
         Self { own, logged: RefCell::default() }
     }
 
-    /// Keeps a peer informed, through the stream from that peer.
+    /// Sends this replica's platform to a peer, now and after each change. `connection` is the
+    /// connection that the peer has opened. Never returns.
     pub(super) async fn tell(&self, peer: &Member, connection: &Connection) -> Infallible {
         let mut own = self.own.subscribe();
         loop {
@@ -38,7 +42,8 @@ impl Platforms {
         }
     }
 
-    /// Compares whenever this replica or the peer has a new platform.
+    /// Compares the platforms of this replica and a peer whenever either changes, and logs any
+    /// difference. Never returns.
     pub(super) async fn compare(
         &self,
         peer: &Address,

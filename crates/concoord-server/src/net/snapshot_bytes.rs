@@ -125,7 +125,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Returns the snapshot, if it is the one that was announced.
+    /// Returns the received snapshot. Fails if it does not match what the sender has announced.
     pub(super) fn finish(self) -> Result<Snapshot, ImportError> {
         let SnapshotHeader { index, term, object, .. } = self.header;
         let content = if self.has_tables() {

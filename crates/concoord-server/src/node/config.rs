@@ -197,7 +197,7 @@ pub struct WorkerSpec {
     /// that of the backup, or the exact one.
     pub packages: Option<PackageRule>,
     /// For each Python: the program and its arguments. Its standard input is a socket to the
-    /// replica. The replica uses the first one that has the versions which the code needs.
+    /// replica. The replica uses the first Python that has the versions which the code needs.
     pub commands: Vec<Vec<OsString>>,
     /// How long loading the classes or restoring a state may take.
     pub load_timeout: Duration,

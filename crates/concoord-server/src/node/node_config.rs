@@ -60,7 +60,7 @@ impl NodeConfig {
     }
 
     /// Registers a class. `constructor` creates an object in its initial state, and must return the
-    /// same on all replicas. The first class is the one that calls reach if they name none.
+    /// same on all replicas. Calls that name no class go to the first registered class.
     ///
     /// # Panics
     /// If a class of that name is registered already.

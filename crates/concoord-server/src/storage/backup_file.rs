@@ -36,7 +36,8 @@ pub struct BackupFile {
     pub metadata: SnapshotMetadata,
     /// The state.
     pub snapshot: Snapshot,
-    /// The bytes of the hosted objects, or those of the tables.
+    /// The size of the backup's content in bytes: the dump of the hosted objects in version 1, and
+    /// the tables in later versions.
     pub content_bytes: Option<u64>,
     /// The tables, which `snapshot` lacks. A backup of version 1 has none.
     pub tables: Option<BackupTables>,

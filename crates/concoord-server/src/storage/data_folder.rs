@@ -49,7 +49,8 @@ pub(crate) fn was_rebuilt(folder: &Path) -> bool {
     DataFolder::content_of(folder).is_ok_and(|content| content.last_aside > 0)
 }
 
-/// Returns the bytes of the log, the store and the history together, and those of the store's WAL.
+/// Returns two sizes in bytes: the total of the log, the store and the history, and the size of the
+/// store's write-ahead log (WAL).
 pub(super) fn own_and_wal_bytes(folder: &Path) -> (u64, u64) {
     // Other threads delete files meanwhile.
     let files = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten();

@@ -30,8 +30,8 @@ const BATCH_BYTES: usize = 4 << 20;
 /// How long the log must be idle before a mark confirms the last batch. See [`LogWriter::mark`].
 const MARK_DELAY: Duration = Duration::from_millis(100);
 
-/// A segment ends so long after its first record, even if it is not full. Only then can it be deleted, with
-/// the arguments of its calls.
+/// A segment of the log is closed this long after its first record, even if it is not full. Only a
+/// closed segment can be deleted, and with it the arguments of its calls.
 const SEGMENT_AGE_MAX: Duration = Duration::from_mins(3);
 
 /// Records that are written and synced together.

@@ -1,6 +1,9 @@
-//! The file with the [last partial checkpoint](concoord_core::journal::LastPartial).
+//! Reads and writes the file that holds the [last partial
+//! checkpoint](concoord_core::journal::LastPartial). A partial checkpoint is taken while some
+//! object can't be pickled, and its changes don't go into the store.
 //!
-//! It has the id of the replica, the changes, and a checksum. A thread replaces it as a whole.
+//! The file contains the id of the replica, the changed records, and a checksum. A background
+//! thread replaces the whole file at each write.
 
 use std::fs;
 use std::io::{self, Write};
@@ -16,12 +19,13 @@ use concoord_protocol::view::ReplicaId;
 use super::data_folder::{DataFolder, PARTIAL};
 use super::file_io::{Kind, delete, write_whole};
 
-/// How long the end of a replica waits for the last write.
+/// How long a stopping replica waits for the last write of this file to finish.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Request {
     Write(Option<Arc<PartialChanges>>),
-    /// The thread drops this once it has handled all earlier requests.
+    /// The replica is stopping. The thread drops this sender once it has handled all earlier
+    /// requests, which tells the replica that the file is written.
     End(Sender<()>),
 }
 
@@ -43,7 +47,8 @@ impl Drop for PartialFile {
     }
 }
 
-/// Reads the file, and deletes it unless this replica has written it.
+/// Loads the last partial checkpoint from the data folder, and starts the thread that writes later
+/// ones. Deletes the file if it is damaged, or if a replica with another id has written it.
 pub(super) fn open(folder: &Arc<DataFolder>, replica: ReplicaId) -> io::Result<LastPartial> {
     let path = folder.path().join(PARTIAL);
     let kept = match fs::read(&path) {
@@ -70,7 +75,8 @@ fn serve(requests: &Receiver<Request>, folder: &Weak<DataFolder>, replica: Repli
                 Request::End(ended) => end = Some(ended),
             }
         }
-        // The reference keeps the folder locked during the write.
+        // Write only the newest changes. Holding a strong reference to the data folder keeps the
+        // folder locked during the write.
         if let Some(changes) = latest
             && let Some(folder) = folder.upgrade()
         {

@@ -1,16 +1,18 @@
-//! Divides the keys that a migration must visit into pages. It reads the values for their sizes.
+//! Divides the keys of the records to migrate into pages. It also reads the values, to limit the
+//! size of each page in bytes.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use concoord_store::{Store, StoreError, Table};
 
-/// A page has so many records at first. While pages are quick, they grow: each costs a fork and a sync.
+/// The first page of a migration has this many records. Later pages grow as long as they are
+/// migrated quickly, because each page costs a fork and a disk sync.
 pub(super) const PAGE_RECORDS: usize = 1000;
 const PAGE_RECORDS_MAX: usize = 8000;
 const QUICK: Duration = Duration::from_millis(150);
 const SLOW: Duration = Duration::from_millis(600);
-/// A page ends with the record that exceeds so many bytes.
+/// A page gets no further record once it has exceeded this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The keys that are left.

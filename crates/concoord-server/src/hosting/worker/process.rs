@@ -194,7 +194,8 @@ impl Process {
         self.convert(state, migrate, ToWorker::Checkpoint(SnapshotId::Export(0), version)).await
     }
 
-    /// Passes a state to the request `restore`, and returns the one that `save` writes.
+    /// Sends a state to the worker with the request `restore`, and returns the state that the
+    /// worker then writes for the request `save`.
     pub(super) async fn convert(
         &mut self,
         state: Bytes,
