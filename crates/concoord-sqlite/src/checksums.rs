@@ -58,7 +58,8 @@ struct Lists {
     first_copy: usize,
 }
 
-/// Checksums by position. One that was never set is 0, and adds nothing to the digest.
+/// A list of checksums by position. A checksum that was never set is 0, and adds nothing to the
+/// digest.
 #[derive(Default)]
 struct List {
     checksums: Vec<u32>,

@@ -179,7 +179,8 @@ impl Database {
         Ok(bytes(&self.path, Kind::Wal)? > WAL_BYTES_MAX)
     }
 
-    /// Empties the WAL if it is long or old. Returns no error: the next transaction gets one that lasts.
+    /// Empties the write-ahead log (WAL) if it is too large or too old. Returns no error: if a
+    /// failure persists, the next transaction reports it.
     pub(crate) fn limit_wal(&self, writer: &Connection) {
         let limit = if lock(&self.wal_emptied).elapsed() > WAL_AGE_MAX { 0 } else { WAL_BYTES_MAX };
         if self.failure.note(bytes(&self.path, Kind::Wal)).is_ok_and(|bytes| bytes > limit) {

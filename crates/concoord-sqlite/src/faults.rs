@@ -46,7 +46,8 @@ pub(crate) fn replace(call: Call) -> Option<io::Result<()>> {
     })
 }
 
-/// Lets one of these calls fail, after so many others. The result tells whether it has.
+/// Makes one file operation fail with `code`. Among the operations that `calls` selects, the first
+/// `others` succeed, and the next one fails. The returned flag becomes true at that failure.
 fn fail(calls: fn(Call) -> bool, mut others: u32, code: c_int) -> Rc<Cell<bool>> {
     let has_failed = Rc::new(Cell::new(false));
     let result = Rc::clone(&has_failed);

@@ -13,7 +13,7 @@ thread_local! {
     static IS_CLEARING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a checkpoint of a database with so many pages.
+/// Runs a checkpoint of a database whose size in pages is `pages`.
 pub(crate) fn while_clearing<T>(pages: i32, checkpoint: impl FnOnce() -> T) -> T {
     IS_CLEARING.set(pages < AMBIGUOUS_PAGES);
     let result = checkpoint();

@@ -1,9 +1,9 @@
 //! Large records that are deleted, but whose pages are not overwritten yet.
 //!
-//! SQLite overwrites each page that it frees, through the WAL. So one transaction that deletes a gigabyte
-//! would need a gigabyte of free space, just when the disk may have none. Instead it sets `tab` to `NULL`,
-//! which hides a row from all queries, also from those of older releases. Later transactions purge these
-//! rows in small batches.
+//! SQLite overwrites each page that it frees, through the WAL. So one transaction that deletes a
+//! gigabyte would need a gigabyte of free space, just when the disk may have none. Instead it sets
+//! `tab` to `NULL`, which hides a row from all queries, including the queries of older releases.
+//! Later transactions purge these rows in small batches.
 
 use concoord_store::backend::TableId;
 use rusqlite::{Connection, OptionalExtension};

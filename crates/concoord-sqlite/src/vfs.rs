@@ -23,7 +23,8 @@ use crate::file::{FRAME_HEADER_BYTES, Kind, PAGE_BYTES};
 
 pub(crate) const SEAL_BYTES: usize = 12;
 
-/// SQLite reads so much of the first page without a lock, and later reads all of it.
+/// SQLite first reads this many bytes of the first page without a lock, and later reads the whole
+/// page.
 const HEADER_BYTES: usize = 100;
 
 const NAME: &CStr = c"concoord";
@@ -197,7 +198,7 @@ unsafe extern "C" fn open(
         ffi::SQLITE_OPEN_WAL => Kind::Wal,
         _ => Kind::Journal,
     };
-    // SAFETY: `vfs` is the one that `name` has registered. So `file` has room for both files, and
+    // SAFETY: `vfs` is the VFS that `name` has registered. So `file` has room for both files, and
     // is aligned to 8 bytes. SQLite closes a file if and only if it has methods. It opens a WAL
     // with a name that leads to the open database, and with the same VFS.
     unsafe {
@@ -277,7 +278,8 @@ unsafe extern "C" fn write(
     if let Some(code) = crate::faults::before(crate::faults::Call::Write) {
         return code;
     }
-    // SAFETY: the file is open, and `from` has `length` bytes: those of SQLite, or `page`.
+    // SAFETY: the file is open, and `from` has `length` bytes: it points to SQLite's buffer, or to
+    // `page`.
     match unsafe { call!(file.xWrite(from, length, offset)) } {
         // SQLite knows only a full disk, and no quota. It has made no call since the failed one.
         ffi::SQLITE_IOERR_WRITE if is_full(&io::Error::last_os_error()) => ffi::SQLITE_FULL,

@@ -87,7 +87,7 @@ impl History {
     }
 
     /// Reads everything in each way. Returns whether damage was reported. All other results must
-    /// be those of one of these states.
+    /// match one of `states`.
     fn reports_damage(sqlite: &Sqlite, states: &[State]) -> bool {
         let (mut possible, mut is_reported) = (Vec::from_iter(states), false);
         let mut note = |result: Result<(), StoreError>| {

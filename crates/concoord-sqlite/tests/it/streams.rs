@@ -12,7 +12,8 @@ with_each_backend! {
     stream_with_any_changed_byte_is_refused,
 }
 
-/// Returns a store with two empty tables, a random one, and one of so many records.
+/// Returns a store with two empty tables, a table with random records, and a table with `records`
+/// records.
 fn source(place: Place, random: &mut Rng, records: u32, bytes: usize) -> Store {
     let store = place.store();
     fill(&store, 0..records, bytes).unwrap();

@@ -123,7 +123,7 @@ impl Folder {
     }
 }
 
-/// Runs a test with several seeds, and names the one that fails.
+/// Runs a test with several seeds, and names the seed that fails.
 pub(crate) fn seeds(count: u64, test: impl Fn(&mut Rng)) {
     for seed in 0..count {
         let run = std::panic::AssertUnwindSafe(|| test(&mut Rng::with_seed(seed)));
